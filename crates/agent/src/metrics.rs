@@ -295,6 +295,20 @@ mod tests {
     }
 
     #[test]
+    fn gaps_are_counted() {
+        let (mut state, at) = (ClusterState::default(), Timestamp::UNIX_EPOCH);
+        state.capture = Some(CaptureState::new(at));
+        for (first, last) in [(5, 7), (20, 20)] {
+            let (archive, text) = ("/a".to_owned(), String::new());
+            state.hear(crate::lines::Line::Gap { archive, first, last, text }, at);
+        }
+        let mut board = Board::new(at);
+        board.clusters.insert("a".to_owned(), state);
+        let page = render(&board, &[], at);
+        assert!(page.contains("gap_revisions_total{cluster=\"a\",archive=\"/a\"} 4\n"), "{page}");
+    }
+
+    #[test]
     fn every_metric_is_shown_with_its_help() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let mut board = Board::new(at(5));

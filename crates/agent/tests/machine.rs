@@ -377,7 +377,8 @@ fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
 /// compared, and whoever holds a lock makes the same one again and again.
 #[test]
 fn a_restored_cluster_that_has_overtaken_what_was_known_is_another() {
-    for (second, is_other) in [("b", false), ("c", true)] {
+    // What one member alone has otherwise is no history.
+    for (members, is_other) in [(&["b"][..], false), (&["c", "b"], false), (&["c", "c"], true)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
@@ -386,11 +387,15 @@ fn a_restored_cluster_that_has_overtaken_what_was_known_is_another() {
         let asked = scene.tick(Duration::from_secs(10));
         let from = From::Revision(revision(6));
         assert!(asked.contains(&Action::Watch { watch: 1, from, elsewhere: true }), "{asked:?}");
-        let began = Said::Began { from: revision(6), witness: witness(), newest: revision(9) };
-        let mut told = scene.say(1, began);
-        for (at, key) in (6..).zip(["a", second, "lock", "new"]) {
-            told.extend(scene.say(1, puts(at, &[key])));
+        let mut told = Vec::new();
+        for (watch, second) in (1..).zip(members) {
+            let began = Said::Began { from: revision(6), witness: witness(), newest: revision(9) };
+            told.extend(scene.say(watch, began));
+            for (at, key) in (6..).zip(["a", second, "lock", "new"]) {
+                told.extend(scene.say(watch, puts(at, &[key])));
+            }
         }
+        assert_eq!(scene.machine.head() == Some(revision(9)), !is_other);
         assert_eq!(tells(&told, &Notice::AnotherHistory { at: revision(7) }), is_other, "{told:?}");
     }
 }
@@ -547,7 +552,11 @@ fn nothing_goes_on_from_a_base_that_may_be_of_another_history() {
     assert!(told.iter().any(|it| matches!(it, Action::MakeBase { .. })), "{told:?}");
     let told = scene.hear(base_of(7));
     assert!(told.contains(&Action::Unmark { archive: 0 }), "{told:?}");
-    let told = scene.say(1, puts(8, &["of another history"]));
+    let mut told = scene.say(1, puts(8, &["of another history"]));
+    told.extend(
+        scene.say(2, Said::Began { from: revision(5), witness: witness(), newest: revision(8) }),
+    );
+    told.extend(scene.say(2, puts(8, &["of another history"])));
     assert!(told.contains(&Action::ClearJournal), "{told:?}");
     assert!(!told.iter().any(|it| matches!(it, Action::Write { .. })), "{told:?}");
 }

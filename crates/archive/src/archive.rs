@@ -64,7 +64,7 @@ impl ArchiveFile {
 
 /// `timeline.json`.
 #[derive(Debug, Serialize, Deserialize)]
-struct TimelineFile {
+pub(crate) struct TimelineFile {
     format: u16,
     requires: Vec<String>,
     timeline: String,
@@ -75,7 +75,14 @@ struct TimelineFile {
     /// The last revision that both have; 0 where that is not known.
     fork: i64,
     began: String,
-    reason: String,
+    pub reason: String,
+}
+
+impl TimelineFile {
+    /// See [`Archive::parent_of`].
+    pub(crate) fn parent(&self) -> Option<(TimelineId, Revision)> {
+        TimelineId::parse(self.parent.as_ref()?).zip(Revision::new(self.fork))
+    }
 }
 
 /// A base that was listed.
@@ -666,9 +673,7 @@ impl Archive {
         &self,
         timeline: TimelineId,
     ) -> Result<Option<(TimelineId, Revision)>, Error> {
-        let file = self.timeline_file(timeline)?;
-        Ok(file
-            .and_then(|file| Some((TimelineId::parse(&file.parent?)?, Revision::new(file.fork)?))))
+        Ok(self.timeline_file(timeline)?.and_then(|file| file.parent()))
     }
 
     /// When the first base of a timeline was begun, though a prune may have taken that; none where that is not known.
@@ -682,7 +687,10 @@ impl Archive {
     }
 
     /// None where it cannot be read, which a verification names.
-    fn timeline_file(&self, timeline: TimelineId) -> Result<Option<TimelineFile>, Error> {
+    pub(crate) fn timeline_file(
+        &self,
+        timeline: TimelineId,
+    ) -> Result<Option<TimelineFile>, Error> {
         let name = names::timeline(timeline);
         let bytes = match self.store.read(&name, JSON_MAX) {
             Err(fault)

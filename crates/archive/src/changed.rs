@@ -21,22 +21,23 @@ impl Following<'_> {
 
     fn find_changed(&self, revision: Revision, bytes_max: u64) -> Result<Option<Changed>, Error> {
         let segments: Vec<_> = self.segments().iter().filter(|it| it.last > revision).collect();
-        let bytes = segments.iter().map(|segment| segment.bytes).fold(0, u64::saturating_add);
-        if bytes > bytes_max {
-            return Ok(None);
-        }
+        let behind = (revision.later(1).unwrap_or(revision), Revision::MAX);
+        // Of the first one little may be needed.
+        let later =
+            segments.iter().skip(1).map(|segment| segment.bytes).fold(0, u64::saturating_add);
+        let Some(mut left) = bytes_max.checked_sub(later).map(Some) else { return Ok(None) };
         let mut changes = Changes::behind(revision);
         for segment in segments {
-            let (name, opened) = self.open(segment)?;
-            let damaged = |fault| Error::damaged(&name, fault);
-            for (range, entry) in opened.run.blocks() {
-                let mut records = opened.records(&range, entry).map_err(damaged)?;
-                while let Some(key) = records.advance() {
-                    if key.revision <= revision {
-                        continue;
-                    }
+            let opened = self.open(segment)?;
+            if left.take().is_some_and(|left| opened.run.part(behind).1.stored_bytes() > left) {
+                return Ok(None);
+            }
+            for (from, to) in opened.slices(behind) {
+                let slice = opened.slice((from, to))?;
+                let mut records = slice.within(from, to);
+                while let Some(key) = records.advance().map_err(|fault| opened.damaged(fault))? {
                     let kv = KeyValue::parse(records.value())
-                        .map_err(|_| damaged(FormatFault::Senseless { what: "a record" }))?;
+                        .map_err(|_| opened.damaged(FormatFault::Senseless { what: "a record" }))?;
                     changes.add(key, &kv);
                 }
             }

@@ -6,7 +6,8 @@
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::FormatFault;
-use crate::object::{self, OpenedRun};
+use crate::index::{Clip, Indexed};
+use crate::object::OpenedRun;
 use crate::plan::cover::SegmentEntry;
 use rekindle_etcd::Revision;
 
@@ -41,7 +42,7 @@ pub(crate) fn find(
     let mut forks = Vec::new();
     // The readable one that reaches farthest so far. Whatever shares revisions with any before shares them with
     // it, so that all are compared, one through the other.
-    let mut farthest: Option<(&SegmentEntry, Option<OpenedRun>)> = None;
+    let mut farthest: Option<(&SegmentEntry, Option<Side>)> = None;
     for segment in segments {
         go_on()?;
         let Some((before, opened)) = farthest.as_mut().filter(|(it, _)| it.last >= segment.first)
@@ -56,16 +57,12 @@ pub(crate) fn find(
             farthest = Some((segment, None));
             continue;
         };
-        let Some(other) = open(archive, segment)? else { continue };
+        let Some(mut other) = open(archive, segment)? else { continue };
         let shared = (segment.first, segment.last.min(before.last));
-        match first_difference(one, &other, shared) {
-            Ok(differ) => forks.extend(differ.map(|revision| Fork {
-                objects: [before.name.clone(), segment.name.clone()],
-                revision,
-            })),
-            // A block of one of them is damaged: whoever reads it is told so.
-            Err(_) => continue,
-        }
+        forks.extend(compare(one, &mut other, shared)?.map(|revision| Fork {
+            objects: [before.name.clone(), segment.name.clone()],
+            revision,
+        }));
         if segment.last > before.last {
             farthest = Some((segment, Some(other)));
         }
@@ -73,12 +70,59 @@ pub(crate) fn find(
     Ok(forks)
 }
 
-/// None where it is damaged.
-fn open(archive: &Archive, segment: &SegmentEntry) -> Result<Option<OpenedRun>, Error> {
-    match object::read_segment(archive, &segment.name, segment.bytes) {
+/// A segment that is compared, with the slice that was read last: many small ones come to the same.
+struct Side {
+    indexed: Indexed,
+    last: Option<(Clip, Option<OpenedRun>)>,
+}
+
+impl Side {
+    /// The slice that has a revision, unless it is damaged, and where it ends.
+    fn at(&mut self, revision: Revision) -> Result<(Option<&OpenedRun>, Revision), Error> {
+        let known = self.last.take().filter(|((from, to), _)| (*from..=*to).contains(&revision));
+        let slice = match known {
+            Some(known) => known,
+            None => {
+                let rest = (revision, Revision::MAX);
+                let clip = self.indexed.slices(rest).first().copied().unwrap_or(rest);
+                (clip, unless_damaged(self.indexed.slice(clip))?)
+            }
+        };
+        let ((_, end), run) = self.last.insert(slice);
+        Ok((run.as_ref(), *end))
+    }
+}
+
+fn open(archive: &Archive, segment: &SegmentEntry) -> Result<Option<Side>, Error> {
+    let indexed = unless_damaged(Indexed::open(archive, &segment.name, segment.bytes))?;
+    Ok(indexed.map(|indexed| Side { indexed, last: None }))
+}
+
+fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
         Err(Error::Store(fault)) => Err(fault.into()),
         read => Ok(read.ok()),
     }
+}
+
+/// The first of some revisions in which they differ. What is damaged is passed over: whoever reads it is told so.
+fn compare(
+    one: &mut Side,
+    other: &mut Side,
+    (first, last): Clip,
+) -> Result<Option<Revision>, Error> {
+    let mut next = Some(first);
+    while let Some(from) = next.filter(|from| *from <= last) {
+        let ((this, end), (that, other_end)) = (one.at(from)?, other.at(from)?);
+        let to = end.min(other_end).min(last);
+        if let Some((this, that)) = this.zip(that)
+            && let Ok(Some(revision)) = first_difference(this, that, (from, to))
+        {
+            return Ok(Some(revision));
+        }
+        next = to.later(1);
+    }
+    Ok(None)
 }
 
 /// The first of some revisions of which two runs have different records.

@@ -12,6 +12,7 @@
 
 mod archive;
 mod changed;
+mod dispute;
 mod earlier;
 mod error;
 mod forget;
@@ -19,6 +20,7 @@ mod forks;
 pub mod format;
 mod frame;
 mod host;
+mod index;
 mod keys;
 mod log;
 mod look;
@@ -40,6 +42,7 @@ mod witness;
 mod write;
 
 pub use archive::{Archive, BaseEntry, Listing};
+pub use dispute::Dispute;
 pub use earlier::Earlier;
 pub use error::Error;
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, Forgot, Forgotten, plan_forget};
@@ -50,8 +53,8 @@ pub use keys::{
     Sealing, Signer, SigningKey, open_sealed, stated,
 };
 pub use log::{
-    Activity, Change, Claim, Cut, Cutter, Journal, Kept, LogEnd, LogView, LogWriter, Merge, Merged,
-    Merger, Merging, Signs, Witness, Written,
+    Activity, Change, Claim, Cut, Cutter, Journal, Kept, LogEnd, LogView, LogWriter, Merge, Merger,
+    Merging, Signs, Witness, Written,
 };
 pub use look::{FoundRecord, Versions, When};
 pub use names::Epoch;

@@ -32,28 +32,40 @@ pub(crate) struct Opened {
 /// The bytes of an object of this archive with this content, which may come in pieces, sealed and signed as the archive's are.
 /// That takes public keys only, and a signing key where signatures are demanded.
 pub(crate) fn build(archive: &Archive, facts: &Facts, content: &[&[u8]]) -> Result<Built, Error> {
+    let before = before_content(archive, facts);
+    let len = before.len() + content.iter().map(|piece| piece.len()).sum::<usize>();
+    // It is put where it belongs at once: it may have many megabytes.
+    let mut bytes = archive.store().room_for(len + len / SEALED_SHARE + SEALED_HEAD);
+    bytes.extend_from_slice(&before);
+    content.iter().for_each(|piece| bytes.extend_from_slice(piece));
+    finish(archive, facts, bytes)
+}
+
+/// The same in the memory of the content, of which there is no second copy where that has some room left.
+pub(crate) fn build_in_place(
+    archive: &Archive,
+    facts: &Facts,
+    mut content: Vec<u8>,
+) -> Result<Built, Error> {
+    content.splice(..0, before_content(archive, facts));
+    finish(archive, facts, content)
+}
+
+/// Room for a header, and what a body begins with.
+fn before_content(archive: &Archive, facts: &Facts) -> Vec<u8> {
+    let (flags, generation) = archive.keys().marks();
+    iter::repeat_n(0, header::size(flags)).chain(facts.digest(flags, generation)).collect()
+}
+
+/// Seals the body, and fills in the header.
+fn finish(archive: &Archive, facts: &Facts, mut bytes: Vec<u8>) -> Result<Built, Error> {
     archive.check_writable()?;
     let keys = archive.keys();
     let (flags, generation) = keys.marks();
     let size = header::size(flags);
-    let facts_digest = facts.digest(flags, generation);
-    let body: Vec<&[u8]> = iter::once(&facts_digest[..]).chain(content.iter().copied()).collect();
-    let body_bytes: usize = body.iter().map(|piece| piece.len()).sum();
-    // It is put where it belongs at once: it may have many megabytes.
-    let sealed = match &keys.newest().recipient {
-        // A head, and a tag for each piece.
-        Some(_) => body_bytes / SEALED_SHARE + SEALED_HEAD,
-        None => 0,
-    };
-    let mut bytes = archive.store().room_for(size + body_bytes + sealed);
-    bytes.resize(size, 0);
-    match &keys.newest().recipient {
-        Some(recipient) => {
-            let to = std::slice::from_ref(recipient);
-            keys::seal(to, &body, &mut bytes)
-                .map_err(|cause| Error::Sealing { what: "a body", cause })?;
-        }
-        None => body.iter().for_each(|piece| bytes.extend_from_slice(piece)),
+    if let Some(recipient) = &keys.newest().recipient {
+        keys::seal_in_place(std::slice::from_ref(recipient), &mut bytes, size)
+            .map_err(|cause| Error::Sealing { what: "a body", cause })?;
     }
     let body = bytes.get(size..).unwrap_or_default();
     let (body_bytes, body_digest) = (body.len() as u64, Domain::Body.digest(&[body]));
@@ -174,13 +186,16 @@ pub(crate) fn read_segment(archive: &Archive, name: &str, bytes: u64) -> Result<
 
 fn unsealed(archive: &Archive, name: &str, header: &Header, body: Bytes) -> Result<Bytes, Error> {
     let identity = archive.keys().secret(name, header.generation)?;
-    keys::unseal_body(identity, body).map_err(|unopened| {
-        let cause = match unopened {
-            Unopened::NotOurs => "it is sealed to another".to_owned(),
-            Unopened::Damaged(cause) => cause,
-        };
-        Error::damaged(name, FormatFault::Sealed { cause })
-    })
+    keys::unseal_body(identity, body).map_err(|why| unopened(name, why))
+}
+
+/// The body of the object that lies at `name` does not open.
+pub(crate) fn unopened(name: &str, why: Unopened) -> Error {
+    let cause = match why {
+        Unopened::NotOurs => "it is sealed to another".to_owned(),
+        Unopened::Damaged(cause) => cause,
+    };
+    Error::damaged(name, FormatFault::Sealed { cause })
 }
 
 /// The header of the object that lies at `name`, which must be of this kind and archive, and sealed and

@@ -1,7 +1,8 @@
 //! A base for a restore: its small buckets, and its records one after the other.
 //!
 //! Some threads open packs and segments, which are fetched ahead, and compare their digests; some
-//! decompress blocks; the records come out in their order. Memory is a few objects and a few blocks.
+//! decompress blocks; the records come out in their order. Memory is a few objects, or slices of a large one, and a
+//! few blocks.
 
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
@@ -10,16 +11,17 @@ use crate::format::block::{self, Entry};
 use crate::format::header::Header;
 use crate::format::run::Run;
 use crate::format::{DIGEST, FormatFault, Kind, LogDigest, ValueDigests};
+use crate::index::{Clip, Indexed, is_large};
 use crate::names;
 use crate::object::{self, OpenedRun};
 use crate::spare::Spare;
 use crate::stand_in::{Whose, open_others};
-use crate::store::{Listed, Pending};
+use crate::store::Listed;
 use crate::tail::{Erased, Tail, TailPiece};
-use bytes::Bytes;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -85,7 +87,7 @@ pub struct BaseRecords {
 }
 
 /// Segments that are damaged, by their names, with what is wrong: others had to stand in for them.
-type Damaged = Arc<Mutex<Vec<(String, String)>>>;
+type Damaged = Arc<Mutex<BTreeMap<String, String>>>;
 
 /// How far a part was read.
 #[derive(Default)]
@@ -107,9 +109,6 @@ struct Opening {
     /// Records were erased from it, and have no value.
     has_erased: bool,
 }
-
-/// First and last revision.
-pub(crate) type Clip = (Revision, Revision);
 
 /// A block that is to be opened.
 struct Job {
@@ -249,7 +248,7 @@ impl BaseRecords {
     /// Segments that were found damaged so far, by their names, with what is wrong: others have stood in for them.
     #[must_use]
     pub fn stood_in_for(&self) -> Vec<(String, String)> {
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.damaged.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
     }
 
     /// Goes on to the next block; there is none at the end.
@@ -427,16 +426,15 @@ struct Opener {
     damaged: Damaged,
 }
 
-/// An object that is on its way.
-type Coming = (Arc<Source>, Pending<Bytes>);
+/// An object that is to be read, or a slice of one whose index is there.
+type Coming = (Arc<Source>, Option<Arc<Indexed>>);
 /// What came of it: more than one where others stand in for it.
 type Readied = Result<Vec<(Arc<Source>, OpenedRun)>, Error>;
 
 impl Opener {
     fn run(self, coming: &Receiver<Coming>, opened: &SyncSender<Readied>) {
-        for (source, bytes) in coming {
-            let bytes = bytes.wait().map_err(Error::reading);
-            let readied = match bytes.and_then(|bytes| self.open(&source, bytes)) {
+        for (source, index) in coming {
+            let readied = match self.open(&source, index.as_deref()) {
                 Ok(object) => Ok(vec![(source, object)]),
                 Err(fault) => self.open_others(&source, fault),
             };
@@ -455,18 +453,24 @@ impl Opener {
         let opened = open_others(&self.archive, &piece, (fault, whose), |other| {
             let TailPiece { name, bytes, from, to } = other.clone();
             let source = Source { name, bytes, clip: Some((from, to)), ..source.clone() };
-            let bytes = self.archive.store().read(&source.name, bytes).map_err(Error::reading)?;
-            let object = self.open(&source, bytes)?;
+            let object = self.open(&source, None)?;
             Ok((Arc::new(source), object))
         })?;
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner).push((name, why));
+        self.damaged.lock().unwrap_or_else(PoisonError::into_inner).insert(name, why);
         Ok(opened)
     }
 
-    fn open(&self, source: &Source, bytes: Bytes) -> Result<OpenedRun, Error> {
-        let name = self.archive.store().full_name(&source.name);
-        let kind = if source.clip.is_some() { Kind::Segment } else { Kind::Pack };
-        let opened = object::open_run(&self.archive, &name, kind, bytes)?;
+    fn open(&self, source: &Source, index: Option<&Indexed>) -> Result<OpenedRun, Error> {
+        let store = self.archive.store();
+        let name = store.full_name(&source.name);
+        let opened = match index.zip(source.clip) {
+            Some((index, clip)) => index.slice(clip)?,
+            None => {
+                let bytes = store.read(&source.name, source.bytes).map_err(Error::reading)?;
+                let kind = if source.clip.is_some() { Kind::Segment } else { Kind::Pack };
+                object::open_run(&self.archive, &name, kind, bytes)?
+            }
+        };
         let part = self.parts.get(source.part);
         match part.is_some_and(|part| part.is(&opened.header, &opened.run)) {
             true => Ok(opened),
@@ -486,19 +490,16 @@ struct Fetch {
 
 impl Fetch {
     fn run(mut self, sources: Vec<Source>) {
-        let store = self.archive.store().clone();
-        let sources: Vec<_> = sources.into_iter().map(Arc::new).collect();
+        let (archive, mut index) = (self.archive.clone(), None);
+        let all = sources.into_iter().flat_map(|source| sliced(&archive, source, &mut index));
         let ahead = self.openers.len();
-        for number in 0..sources.len() + ahead {
+        for (number, coming) in all.map(Some).chain(vec![None; ahead]).enumerate() {
             let Some((to_open, opened)) = self.openers.get(number % ahead) else { return };
             // Its last one is taken before it gets the next.
             let last = number.checked_sub(ahead);
             let last = last.map(|_| opened.recv());
-            if let Some(source) = sources.get(number) {
-                let coming = (Arc::clone(source), store.read_later(&source.name, source.bytes));
-                if to_open.send(coming).is_err() {
-                    return;
-                }
+            if coming.is_some_and(|coming| to_open.send(coming).is_err()) {
+                return;
             }
             let Some(last) = last else { continue };
             let Ok(opened) = last else { return };
@@ -519,10 +520,12 @@ impl Fetch {
     /// Whether anybody still wants it.
     fn deal_object(&mut self, source: &Arc<Source>, object: OpenedRun) -> bool {
         let object = Arc::new(object);
-        let is_wanted = object.run.blocks().all(|(range, entry)| {
-            let (source, entry) = (Arc::clone(source), entry.clone());
-            self.deal(Ok(Job { source, object: Arc::clone(&object), range, entry }))
-        });
+        let is_meant = |entry: &Entry| source.clip.is_none_or(|clip| entry.overlaps(clip));
+        let is_wanted =
+            object.run.blocks().filter(|(_, entry)| is_meant(entry)).all(|(range, entry)| {
+                let (source, entry) = (Arc::clone(source), entry.clone());
+                self.deal(Ok(Job { source, object: Arc::clone(&object), range, entry }))
+            });
         let_go(&self.archive, object);
         is_wanted
     }
@@ -533,6 +536,21 @@ impl Fetch {
         self.turn = (self.turn + 1) % self.jobs.len();
         jobs.send(job).is_ok()
     }
+}
+
+/// A large segment slice by slice, anything else as it is. `index` is that of the source before: the ranges of a day's bases may all
+/// lie in one segment.
+fn sliced(archive: &Archive, source: Source, index: &mut Option<Arc<Indexed>>) -> Vec<Coming> {
+    let clip = source.clip.filter(|_| is_large(source.bytes));
+    // Where its index cannot be had, whoever reads all of it finds out why, and who stands in for it.
+    let open = || clip.and_then(|_| Indexed::open(archive, &source.name, source.bytes).ok());
+    *index =
+        index.take().filter(|it| it.object.name == source.name).or_else(|| open().map(Arc::new));
+    let Some((known, clip)) = index.as_ref().zip(clip) else {
+        return vec![(Arc::new(source), None)];
+    };
+    let slice = |clip| (Arc::new(Source { clip: Some(clip), ..source.clone() }), index.clone());
+    known.slices(clip).into_iter().map(slice).collect()
 }
 
 /// It is what the base says of it. What a segment holds shows when all of its range was read.

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 const KEPT: usize = 2;
 /// Buffers have whole steps, so that one that was a little smaller fits the next time.
 const STEP: usize = 256 << 10;
+/// Larger ones are needed too seldom to be worth their memory.
+const KEPT_MAX: usize = 32 << 20;
 
 /// Buffers that wait to be used again.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +35,7 @@ impl Spare {
     pub(crate) fn give(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() < KEPT && buffer.capacity() >= STEP {
+        if kept.len() < KEPT && (STEP..=KEPT_MAX).contains(&buffer.capacity()) {
             kept.push(buffer);
         }
     }

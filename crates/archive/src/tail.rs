@@ -8,11 +8,11 @@ use crate::format::header::{HEADER_MAX, Header, Moment};
 use crate::format::segment::{AtMoment, Instant, last_certain};
 use crate::format::{FormatFault, Kind, TimelineId};
 use crate::frame::Frame;
-use crate::look::notes_of;
+use crate::index::{Clip, Indexed, is_large, notes_of};
 use crate::names::{self, Epoch};
 use crate::object::{self, OpenedRun};
 use crate::plan::cover::{
-    Piece, SegmentEntry, cover, only_in, ranges_of, reach, superseded, unmixed,
+    Piece, SegmentEntry, cover, merged, only_in, ranges_of, reach, superseded, unmixed,
 };
 use crate::plan::retain::stands_for;
 use crate::plan::standing::brought_back;
@@ -36,6 +36,33 @@ pub struct LogRange {
     pub last: Revision,
 }
 
+impl Listing {
+    /// Revisions before, between and behind the ranges of a log that neither it nor a base brings back, up to the next restore
+    /// point. Between two bases without any log nobody has followed, and nothing is missing.
+    #[must_use]
+    pub fn gaps(&self, log: &[LogRange]) -> Vec<LogRange> {
+        let mut gaps = Vec::new();
+        for timeline in log.iter().map(|range| range.timeline).collect::<BTreeSet<_>>() {
+            let own = log.iter().filter(|it| it.timeline == timeline).map(|it| (it.first, it.last));
+            let bases = self
+                .bases
+                .iter()
+                .map(|base| &base.header.facts)
+                .filter(|it| it.timeline == timeline);
+            let bases = bases.map(|it| (it.compact.unwrap_or_default(), it.last));
+            for pair in merged(bases.chain(own.clone()).collect()).windows(2) {
+                if let [before, after] = pair
+                    && own.clone().any(|(first, _)| (before.0..=after.1).contains(&first))
+                {
+                    let between = only_in(&[(before.1, after.0)], pair).into_iter();
+                    gaps.extend(between.map(|(first, last)| LogRange { timeline, first, last }));
+                }
+            }
+        }
+        gaps
+    }
+}
+
 /// Revisions of the log that are taken behind a base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tail {
@@ -45,7 +72,7 @@ pub struct Tail {
     pub from: Revision,
     /// The last one.
     pub to: Revision,
-    /// Records and their bytes at most: those of all segments that have any of it.
+    /// Records and their bytes at most: those of all segments that have any of it, or of a large one's blocks.
     pub records: u64,
     /// See there.
     pub bytes: u64,
@@ -337,15 +364,12 @@ impl<'a> Following<'a> {
         }
         let needed: Vec<_> = pieces.iter().map(|piece| piece.segment.clone()).collect();
         let headers = self.headers(&needed)?;
-        let sum =
-            |count: fn(&Header) -> u64| headers.iter().map(count).fold(0, u64::saturating_add);
-        let (records, bytes) =
-            (sum(|header| header.facts.records), sum(|header| header.facts.logical_bytes));
+        let (records, bytes) = self.size_of(&pieces, &headers)?;
         let Some(last) = pieces.last() else { return Err(missing(to)) };
-        let (last_name, opened) = self.open(last.segment)?;
-        let damaged = |fault| Error::damaged(&last_name, fault);
-        let end = End::find(&opened, last).map_err(damaged)?;
-        let at = opened.notes.times.of(to).unwrap_or(Instant {
+        let opened = self.open(last.segment)?;
+        let clip = opened.slices((last.from, to)).pop().unwrap_or((to, to));
+        let end = End::find(&opened.slice(clip)?, clip).map_err(|fault| opened.damaged(fault))?;
+        let at = opened.notes()?.times.of(to).unwrap_or(Instant {
             revision: to,
             at: opened.header.facts.state,
             reckoned: true,
@@ -371,6 +395,23 @@ impl<'a> Following<'a> {
             pieces: pieces.iter().map(TailPiece::from).collect(),
         };
         Ok((Base { frame, kubernetes, ..base }, tail))
+    }
+
+    /// Records and their bytes at most. A restore asks for so much room, and a minute is little of a day's segment.
+    fn size_of(&self, pieces: &[Piece<'_>], headers: &[Header]) -> Result<(u64, u64), Error> {
+        let mut sizes = Vec::new();
+        for (&Piece { segment, from, to }, header) in pieces.iter().zip(headers) {
+            if is_large(segment.bytes) && (from, to) != (segment.first, segment.last) {
+                let (_, part) = self.open(segment)?.run.part((from, to));
+                sizes.extend(part.blocks().map(|(_, block)| (block.records, block.raw as u64)));
+            } else {
+                sizes.push((header.facts.records, header.facts.logical_bytes));
+            }
+        }
+        let add = |sum: (u64, u64), (records, bytes)| {
+            (sum.0.saturating_add(records), sum.1.saturating_add(bytes))
+        };
+        Ok(sizes.into_iter().fold((0, 0), add))
     }
 
     /// What was erased from the log was not in this base. Where it was, another base stands for it, and together
@@ -454,9 +495,8 @@ impl<'a> Following<'a> {
         &self.segments
     }
 
-    pub(crate) fn open(&self, segment: &SegmentEntry) -> Result<(String, OpenedRun), Error> {
-        let name = self.archive.store().full_name(&segment.name);
-        Ok((name, object::read_segment(self.archive, &segment.name, segment.bytes)?))
+    pub(crate) fn open(&self, segment: &SegmentEntry) -> Result<Indexed, Error> {
+        Indexed::open(self.archive, &segment.name, segment.bytes)
     }
 }
 
@@ -524,14 +564,14 @@ pub(crate) fn newest_at(
     let Some(segment) = segments.get(segments.len() - behind.len()) else {
         return Ok(AtMoment::of(ended, told));
     };
-    let opened = object::read_segment(archive, &segment.name, segment.bytes)?;
-    let AtMoment { seen: within, perhaps } = opened.notes.times.newest_at(moment);
+    let notes = Indexed::open(archive, &segment.name, segment.bytes)?.notes()?;
+    let AtMoment { seen: within, perhaps } = notes.times.newest_at(moment);
     let goes_on = |within: &Instant| {
         ended.is_none_or(|it: Instant| it.revision <= within.revision && it.at <= within.at)
     };
     let seen = within.filter(goes_on).or(ended);
     let next = seen.map_or(Some(segment.first), |seen| seen.revision.later(1));
-    let unseen = next.and_then(|next| opened.notes.unseen_with(next));
+    let unseen = next.and_then(|next| notes.unseen_with(next));
     let within = within.map(|within| within.revision);
     Ok(AtMoment::of(seen, told.max(perhaps).max(unseen).max(within)))
 }
@@ -549,15 +589,15 @@ struct End {
 }
 
 impl End {
-    fn find(opened: &OpenedRun, piece: &Piece<'_>) -> Result<Self, FormatFault> {
+    fn find(opened: &OpenedRun, (from, to): Clip) -> Result<Self, FormatFault> {
         let (mut last, mut kubernetes) = (None, false);
-        let mut records = opened.within(piece.from, piece.to);
+        let mut records = opened.within(from, to);
         while let Some(key) = records.advance()? {
             let value = records.value();
             let kv =
                 KeyValue::parse(value).map_err(|_| FormatFault::Senseless { what: "a record" })?;
             kubernetes |= is_kubernetes(kv.key);
-            if key.revision == piece.to {
+            if key.revision == to {
                 last = Some((key, value.to_vec()));
             }
         }

@@ -1,8 +1,14 @@
-//! Who may do what in a cluster. Bases alone know it: a watch tells nothing of users and roles.
+//! Who may do what in a cluster. Bases alone know it: a watch tells nothing of users and roles, and the log
+//! only that they have changed.
 
+use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::Base;
+use crate::format::segment::Auth;
 use crate::frame::Frame;
+use crate::index::Indexed;
+use crate::read::read_base;
+use crate::tail::headers;
 use rekindle_etcd::schema;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,6 +30,38 @@ pub enum UsersFrom {
     Point,
     /// Those of the newest base.
     Latest,
+}
+
+impl Archive {
+    /// Whether the log has seen the cluster ask for passwords, and by other users and roles than its last base has.
+    ///
+    /// # Errors
+    /// What would tell cannot be read.
+    pub fn users_changed_after(&self, last: &BaseEntry) -> Result<bool, Error> {
+        let look = || {
+            let Some(auth) = self.auth_after(last)?.filter(|auth| auth.enabled) else {
+                return Ok(false);
+            };
+            let saved = Users::of(&read_base(self, last)?)?;
+            Ok::<_, Error>(!saved.enabled || Some(auth.revision) > saved.revision)
+        };
+        // A capture replaces its heartbeat now and then.
+        look().or_else(|_| look())
+    }
+
+    /// What the very last segment says, if that is from after a base.
+    fn auth_after(&self, base: &BaseEntry) -> Result<Option<Auth>, Error> {
+        let facts = &base.header.facts;
+        let mut log = self.stock(std::iter::once(facts.timeline))?.log(facts.timeline).to_vec();
+        let end = log.iter().map(|segment| segment.last).fold(facts.last, Ord::max);
+        log.retain(|segment| segment.last == end);
+        let times = headers(self, &log).into_iter().map(|header| Ok(header?.facts.state));
+        let times = times.collect::<Result<Vec<_>, Error>>()?;
+        match log.iter().zip(times).filter(|(_, at)| *at > facts.state).max_by_key(|(_, at)| *at) {
+            Some((last, _)) => Ok(Indexed::open(self, &last.name, last.bytes)?.notes()?.auth),
+            None => Ok(None),
+        }
+    }
 }
 
 impl Base {

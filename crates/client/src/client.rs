@@ -76,14 +76,19 @@ impl Client {
         Self::new(Config { endpoints, ..self.config.clone() })
     }
 
-    /// A client for its members but those at these endpoints.
+    /// A client for some of its members, which shares their connections.
     ///
     /// # Errors
-    /// Those of [`Client::new`].
-    pub fn without(&self, others: &[Endpoint]) -> Result<Self, Error> {
-        let endpoints = self.members().iter().map(Member::endpoint);
-        let endpoints = endpoints.filter(|it| !others.contains(it)).map(ToString::to_string);
-        Self::new(Config { endpoints: endpoints.collect(), ..self.config.clone() })
+    /// [`Error::NoEndpoints`] where none is wanted.
+    pub fn only(&self, wanted: impl Fn(&Endpoint) -> bool) -> Result<Self, Error> {
+        let members: Vec<_> =
+            self.members.iter().filter(|it| wanted(it.endpoint())).cloned().collect();
+        if members.is_empty() {
+            return Err(Error::NoEndpoints);
+        }
+        let endpoints = members.iter().map(|it| it.endpoint().to_string()).collect();
+        let config = Config { endpoints, ..self.config.clone() };
+        Ok(Self { config, members, preferred: AtomicUsize::new(0) })
     }
 
     /// Makes a call that changes nothing, at the first member that can answer.

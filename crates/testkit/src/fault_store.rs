@@ -113,6 +113,7 @@ pub struct FaultStore {
 #[derive(Debug, Default)]
 struct Script {
     log: Vec<(Op, String)>,
+    bytes_read: u64,
     plan: Option<(Fault, When)>,
     /// Listings leave out what was put within that many operations.
     lag: u64,
@@ -163,6 +164,11 @@ impl FaultStore {
     /// How many operations were asked for, those that failed included.
     pub fn operations(&self) -> u64 {
         self.script().log.len() as u64
+    }
+
+    /// How many bytes of objects were handed out without a fault.
+    pub fn bytes_read(&self) -> u64 {
+        self.script().bytes_read
     }
 
     /// Each operation and its object, in order.
@@ -290,7 +296,11 @@ impl ObjectStore for FaultStore {
 
     async fn get_opts(&self, name: &Path, options: GetOptions) -> Result<GetResult> {
         match self.begin(Op::Read, name) {
-            None => self.inner.get_opts(name, options).await,
+            None => {
+                let found = self.inner.get_opts(name, options).await?;
+                self.script().bytes_read += found.range.end - found.range.start;
+                Ok(found)
+            }
             Some(Fault::Truncated) => cut(self.inner.get_opts(name, options).await?).await,
             Some(fault) => Err(fault.error(Op::Read, name)),
         }

@@ -15,6 +15,8 @@ pub const PROVE_SEALED: &str = "archive verify --level proven, encrypted";
 pub const RESTORE_LOG: &str = "restore of 300,000 updates of 1 KB from the log";
 pub const RESTORE_LOG_SEALED: &str = "restore of 300,000 updates of 1 KB from the log, encrypted";
 pub const RESTORE_LONG_LOG: &str = "restore of 3,000,000 updates of 1 KB from the log";
+pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
+pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
 pub const LIST: &str = "archive list of 10,000 bases";
 
 /// Bases of which a listing is measured.
@@ -146,6 +148,19 @@ impl Maker<'_> {
                    written as they are. etcdbrctl 0.44 was measured with 7,500 revisions a second and 793 MB \
                    on the same work; it is not run here.",
             ..row(name, vec![self.restoring(Who::Us, kept)])
+        }
+    }
+
+    /// Of a key that is written again with each 20,000 updates.
+    pub fn history(&self, kept: &Kept) -> Row {
+        let words = ["history", &kept.place, "/bench/000004711", "-w", "simple"];
+        let mut job = self.hot(Who::Us, vec![kept.reading(&self.programs.rekindle, &words)]);
+        job.input = Input::InPageCache(kept.files.clone());
+        Row {
+            targets: vec![Target::Seconds(1.0)],
+            memory_max: Some(MEMORY_MAX),
+            note: "The index of each segment is read, and the blocks that may hold the key.",
+            ..row(HISTORY_MERGED, vec![job])
         }
     }
 

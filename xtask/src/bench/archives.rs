@@ -25,6 +25,10 @@ const LOGS: [(&str, u64, bool); 3] = [
 /// Keys of the base before each.
 const LOG_KEYS: &str = "20000";
 
+/// Updates that make 5 GB of log, and the objects that these are merged into at most.
+const MERGED_UPDATES: u64 = 4_850_000;
+const MERGED_OBJECTS: f64 = 99.0;
+
 /// A restore makes fewer requests for a GB of keyspace.
 const REQUESTS_PER_GB: f64 = 400.0;
 
@@ -52,6 +56,9 @@ impl Bench<'_> {
             let row = self.maker(snapshot).restore_log(name, &kept, updates);
             all.outcomes.extend(self.measure([row])?);
             data::remove(&kept.files)?;
+        }
+        if self.wants(names::RESTORE_MERGED) || self.wants(names::HISTORY_MERGED) {
+            self.merged_log(snapshot, &mut all)?;
         }
         if self.wants(names::LIST) {
             let place = self.store.kept("many").display().to_string();
@@ -101,6 +108,20 @@ impl Bench<'_> {
         self.fill(&sealed, server)?;
         let bytes = self.fill(&plain, server)?;
         Ok((plain, sealed, bytes))
+    }
+
+    fn merged_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {
+        let (kept, maker) = (self.in_folder("merged", true), self.maker(snapshot));
+        self.init(&kept)?;
+        let words =
+            [&self.programs.a_log, &kept.place, LOG_KEYS, &MERGED_UPDATES.to_string(), "--merged"];
+        let said = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
+        let objects = String::from_utf8(said)?.trim().parse()?;
+        let verdict = Verdict::amount(objects, MERGED_OBJECTS, |n| format!("{n:.0} objects"));
+        all.requests += &format!(" 5 GB of log that does not compress are merged into {verdict}.");
+        let restore = maker.restore_log(names::RESTORE_MERGED, &kept, MERGED_UPDATES);
+        all.outcomes.extend(self.measure([restore, maker.history(&kept)])?);
+        data::remove(&kept.files)
     }
 
     fn in_folder(&self, name: &str, sealed: bool) -> Kept {

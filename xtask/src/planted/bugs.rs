@@ -15,6 +15,7 @@ pub struct Bug {
 }
 
 const MACHINE: &str = "crates/agent/src/capture/machine.rs";
+const BASES: &str = "crates/agent/src/capture/machine/bases.rs";
 const FOLLOWED: &[&str] = &["--test", "machine", "--test", "simulated"];
 const DATADIR: &[&str] = &["--test", "crash"];
 const LOG: &[&str] = &["--test", "log"];
@@ -64,14 +65,14 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a base counts as proof though its snapshot may be of before what is followed",
-        file: MACHINE,
+        file: BASES,
         right: "        if !stale {\n            self.actions.push_back(Action::Mark { archive });",
         wrong: "        self.actions.push_back(Action::Mark { archive });\n        if !stale {",
         tests: FOLLOWED,
     },
     Bug {
         name: "an archive whose base takes long keeps the others from theirs",
-        file: MACHINE,
+        file: BASES,
         right: "        if job.waiting.is_empty() {",
         wrong: "        if job.waiting.is_empty() && self.archives.iter().all(|it| it.making.is_none()) {",
         tests: FOLLOWED,
@@ -208,5 +209,40 @@ pub const BUGS: &[Bug] = &[
         right: "            Some((marked, before)) if at <= *before => {",
         wrong: "            Some((marked, before)) if at == *before => {",
         tests: &["--test", "log", "--test", "tail", "--lib"],
+    },
+    Bug {
+        name: "a slice of a large segment is handed out without a look at its digests",
+        file: "crates/archive/src/index/mod.rs",
+        right: "checked.map(|()| stored)",
+        wrong: "checked.or(Ok(())).map(|()| stored)",
+        tests: LOG,
+    },
+    Bug {
+        name: "a signed segment is believed by its index alone",
+        file: "crates/archive/src/index/mod.rs",
+        right: "if header.flags & FLAG_SIGNED != 0 {",
+        wrong: "if false {",
+        tests: LOG,
+    },
+    Bug {
+        name: "a large segment passes for verified where a base has read some of it",
+        file: "crates/archive/src/verify/reading.rs",
+        right: "self.is_compared |= !is_large(self.bytes);",
+        wrong: "self.is_compared = true;",
+        tests: LOG,
+    },
+    Bug {
+        name: "a raised revision is taken for a gap",
+        file: "crates/archive/src/write/timeline.rs",
+        right: "most.is_some() && snapshot",
+        wrong: "false && snapshot",
+        tests: &["--test", "real_capture", "under_the_same_ids"],
+    },
+    Bug {
+        name: "whichever cluster answers is followed",
+        file: "crates/agent/src/capture/roster.rs",
+        right: "self.own.is_empty() || self.own.contains(endpoint)",
+        wrong: "true",
+        tests: &["--test", "real_capture", "does_not_take_over"],
     },
 ];

@@ -24,14 +24,17 @@ pub const COMMAND: Command = Command {
     name: "soak",
     summary: "Save and restore real clusters for as long as it is told, killing at random moments",
     help: "
-Usage: cargo xtask soak [--minutes N] [--seed NUMBER]
+Usage: cargo xtask soak
+       cargo xtask soak --minutes N [--seed NUMBER]
        cargo xtask soak --orders N
        cargo xtask soak --worlds N
        cargo xtask soak --capture N
        cargo xtask soak --agent
        cargo xtask soak --nights N
 
-For N minutes (10): loads an etcd 3.5, 3.6 or 3.7 of 1 or 3 members with random changes, kills
+Without an option: --worlds 100000, --capture 1000 and --minutes 10, one after the other.
+
+With --minutes: loads an etcd 3.5, 3.6 or 3.7 of 1 or 3 members with random changes, kills
 `rekindle save` and `rekindle restore` at random moments and checks that what they leave is absent or
 complete, restores as 1, 3 or 5 members, starts them, and compares HashKV with the source.
 
@@ -62,12 +65,14 @@ const ETCDCTL: &str = "etcd-3.6";
 /// Those of `cargo xtask tools` that answer HashKV with a compact revision.
 const SERVERS: &[&str] = &["etcd-3.5", "etcd-3.6", "etcd-3.7"];
 
+const SIMULATED: &[&str] = &["--release", "--test", "simulated"];
+
 fn run(mut args: Parser) -> Result<ExitCode> {
-    let (mut minutes, mut seed, mut orders, mut agent) = (10_u64, None, None, false);
+    let (mut minutes, mut seed, mut orders, mut agent) = (None, None, None, false);
     let (mut worlds, mut revisions, mut nights) = (None, None, None);
     while let Some(arg) = args.next()? {
         match arg {
-            Arg::Long("minutes") => minutes = args.value()?.parse()?,
+            Arg::Long("minutes") => minutes = Some(args.value()?.parse()?),
             Arg::Long("seed") => seed = Some(args.value()?.parse()?),
             Arg::Long("orders") => orders = Some(args.value()?.parse()?),
             Arg::Long("worlds") => worlds = Some(args.value()?.parse()?),
@@ -81,7 +86,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         return tries(orders, &["--test", "interleaved", "--test", "histories"]);
     }
     if let Some(worlds) = worlds {
-        return tries(worlds, &["--release", "--test", "simulated"]);
+        return tries(worlds, SIMULATED);
     }
     if let Some(revisions) = revisions {
         return captures(revisions);
@@ -92,6 +97,16 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     if let Some(runs) = nights {
         return Nights { runs, members: 3, seed: seed.unwrap_or(0), at_once: 10 }.run();
     }
+    if minutes.or(seed).is_none()
+        && (tries(100_000, SIMULATED)? != ExitCode::SUCCESS || captures(1000)? != ExitCode::SUCCESS)
+    {
+        return Ok(ExitCode::FAILURE);
+    }
+    rounds(minutes.unwrap_or(10), seed)
+}
+
+/// See the module.
+fn rounds(minutes: u64, seed: Option<u64>) -> Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let rekindle = checkout::build_rekindle()?;
     let servers = SERVERS.iter().map(|name| tools::folder(name)).collect::<Result<Vec<_>>>()?;

@@ -1,4 +1,4 @@
-//! The units of dist/systemd under a real systemd, installed as the README says.
+//! The units of dist/systemd under a real systemd, installed as docs/agent.md says.
 //!
 //! Every line that is printed is of something that was seen. The first thing that does not come out as it must ends
 //! it, with the end of the machine's journal.
@@ -25,7 +25,7 @@ Usage: cargo xtask systemd
 
 Takes root, and Debian's packages: makes the files of a machine with mmdebstrap (once; they are kept in
 $REKINDLE_MACHINES, else beside the tools of `cargo xtask tools`), boots systemd on them in namespaces
-and a cgroup of its own, and installs rekindle there as the README says. Then the agent is started,
+and a cgroup of its own, and installs rekindle there as docs/agent.md says. Then the agent is started,
 killed, frozen, reloaded and stopped, a timer saves a snapshot, and an etcd of a unit is fenced and brought back, with the
 commands of docs/runbooks. Of etcd it takes the newest that is pinned; that runs beside the machine, on a free port of 127.0.0.1.",
     run,

@@ -104,7 +104,7 @@ impl Trial {
         Ok(())
     }
 
-    /// As the README tells a user.
+    /// As docs/agent.md tells a user.
     fn install(&self) -> Result<String> {
         let machine = &self.machine;
         machine.run(&["useradd", "--system", "rekindle"])?;

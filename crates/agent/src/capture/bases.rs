@@ -13,6 +13,7 @@ use rekindle_archive::{
 use rekindle_client::{Member, Status};
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, free_space};
 use rekindle_etcd::{Backend, ClusterId, Crc32c, MemberId, Revision};
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -55,6 +56,8 @@ pub(super) struct Taken {
     origin: Origin,
     /// CRC-32C of what came.
     crc: u32,
+    /// No other member could have given one.
+    is_alone: bool,
 }
 
 /// The thread that takes snapshots. It ends with this, and uses the runtime until then.
@@ -132,13 +135,19 @@ impl Place {
         picked.sort_by_key(|(_, status)| {
             self.members.doubts().is_last(MemberId(status.header.member_id))
         });
+        let able: BTreeSet<_> = picked.iter().map(|(_, status)| status.header.member_id).collect();
+        let is_alone = able.len() == 1;
         for (member, status) in picked {
+            if !self.members.is_own(status.header) {
+                failures.push(format!("{}: it is of another cluster", member.endpoint()));
+                continue;
+            }
             if self.members.is_suspect(MemberId(status.header.member_id)) {
                 failures.push(format!("{}: other members contradict it", member.endpoint()));
                 continue;
             }
             match self.take_from(&member, &status, floor) {
-                Ok(taken) => return Ok(taken),
+                Ok(taken) => return Ok(Taken { is_alone, ..taken }),
                 Err(cause) => failures.push(format!("{}: {cause}", member.endpoint())),
             }
         }
@@ -170,7 +179,7 @@ impl Place {
             state,
             current: true,
         };
-        Ok(Taken { file, path, revision, compact, origin, crc })
+        Ok(Taken { file, path, revision, compact, origin, crc, is_alone: false })
     }
 
     fn check_space(&self, snapshot: u64) -> Result<(), String> {
@@ -271,8 +280,10 @@ impl Base<'_> {
             leaves: *leaves,
             followed: *followed,
             first: *first,
-            // What was not followed may have been restored.
-            forks: !followed || self.members.doubts().believe(origin.state),
+            // What was not followed may have been restored; where there are others, they say so, too.
+            forks: leaves.is_some()
+                || !followed && self.snapshot.is_alone
+                || self.members.doubts().believe(origin.state),
             ..plain
         };
         let (prepared, checked) = std::thread::scope(|threads| {

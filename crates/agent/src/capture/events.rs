@@ -1,6 +1,7 @@
 //! What the machine is told, and what it says is to be done.
 
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment::Auth;
 use rekindle_archive::{Cut, Witness};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{MemberId, Revision};
@@ -176,8 +177,13 @@ pub enum Event {
     },
     /// They have not; why was told.
     NotHashed,
-    /// Users or roles of the cluster have changed: only a base has them.
-    AuthChanged,
+    /// Users or roles of the cluster were looked at.
+    Auth {
+        /// What the log is to say of them.
+        auth: Auth,
+        /// They have changed: only a base has them.
+        wants_base: bool,
+    },
     /// Somebody wants a base now.
     BaseWanted,
     /// All is to end.

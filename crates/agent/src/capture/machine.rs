@@ -11,19 +11,20 @@
 //! What may never happen here: a revision passed over without a word; the watch left open when it has
 //! fallen behind, for etcd then reads everything again and again for it, while its clients wait.
 
+mod bases;
 mod hashes;
 mod opened;
 
 use super::change::{change_of, revision_of};
 use super::events::{Action, Event, From, Notice, Now, SNAPSHOT_RETRY, Said, Settings};
-use super::state::{Archive, Asked, Job, Making, Watch, gap_between};
+use super::state::{Archive, Asked, Job, Watch};
 use super::tail::{Match, Recent, Tail};
 use super::times::{
     ANSWER_MAX, ASK_AT_LAST, ASK_FOR_SNAPSHOT, BLINK, FAREWELL, FIRST_WITNESS, FIRST_WORD, LAG_MAX,
     LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, RETRY_MAX, RETRY_MIN, SILENCE_MAX,
     SILENT, WITNESS_RETRY,
 };
-use rekindle_archive::format::segment::LeaseGrant;
+use rekindle_archive::format::segment::{Auth, LeaseGrant};
 use rekindle_archive::{Cutter, Error, Witness};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::Revision;
@@ -75,6 +76,7 @@ pub struct Machine {
     /// When it was last known that nothing more had come.
     fresh: Option<Now>,
     witness: Witness,
+    auth: Option<Auth>,
     /// Leases that were looked up, and those of which the answer is still to come.
     leases: BTreeSet<i64>,
     looking_up: BTreeSet<i64>,
@@ -124,6 +126,7 @@ impl Machine {
             agreed: None,
             fresh: None,
             witness: Witness::default(),
+            auth: None,
             leases: BTreeSet::new(),
             looking_up: BTreeSet::new(),
             archives: (0..archives).map(|_| Archive::default()).collect(),
@@ -320,10 +323,8 @@ impl Machine {
                 self.members = None;
                 self.next_witness = now.passed + WITNESS_RETRY;
             }
-            Event::AuthChanged | Event::BaseWanted => {
-                self.job.iter_mut().for_each(|job| job.early = true);
-                self.archives.iter_mut().for_each(|it| it.ask_for_base(now.passed));
-            }
+            Event::Auth { auth, wants_base } => self.hear_auth(auth, wants_base, now),
+            Event::BaseWanted => self.ask_for_bases(now),
             Event::Stop => self.hear_stop(now),
         }
         Ok(())
@@ -374,13 +375,17 @@ impl Machine {
         if let Watch::Open { heard, asked } = &mut self.watch {
             (*heard, *asked) = (now.passed, None);
         }
+        if !self.checking && matches!(said, Said::Changes { .. } | Said::Progress { .. }) {
+            // Not before: etcd reads again what is known for each watch that fails at once.
+            self.retry = RETRY_MIN;
+        }
         self.heard = Some(now.passed).filter(|_| !said.has_ended()).or(self.heard);
         match said {
             Said::Began { from, witness, newest } => {
                 self.watch = Watch::Open { heard: now.passed, asked: None };
                 self.questions.clear();
                 self.void_job();
-                (self.retry, self.failed) = (RETRY_MIN, false);
+                self.failed = false;
                 self.begin(from, witness, newest, now)?;
                 self.ask_at_last(now);
                 Ok(())
@@ -401,7 +406,9 @@ impl Machine {
                 let began = self.recent.first().or(last);
                 match compacted {
                     // Of those that are known the last may be there still.
-                    true if began < last => self.recent = Recent::default(),
+                    true if began < last && !self.tail.as_ref().is_some_and(Tail::is_denied) => {
+                        self.recent = Recent::default();
+                    }
                     true => self.begin_anew(),
                     false => {}
                 }
@@ -461,7 +468,7 @@ impl Machine {
             let revision = changes.first().map(revision_of).unwrap_or_default();
             match self.look(changes, revision) {
                 Match::Same | Match::Before => {}
-                Match::Other => return self.leave_history(revision, now),
+                Match::Other => return self.deny(revision, now),
                 Match::Gone => {
                     // Nothing shows that it is the same cluster: what comes next stands by itself.
                     self.actions.push_back(Action::EndWatch);
@@ -529,13 +536,16 @@ impl Machine {
 
     /// Whether what comes first is what is known of it.
     fn look(&mut self, changes: &[WatchEvent], revision: Revision) -> Match {
-        let Some(tail) = self.tail.as_ref().filter(|_| self.checking) else { return Match::Same };
+        let Some(tail) = self.tail.as_mut().filter(|_| self.checking) else { return Match::Same };
         let records: Vec<_> = changes.iter().filter_map(change_of).collect();
         if self.recent.contradicts(revision, &records) {
             return Match::Other;
         }
         let found = tail.matches(revision, &records);
-        self.checking = found == Match::Before;
+        if found == Match::Same {
+            tail.confirm();
+        }
+        self.checking = matches!(found, Match::Before | Match::Other);
         found
     }
 
@@ -564,13 +574,9 @@ impl Machine {
         let head = self.head().unwrap_or_default();
         if self.checking {
             // The last revision that is known should have come first.
-            let is_due = |tail: &&mut Tail| !tail.may_be_gone() && revision >= tail.revision();
-            if let Some(tail) = self.tail.as_mut().filter(is_due) {
-                let left = tail.deny().then(|| tail.revision());
-                if left.is_none() {
-                    self.move_on(now);
-                }
-                return left.map_or(Ok(()), |at| self.leave_history(at, now));
+            let is_due = |tail: &&Tail| !tail.may_be_gone() && revision >= tail.revision();
+            if let Some(at) = self.tail.as_ref().filter(is_due).map(Tail::revision) {
+                return self.deny(at, now);
             }
             // It may be gone, or such an answer has overtaken it: what comes next shows it. Where nothing comes, a base does.
             let is_all = |tail: &&mut Tail| tail.may_be_gone() && revision == tail.revision();
@@ -620,6 +626,15 @@ impl Machine {
         (self.retry, self.failed) = ((self.retry * 2).min(RETRY_MAX), true);
     }
 
+    /// A member has not what is known. Its own disk may be at fault: the next one decides.
+    fn deny(&mut self, at: Revision, now: Now) -> Result<(), Error> {
+        if self.tail.as_mut().is_none_or(Tail::deny) {
+            return self.leave_history(at, now);
+        }
+        self.move_on(now);
+        Ok(())
+    }
+
     /// The cluster is not what it was: nothing that is known of it counts any more.
     fn leave_history(&mut self, at: Revision, now: Now) -> Result<(), Error> {
         // What has come of it is a restore point, too.
@@ -631,7 +646,8 @@ impl Machine {
         // Until there is a base nothing of it can be brought back.
         self.next_snapshot = self.next_snapshot.min(now.passed + SNAPSHOT_RETRY);
         (self.kept, self.stored, self.cutter, self.since) = (None, None, None, None);
-        // It is of the history that ended.
+        // These are of the history that ended.
+        self.auth = None;
         self.job.iter_mut().for_each(|job| job.waiting.clear());
         self.distrust(until);
         self.archives.iter_mut().for_each(|it| it.is_left = true);
@@ -778,7 +794,7 @@ impl Machine {
         let Some(cutter) = self.cutter.as_mut().filter(|cutter| !cutter.is_empty()) else {
             return Ok(());
         };
-        let cut = cutter.cut(self.witness, now.wall)?;
+        let cut = cutter.with_auth(self.auth).cut(self.witness, now.wall)?;
         (self.kept, self.stored) = (Some(cut.last), Some(cut.last));
         self.actions.push_back(Action::Keep(cut));
         Ok(())
@@ -819,137 +835,11 @@ impl Machine {
             if is_due && is_all && self.stopping.is_none() {
                 (archive.busy, archive.grows) = (true, false);
                 let next = end.later(1).unwrap_or(end);
-                let cut = Cutter::new(next).cut(self.witness, fresh.wall)?;
+                let cut = Cutter::new(next).with_auth(self.auth).cut(self.witness, fresh.wall)?;
                 self.actions.push_back(Action::Beat { archive: number, cut });
             }
         }
         Ok(())
-    }
-
-    fn look_after_bases(&mut self, now: Now) {
-        if self.stopping.is_none() {
-            self.want_bases(now);
-        }
-        let Some(job) = &mut self.job else { return };
-        let Some(revision) = job.revision.filter(|_| job.answers == 0 || job.stale) else { return };
-        if now.passed >= job.since + LOG_WAIT {
-            // Their log does not come on: the others do not wait for them, and etcd gives no snapshot a minute in vain.
-            for number in std::mem::take(&mut job.waiting) {
-                let archive = self.archives.get_mut(number);
-                archive.into_iter().for_each(|it| it.put_off_base(&self.settings, now.passed));
-            }
-        }
-        let before_run = self.run.and_then(|run| Revision::new(run.get() - 1));
-        job.waiting.retain(|number| {
-            let archive = self.archives.get_mut(*number).filter(|archive| archive.open);
-            let Some(archive) = archive else { return false };
-            let is_there = archive.end >= Some(revision);
-            if !archive.wants_base && archive.end.is_some() && !is_there {
-                // The log comes first, so that the base can be compared with it.
-                return true;
-            }
-            if archive.backlog.is_some() {
-                // What comes first is lost where the base does.
-                return true;
-            }
-            let followed = archive.trusted && !job.stale;
-            if archive.busy && archive.grows && !followed {
-                // What is being written may be of another history than the snapshot, and would go on from its base.
-                return true;
-            }
-            let end = archive.end;
-            // Of another history than it has, what was followed before its first base is in no log of it.
-            let known = if archive.is_left { before_run } else { end };
-            let gap = job.compact.and_then(|compact| gap_between(known, compact, revision));
-            if let Some((first, last)) = gap {
-                let gap = Notice::Gap { archive: *number, first, last };
-                self.actions.push_back(Action::Tell(gap));
-            }
-            self.actions.push_back(Action::MakeBase { archive: *number, end, followed });
-            archive.making = Some(Making { revision, stale: job.stale, early: job.early });
-            false
-        });
-        if job.waiting.is_empty() {
-            self.job = None;
-            self.actions.push_back(Action::DropSnapshot);
-        }
-    }
-
-    /// Takes a snapshot where one is due; one that is on its way serves archives that come meanwhile.
-    fn want_bases(&mut self, now: Now) {
-        let is_free = |it: &Archive| {
-            it.open && it.making.is_none() && it.backlog.is_none() && now.passed >= it.base_retry
-        };
-        let is_due = |it: &Archive| it.wants_base || it.end.is_none() || now.passed >= it.base_due;
-        let archives = self.archives.iter().enumerate();
-        let due = archives.filter(|(_, it)| is_free(it) && is_due(it)).map(|(number, _)| number);
-        if let Some(job) = &mut self.job {
-            if job.revision.is_none() && !job.stale {
-                job.waiting.extend(due);
-            }
-            return;
-        }
-        let waiting: BTreeSet<_> = due.collect();
-        // Those whose bases are still being made have theirs: at most one for each archive lies in the spool.
-        let may = now.passed >= self.next_snapshot;
-        let is_open = matches!(self.watch, Watch::Open { .. }) && !self.checking;
-        if is_open && may && !waiting.is_empty() {
-            self.next_snapshot = now.passed + self.settings.snapshots_every;
-            self.job = Some(Job {
-                revision: None,
-                waiting,
-                compact: None,
-                answers: 1,
-                asked: now.passed,
-                since: now.passed,
-                stale: false,
-                early: false,
-            });
-            self.actions.push_back(Action::TakeSnapshot);
-        }
-    }
-
-    fn hear_snapshot(&mut self, revision: Revision, compact: Option<Revision>, now: Now) {
-        self.failures = 0;
-        let before = self.unanswered(now);
-        let Some(job) = &mut self.job else { return };
-        let pause = self.settings.pause(now.passed.saturating_sub(job.since));
-        self.next_snapshot = self.next_snapshot.min(now.passed + pause);
-        job.revision = Some(revision);
-        // Those that were asked for before say nothing of it. What etcd has left out is asked for again, else the
-        // first answer would pass for that.
-        job.answers = before + 1;
-        (job.asked, job.since, job.compact) = (now.passed, now.passed, compact);
-        (0..=before).for_each(|_| self.ask(now));
-    }
-
-    fn hear_base(&mut self, archive: usize, revision: Option<Revision>, moved: bool, now: Now) {
-        let Some(it) = self.archives.get_mut(archive) else { return };
-        let (stale, early) = it.making.take().map_or((false, false), |it| (it.stale, it.early));
-        let Some(revision) = revision else {
-            return it.put_off_base(&self.settings, now.passed);
-        };
-        it.failures = 0;
-        if !stale {
-            self.actions.push_back(Action::Mark { archive });
-            if !early {
-                (it.base_due, it.base_asked) = (now.passed + self.settings.bases_every, false);
-            }
-            (it.wants_base, it.trusted) = (false, true);
-        }
-        it.base = Some(revision);
-        if stale && it.end < Some(revision) && !moved {
-            // The archive goes on from a snapshot that may be of another history than what is followed, and the journal has.
-            (it.trusted, it.wants_base) = (false, true);
-            self.actions.push_back(Action::Unmark { archive });
-        }
-        // What came before it in this run lies in the journal with its times, and is a restore point, too.
-        let before = self.run.and_then(|run| Revision::new(run.get() - 1));
-        let before = before.filter(|_| !stale && !it.has_hole);
-        let end = before.map_or(revision, |before| before.min(revision));
-        it.end = if moved { Some(revision) } else { it.end.max(Some(end)) };
-        it.open &= !moved;
-        (it.has_hole, it.is_left) = (false, false);
     }
 
     fn end_if_done(&mut self, now: Now) {

@@ -1,21 +1,42 @@
 //! The members of a cluster, as they are now: some are replaced while it is followed.
 
+use super::roster::{Answer, Roster};
 use super::witness::Judgement;
 use super::{Report, Reports, Told};
+use crate::snapshot::{Candidate, ask_all};
 use rekindle_archive::format::header::Moment;
-use rekindle_client::{Client, Endpoint};
-use rekindle_etcd::MemberId;
+use rekindle_client::{Client, Endpoint, Header};
+use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The endpoints that were given, and the members that the cluster lists beside them.
 pub(super) struct Members {
     given: Arc<Client>,
-    known: Mutex<Arc<Client>>,
+    known: Mutex<Known>,
     /// Members that most others contradict: nothing is taken of them.
     suspects: Mutex<BTreeSet<MemberId>>,
     doubts: Mutex<Doubts>,
     reports: Reports,
+}
+
+struct Known {
+    roster: Roster,
+    /// Of all endpoints, given or listed.
+    all: Arc<Client>,
+    /// Of those that the roster admits.
+    admitted: Arc<Client>,
+}
+
+impl Known {
+    /// Which member answered last is remembered as long as they are the same.
+    fn admit(&mut self) {
+        if let Ok(now) = self.all.only(|endpoint| self.roster.admits(endpoint))
+            && endpoints(&now) != endpoints(&self.admitted)
+        {
+            self.admitted = Arc::new(now);
+        }
+    }
 }
 
 /// Members whose snapshots contradict what the archives have of a cluster that was followed all the time: a disk or a member
@@ -54,14 +75,25 @@ impl Doubts {
 
 impl Members {
     /// Only those that were given, for now.
-    pub(super) fn of(given: Arc<Client>, reports: Reports) -> Self {
-        let known = Mutex::new(Arc::clone(&given));
+    pub(super) fn of(cluster: ClusterId, given: Arc<Client>, reports: Reports) -> Self {
+        let roster = Roster::new(cluster, endpoints(&given));
+        let known =
+            Mutex::new(Known { roster, all: Arc::clone(&given), admitted: Arc::clone(&given) });
         Self { known, given, suspects: Mutex::default(), doubts: Mutex::default(), reports }
     }
 
-    /// A client of all.
+    /// A client of all but those of other clusters.
     pub(super) fn client(&self) -> Arc<Client> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        Arc::clone(&self.known().admitted)
+    }
+
+    /// Whether an answer is of the cluster that is followed: an endpoint may have changed since it was looked last.
+    pub(super) fn is_own(&self, answer: Header) -> bool {
+        self.known().roster.followed() == ClusterId(answer.cluster_id)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Who was suspect stays so until a majority agrees with it.
@@ -81,16 +113,49 @@ impl Members {
 
     /// Looks which they are. Where that cannot be known, it stays as it was.
     pub(super) async fn list(&self) {
-        let before = self.client();
-        let Ok(listed) = before.member_list().await else { return };
-        let urls = listed.members.into_iter().flat_map(|member| member.client_urls);
-        let Ok(now) = self.given.with_more(urls) else { return };
+        let listed = self.client().member_list().await;
+        let Some(listed) = listed.ok().filter(|listed| self.is_own(listed.header)) else { return };
+        let urls: Vec<_> =
+            listed.members.into_iter().flat_map(|member| member.client_urls).collect();
+        let Ok(now) = self.given.with_more(&urls) else { return };
+        let mut known = self.known();
+        known.roster.listed(urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()));
         // Who stays keeps his connections.
-        let endpoints = endpoints(&now);
-        if endpoints != self::endpoints(&before) {
-            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(now);
-            let _ = self.reports.send(Report::Told(Told::Members { endpoints }));
+        let is_news = endpoints(&now) != endpoints(&known.all);
+        if is_news {
+            known.all = Arc::new(now);
         }
+        known.admit();
+        if is_news {
+            self.tell(Told::Members { endpoints: endpoints(&known.admitted) });
+        }
+    }
+
+    /// Asks every endpoint which cluster it is of.
+    pub(super) async fn call_roll(&self) {
+        let all = Arc::clone(&self.known().all);
+        self.hear(&all, &ask_all(&all).await);
+    }
+
+    /// Takes in what the endpoints of a client have said of themselves.
+    pub(super) fn hear(&self, asked: &Client, answers: &[Candidate]) {
+        let answers = endpoints(asked).into_iter().zip(answers);
+        let answers = answers.filter_map(|(endpoint, candidate)| {
+            let status = candidate.status.as_ref().ok()?;
+            let (cluster, member) =
+                (ClusterId(status.header.cluster_id), MemberId(status.header.member_id));
+            Some(Answer { endpoint, cluster, member, has_leader: status.leader != 0 })
+        });
+        let mut known = self.known();
+        let endpoints = known.roster.hear(&answers.collect::<Vec<_>>());
+        known.admit();
+        if !endpoints.is_empty() {
+            self.tell(Told::Strangers { endpoints });
+        }
+    }
+
+    fn tell(&self, told: Told) {
+        let _ = self.reports.send(Report::Told(told));
     }
 }
 

@@ -10,6 +10,7 @@ mod events;
 mod left;
 mod machine;
 mod members;
+mod roster;
 mod state;
 mod tail;
 mod times;
@@ -25,14 +26,15 @@ pub use tail::{Recent, Tail};
 pub use told::{ArchiveStatus, Status, Told};
 pub use witness::Disagreement;
 
-use crate::snapshot::{Strangers, ask_all, strangers};
+use crate::snapshot::{Candidate, Strangers, ask_all_within, strangers};
 use bases::{Bases, Before, Snapshots, Taken};
 use left::{Aside, first_of};
 use members::Members;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment::Auth;
 use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_archive::{Archive, BaseWritten, Comparison, Journal, LogEnd, MemberHash};
-use rekindle_client::{AuthStatus, Client};
+use rekindle_archive::{Archive, BaseWritten, Journal, LogEnd, MemberHash};
+use rekindle_client::Client;
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -132,8 +134,8 @@ enum Report {
     Base { archive: usize, result: Result<Box<BaseWritten>, rekindle_archive::Error> },
     /// Members have said their HashKV, or why none has.
     Hashed(Result<witness::Said, String>),
-    /// Users, roles or whether anybody is asked for a password are not what they were when it was looked last.
-    Auth(AuthStatus),
+    /// Users and roles were looked at.
+    Auth(Auth),
     /// To whoever looks on.
     Told(Told),
 }
@@ -182,19 +184,14 @@ impl Capture {
     /// again.
     pub fn run(self, signals: Signals<'_>, tell: &mut dyn FnMut(Told)) -> Result<Ended, Error> {
         let Self { cluster, archives, spool, journal_max, settings, host, now } = self;
-        let mut here = Here { cluster, spool, journal_max, settings, host, now };
         let runtime = runtime()?;
-        // The timer needs the runtime.
-        let asked = async { tokio::time::timeout(LOOKED_AT_FIRST, ask_all(&here.cluster)).await };
-        if let Ok(all) = unless(signals.stop, &runtime, asked)? {
-            let endpoints = strangers(&here.cluster, &all)?;
-            if !endpoints.is_empty() {
-                here.cluster = Arc::new(here.cluster.without(&endpoints)?);
-                tell(Told::Strangers { endpoints });
-            }
-        }
+        let answers: Arc<[_]> =
+            unless(signals.stop, &runtime, ask_all_within(&cluster, LOOKED_AT_FIRST))?.into();
+        let strangers = strangers(&cluster, &answers)?;
+        let here = Here { cluster, answers, spool, journal_max, settings, host, now };
+        let most = here.cluster.only(|endpoint| !strangers.contains(endpoint))?;
         let followed = left::journals(&here.spool, now()).into_iter().next();
-        let cluster = match (unless(signals.stop, &runtime, here.cluster.header())?, followed) {
+        let cluster = match (unless(signals.stop, &runtime, most.header())?, followed) {
             (Ok(header), _) => ClusterId(header.cluster_id),
             (Err(error), Some((cluster, newest))) if error.is_transient() => {
                 tell(Told::ClusterAway { cause: error.to_string(), until: newest.last });
@@ -228,6 +225,8 @@ impl Drop for Over {
 #[derive(Clone)]
 struct Here {
     cluster: Arc<Client>,
+    /// What its endpoints said at first.
+    answers: Arc<[Candidate]>,
     spool: PathBuf,
     journal_max: u64,
     settings: Settings,
@@ -257,6 +256,7 @@ impl Here {
         let place = Place { cluster, reaches, histories };
         let (mut driver, channels) = self.driver(place, runtime, machine, journal)?;
         driver.aside = aside;
+        driver.watcher.members().hear(&self.cluster, &self.answers);
         unless(signals.stop, &driver.runtime, driver.watcher.members().list())?;
         driver.watcher.look_around(&driver.runtime);
         driver.run(channels, signals, tell)
@@ -286,7 +286,7 @@ impl Here {
         let writer = journal.writer()?;
         let (reports, reported) = mpsc::unbounded_channel();
         let (said, saying) = mpsc::channel(WAITING);
-        let members = Arc::new(Members::of(Arc::clone(&self.cluster), reports.clone()));
+        let members = Arc::new(Members::of(cluster, Arc::clone(&self.cluster), reports.clone()));
         let (is_over, over) = watch::channel(false);
         let current = Current::new(cluster);
         let place = bases::Place {
@@ -582,12 +582,12 @@ impl Driver {
                 }
                 Ok(Some(event))
             }
-            Report::Auth(AuthStatus { enabled, auth_revision }) => {
-                let now = (enabled, auth_revision);
+            Report::Auth(auth) => {
+                let now = (auth.enabled, auth.revision);
                 let before = self.auth.replace(now);
                 let follows = self.journal.newest().is_some();
                 let is_known = bases_know(now, before, self.journal.auth(), follows);
-                Ok((!is_known).then_some(Event::AuthChanged))
+                Ok(Some(Event::Auth { auth, wants_base: !is_known && before != Some(now) }))
             }
             Report::Told(told) => {
                 if let Told::StandingBy { archive, .. } = told
@@ -702,9 +702,7 @@ impl Driver {
                 let (timeline, revision) = (Some(written.facts.timeline), written.facts.last);
                 (place.based, place.current) = (timeline, timeline);
                 place.status.base = Some((revision, written.facts.state));
-                if let Comparison::Agreed { .. } = written.comparison {
-                    place.status.proven = Some(revision);
-                }
+                place.status.proven = written.comparison.is_proof().then_some(revision);
                 (base, moved) = (Some(revision), place.timeline != timeline);
                 if moved {
                     let _ = place.orders.send(Order::OpenAgain);

@@ -14,63 +14,77 @@ pub struct Tail {
     witness: Witness,
     /// Whether each of its changes was a delete, and the value of its record.
     records: Vec<(bool, Vec<u8>)>,
-    /// A member has said that all was said, and not this.
+    /// A member has said that all was said, and not this; or has said something else.
     is_denied: bool,
 }
 
 /// So many revisions are said again when a watch begins anew. Of a cluster that was restored and has come further since then, the
 /// last one alone says little: whoever holds a lock puts and deletes the same key again and again.
 pub(super) const RECENT: usize = 500;
+/// Or as many as have so many bytes: no put is answered while etcd reads them.
+const RECENT_BYTES: usize = 8 << 20;
 
 /// What is known of the last revisions, one after the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recent(VecDeque<(Revision, u64)>);
+pub struct Recent {
+    /// Each with a digest of its records, and their bytes.
+    known: VecDeque<(Revision, (u64, usize))>,
+    bytes: usize,
+}
 
 impl Recent {
     /// Adds the next revision: whether each of its changes was a delete, and the value of its record.
     pub fn add<'a>(&mut self, revision: Revision, records: impl Iterator<Item = (bool, &'a [u8])>) {
-        if self.0.len() >= RECENT {
-            self.0.pop_front();
+        self.push((revision, mark(records)));
+    }
+
+    /// The oldest ones go as long as it is full without them.
+    fn push(&mut self, next @ (_, (_, bytes)): (Revision, (u64, usize))) {
+        self.known.push_back(next);
+        self.bytes += bytes;
+        while let Some(&(_, (_, oldest))) = self.known.front()
+            && (self.known.len() > RECENT || self.bytes - oldest >= RECENT_BYTES)
+        {
+            self.known.pop_front();
+            self.bytes -= oldest;
         }
-        self.0.push_back((revision, mark(records)));
     }
 
     /// As many are known as are ever said again.
     pub(super) fn is_full(&self) -> bool {
-        self.0.len() >= RECENT
+        self.known.len() >= RECENT || self.bytes >= RECENT_BYTES
     }
 
     /// These, behind what came before them.
     pub(super) fn behind(self, mut before: Self) -> Self {
-        before.0.extend(self.0);
-        let more = before.0.len().saturating_sub(RECENT);
-        before.0.drain(..more);
+        self.known.into_iter().for_each(|next| before.push(next));
         before
     }
 
     /// The first one.
     pub(super) fn first(&self) -> Option<Revision> {
-        self.0.front().map(|(revision, _)| *revision)
+        self.known.front().map(|(revision, _)| *revision)
     }
 
     /// Whether a revision is known, and as something else. Of the first, deletes may be missing by now.
     pub(super) fn contradicts(&self, revision: Revision, changes: &[Change<'_>]) -> bool {
-        let at = self.0.binary_search_by_key(&revision, |(known, _)| *known);
-        let known = at.ok().filter(|at| *at > 0).and_then(|at| self.0.get(at));
+        let at = self.known.binary_search_by_key(&revision, |(known, _)| *known);
+        let known = at.ok().filter(|at| *at > 0).and_then(|at| self.known.get(at));
         let values: Vec<_> = changes.iter().map(|it| (it.is_delete, it.value())).collect();
         let records = values.iter().map(|(is_delete, value)| (*is_delete, value.as_slice()));
         known.is_some_and(|(_, known)| *known != mark(records))
     }
 }
 
-fn mark<'a>(records: impl Iterator<Item = (bool, &'a [u8])>) -> u64 {
-    let mut hasher = DefaultHasher::new();
+fn mark<'a>(records: impl Iterator<Item = (bool, &'a [u8])>) -> (u64, usize) {
+    let (mut hasher, mut bytes) = (DefaultHasher::new(), 0);
     for (is_delete, value) in records {
         hasher.write_u8(is_delete.into());
         hasher.write_usize(value.len());
         hasher.write(value);
+        bytes += value.len();
     }
-    hasher.finish()
+    (hasher.finish(), bytes)
 }
 
 /// What the first revision of a watch is.
@@ -122,6 +136,15 @@ impl Tail {
     /// versions of etcd answer before they have said anything: once more it is true. Whether it was said before.
     pub(super) fn deny(&mut self) -> bool {
         std::mem::replace(&mut self.is_denied, true)
+    }
+
+    pub(super) fn is_denied(&self) -> bool {
+        self.is_denied
+    }
+
+    /// A member has said it as it is known.
+    pub(super) fn confirm(&mut self) {
+        self.is_denied = false;
     }
 
     /// Older versions of etcd remove a delete at the very revision of a compaction.
@@ -222,6 +245,16 @@ mod tests {
         assert_eq!(check(other), [false, true, false]);
         assert!(!recent.contradicts(revision(5), &[]), "a delete may be gone");
         assert!(!recent.contradicts(revision(8), &[put(b"new")]));
+    }
+
+    /// Each new watch had etcd read 500 values again, of a megabyte each.
+    #[test]
+    fn fewer_revisions_are_said_again_where_they_are_large() {
+        for (bytes, first) in [(10, 101), (1 << 20, 593), (9 << 20, 600)] {
+            let mut recent = Recent::default();
+            (1..=600).for_each(|number| recent.push((revision(number), (0, bytes))));
+            assert_eq!((recent.first(), recent.is_full()), (Some(revision(first)), true));
+        }
     }
 
     #[test]

@@ -157,6 +157,6 @@ pub struct ArchiveStatus {
     pub stored_bytes: u64,
     /// Its newest base, as far as this host knows, and when that was the cluster's.
     pub base: Option<(Revision, Moment)>,
-    /// The newest revision at which this capture found it equal to a snapshot of the cluster.
+    /// The revision of the last base that this capture made, if that found it equal to the cluster.
     pub proven: Option<Revision>,
 }

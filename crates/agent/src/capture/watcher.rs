@@ -6,6 +6,7 @@ use super::tail::RECENT;
 use super::{Report, Reports, Told, witness};
 use rekindle_archive::Witness;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment::Auth;
 use rekindle_client::{Error, EtcdFault, Header, LeaseKeys, Watch, WatchMessage, WatchRequest};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
 use std::sync::Arc;
@@ -63,14 +64,14 @@ impl Watcher {
             self.turn.fetch_add(1, Ordering::Relaxed);
         }
         let (questions, asked) = mpsc::channel(QUESTIONS);
-        let (members, turn) = (Arc::clone(&self.members), self.turn.load(Ordering::Relaxed));
+        let (members, turn) = (Arc::clone(&self.members), Arc::clone(&self.turn));
         let said_again = i64::try_from(RECENT).unwrap_or_default();
         let beginning = Beginning { turn, from, behind_max: self.behind_max + said_again };
         let mouth = Mouth { watch, said: self.said.clone() };
         let reports = self.reports.clone();
         let task = runtime.spawn(async move {
             let ended = follow(&members, beginning, asked, &mouth).await;
-            let compacted = matches!(ended, Error::WatchCompacted { .. });
+            let compacted = matches!(ended, Ended::Failed(Error::WatchCompacted { .. }));
             if !compacted {
                 let _ = reports.send(Report::Told(Told::WatchFailed { cause: ended.to_string() }));
             }
@@ -105,30 +106,47 @@ impl Watcher {
     pub(super) fn look_around(&self, runtime: &Runtime) {
         let (members, reports) = (Arc::clone(&self.members), self.reports.clone());
         runtime.spawn(async move {
-            let (mut known, mut told) = (None, false);
+            let (mut known, mut answered, mut told) = (None, None, false);
             loop {
+                members.call_roll().await;
                 members.list().await;
                 let client = members.client();
                 // A member that is behind says nothing of that itself.
-                let agreed = client.linearizable_revision().await;
-                let wants_user = agreed.as_ref().err().and_then(Error::etcd_fault);
-                let wants_user =
-                    matches!(wants_user, Some(EtcdFault::UserEmpty | EtcdFault::AuthFailed));
+                let agreed = client.header().await;
+                let is_let_in = agreed.is_ok();
+                let fault = agreed.as_ref().err().and_then(Error::etcd_fault);
+                let wants_user = matches!(
+                    fault,
+                    Some(
+                        EtcdFault::UserEmpty
+                            | EtcdFault::AuthFailed
+                            | EtcdFault::PermissionDenied
+                            | EtcdFault::UserNotFound
+                    )
+                );
                 if !std::mem::replace(&mut told, wants_user) && wants_user {
                     let _ = reports.send(Report::Told(Told::NoUser));
                 }
-                if let Ok(agreed) = agreed {
+                if let Some(Header { revision: agreed, .. }) =
+                    agreed.ok().filter(|it| members.is_own(*it))
+                {
                     let _ =
                         reports.send(Report::Event(Event::Agreed { revision: revision(agreed) }));
                 }
                 // Where it cannot be known, bases come by their schedule.
-                if let Ok(found) = client.auth_status().await {
-                    let now = Some((found.enabled, found.auth_revision));
-                    if std::mem::replace(&mut known, now) != now
-                        && reports.send(Report::Auth(found)).is_err()
-                    {
-                        return;
-                    }
+                let found = client.auth_status().await.ok();
+                let found =
+                    found.map(|it| Auth { enabled: it.enabled, revision: it.auth_revision });
+                answered = found.or(answered);
+                let guess = match answered {
+                    _ if wants_user => Some(shut_out(answered)),
+                    // Of etcd 3.4, which has no such call, a guess must not outlast its reason.
+                    None if is_let_in => known.map(|_| Auth::default()),
+                    _ => None,
+                };
+                known = found.or(guess).or(known);
+                if found.or(guess).is_some_and(|auth| reports.send(Report::Auth(auth)).is_err()) {
+                    return;
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -162,6 +180,12 @@ impl Watcher {
     }
 }
 
+/// What is known of the users of a cluster that lets nobody in any more, by what it has answered last.
+fn shut_out(answered: Option<Auth>) -> Auth {
+    let Auth { enabled, revision } = answered.unwrap_or_default();
+    Auth { enabled: true, revision: revision.saturating_add(enabled.into()) }
+}
+
 /// What a watch speaks with.
 struct Mouth {
     watch: u64,
@@ -177,11 +201,20 @@ impl Mouth {
 
 /// Where a watch is to begin.
 struct Beginning {
-    /// At this member, if that can.
-    turn: usize,
+    /// At this member, if that can; it is set to the one that could.
+    turn: Arc<AtomicUsize>,
     from: From,
     /// At most so many revisions behind.
     behind_max: i64,
+}
+
+/// Why there is no watch.
+#[derive(Debug, thiserror::Error)]
+enum Ended {
+    #[error(transparent)]
+    Failed(#[from] Error),
+    #[error("the member is not of the cluster that is followed")]
+    Stranger,
 }
 
 /// Watches until that fails.
@@ -190,7 +223,7 @@ async fn follow(
     beginning: Beginning,
     mut asked: mpsc::Receiver<()>,
     mouth: &Mouth,
-) -> Error {
+) -> Ended {
     let mut watch = match open(known, beginning, mouth).await {
         Ok(watch) => watch,
         Err(error) => return error,
@@ -204,19 +237,20 @@ async fn follow(
             },
         };
         match message {
+            Ok(_) if !known.is_own(watch.header()) => return Ended::Stranger,
             Ok(None) => {}
             Ok(Some(message)) => mouth.say(said(message)).await,
-            Err(error) => return error,
+            Err(error) => return error.into(),
         }
     }
 }
 
 /// Opens a watch at a member, or at the next one that can. What the cluster's newest revision is, is read
 /// before: where the member is behind, or the cluster went back, that shows.
-async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Watch, Error> {
+async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Watch, Ended> {
     let Beginning { turn, from, behind_max } = beginning;
+    let agreed = agreed(known).await?;
     let client = known.client();
-    let agreed = client.header().await?;
     let newest = revision(agreed.revision);
     let from = match from {
         From::Newest => newest,
@@ -227,26 +261,40 @@ async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Wa
         mouth.say(Said::Began { from, witness: witness(agreed), newest }).await;
         return std::future::pending().await;
     }
-    let members = client.members();
-    let mut failed = Error::NoEndpoints;
+    let (members, first) = (client.members(), turn.load(Ordering::Relaxed));
+    let mut failed = Error::NoEndpoints.into();
     for offset in 0..members.len() {
-        let Some(member) = members.get((turn + offset) % members.len().max(1)) else { continue };
+        let Some(member) = members.get((first + offset) % members.len().max(1)) else { continue };
         match member.watch(WatchRequest::from_revision(from.get())).await {
+            Ok(watch) if watch.header().cluster_id != agreed.cluster_id => failed = Ended::Stranger,
             Ok(watch) => {
                 let header = watch.header();
                 if known.is_suspect(MemberId(header.member_id)) && offset + 1 < members.len() {
                     continue;
                 }
+                turn.store(first + offset, Ordering::Relaxed);
                 let newest = newest.max(revision(header.revision));
                 // A member that lags tells an older term, though the cluster has not gone back.
                 let header = Header { raft_term: header.raft_term.max(agreed.raft_term), ..header };
                 mouth.say(Said::Began { from, witness: witness(header), newest }).await;
                 return Ok(watch);
             }
-            Err(error) => failed = error,
+            Err(error) => failed = error.into(),
         }
     }
     Err(failed)
+}
+
+/// Where the cluster is, by a linearizable read.
+async fn agreed(known: &Members) -> Result<Header, Ended> {
+    let answer = known.client().header().await?;
+    if known.is_own(answer) {
+        return Ok(answer);
+    }
+    // Whether it was restored, or this endpoint alone has changed, the others tell.
+    known.call_roll().await;
+    let answer = known.client().header().await?;
+    known.is_own(answer).then_some(answer).ok_or(Ended::Stranger)
 }
 
 fn said(message: WatchMessage) -> Said {

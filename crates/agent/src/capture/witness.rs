@@ -44,6 +44,7 @@ pub(super) async fn ask(members: &Members, now: fn() -> Moment) -> Result<Said, 
     let mut able: Vec<_> =
         asked.filter_map(|(member, it)| Some((member.clone(), it.status.ok()?))).collect();
     let mut known = BTreeSet::new();
+    able.retain(|(_, status)| members.is_own(status.header));
     able.retain(|(_, status)| !status.is_learner && known.insert(status.header.member_id));
     if able.iter().any(|(_, status)| status.db_size_in_use > IN_USE_MAX) {
         return Err(

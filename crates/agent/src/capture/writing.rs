@@ -2,16 +2,17 @@
 
 use super::events::Event;
 use super::{Current, Histories, Report, Reports, SharedReach, Told, WriterId};
+use crate::priority::give_way;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Cut, Error, Kept, LogEnd, LogView, LogWriter, MemberHash, Merge, Merged, Merging,
-    Signs, StoreFaultKind, Written,
+    Archive, Cut, Error, Kept, LogEnd, LogView, LogWriter, MemberHash, Merge, Merging, Signs,
+    StoreFaultKind, Written,
 };
 use std::fs::File;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,9 @@ const SILENT_FLUSHES: u32 = 3;
 /// How long is waited after a failure, at first and at most.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// All archives come to a large merge at the same moment; there is memory for one.
+static LARGE_MERGE: Mutex<()> = Mutex::new(());
 
 /// What is to be written.
 pub(super) enum Order {
@@ -332,7 +336,7 @@ impl Writing {
                 }
                 Err(left) => return left,
             }
-            merging.go_on(writer);
+            merging.go_on(writer, cut.state);
         }
     }
 
@@ -444,7 +448,7 @@ struct Background {
     merging: Merging,
     /// What the journal had when the archive was opened, until what is left of it was looked for.
     before: Option<LogView>,
-    running: Option<(Merge, JoinHandle<Result<Merged, Error>>)>,
+    running: Option<(Merge, JoinHandle<Result<Written, Error>>)>,
     now: fn() -> Moment,
 }
 
@@ -460,8 +464,8 @@ impl Background {
     }
 
     /// Hears what came of the last one, and begins the next one where it is due. What fails leaves things as
-    /// they are: nothing but the number of objects depends on it.
-    fn go_on(&mut self, writer: &LogWriter) {
+    /// they are: nothing but the number of objects depends on it. The log is written up to `until`.
+    fn go_on(&mut self, writer: &LogWriter, until: Moment) {
         if let Some((merge, thread)) = self.running.take_if(|(_, thread)| thread.is_finished()) {
             let result = thread.join().unwrap_or(Err(Error::Panicked));
             self.merging.done(&merge, result, (self.now)());
@@ -472,11 +476,15 @@ impl Background {
             self.before = Some(log);
         }
         if self.running.is_none()
-            && let Some(merge) = self.merging.due((self.now)())
+            && let Some(merge) = self.merging.due(until)
         {
             let (merger, now, theirs) = (writer.merger(), self.now, merge.clone());
             let thread = std::thread::Builder::new().name("merge".to_owned());
-            let thread = thread.spawn(move || merger.merge(&theirs, now));
+            let thread = thread.spawn(move || {
+                give_way();
+                let _alone = theirs.is_large().then(|| LARGE_MERGE.lock());
+                merger.merge(&theirs, now)
+            });
             self.running = thread.ok().map(|thread| (merge, thread));
         }
     }
@@ -551,7 +559,7 @@ mod tests {
         let writing = writing(Duration::from_secs(1));
         let (orders, ordered) = channel();
         let log = journal.view(timeline, journal.last().unwrap());
-        let beat = cutter.cut(Witness::default(), BEGAN).unwrap();
+        let beat = cutter.cut(Witness::default(), (writing.now)()).unwrap();
         orders.send(Order::MergeOn(log)).unwrap();
         orders.send(Order::Beat(beat)).unwrap();
         drop(orders);

@@ -83,17 +83,23 @@ fn lines(why: &[(Endpoint, String)]) -> String {
 
 /// What every member that a client knows says of itself.
 pub async fn ask_all(client: &Client) -> Vec<Candidate> {
+    ask_all_within(client, Duration::MAX).await
+}
+
+/// The same, where none is waited for longer than this.
+pub async fn ask_all_within(client: &Client, time: Duration) -> Vec<Candidate> {
     // One that does not answer delays no other.
     let ask = |member: &Member| {
         let member = member.clone();
         // Alarms come with it: to ask for them would be a write, through raft.
-        tokio::spawn(async move { member.status().await })
+        tokio::spawn(async move { tokio::time::timeout(time, member.status()).await })
     };
     let asked: Vec<_> = client.members().iter().map(ask).collect();
     let mut answers = Vec::new();
     for answer in asked {
         let status = match answer.await {
-            Ok(status) => status.map_err(|error| error.to_string()),
+            Ok(Err(late)) => Err(late.to_string()),
+            Ok(Ok(status)) => status.map_err(|error| error.to_string()),
             Err(failed) => Err(failed.to_string()),
         };
         answers.push(Candidate { status });

@@ -1,12 +1,10 @@
 //! What a capture makes of a Kubernetes cluster's updates, beside what they are as gzipped JSON.
 
-use crate::{Failure, WITNESS, start};
+use crate::{Failure, Merged, WITNESS, start};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{
-    Archive, Change, Cutter, Journal, LogWriter, Merging, Policy, PruneRequest, plan_prune,
-};
+use rekindle_archive::{Archive, Change, Cutter, LogWriter};
 use rekindle_etcd::KeyValue;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -17,7 +15,6 @@ const FLUSH: i64 = 5_000;
 /// What is one file of JSON.
 const FILE: i64 = 20_000;
 const MINUTE: i64 = 60_000;
-const DAY: i64 = 24 * 60 * MINUTE;
 
 /// Bytes of some updates.
 #[derive(Default)]
@@ -34,9 +31,8 @@ struct Bytes {
 /// A capture, as far as it writes.
 struct Capture {
     cutter: Cutter,
-    journal: Journal,
     writer: LogWriter,
-    merging: Merging,
+    log: Merged,
     bytes: Bytes,
     /// The file of JSON that is being written.
     file: String,
@@ -45,10 +41,9 @@ struct Capture {
 /// Writes the records of files, one a minute, into the log of an empty archive; what they come to there.
 pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result<String, Failure> {
     let (writer, next) = start(archive, 1)?;
-    let journal = Journal::open(spool, 1 << 30, Moment(0))?;
-    let (cutter, merging) = (Cutter::new(next), Merging::default());
+    let (cutter, log) = (Cutter::new(next), Merged::new(spool)?);
     let (bytes, file) = (Bytes::default(), String::new());
-    let mut capture = Capture { cutter, journal, writer, merging, bytes, file };
+    let mut capture = Capture { cutter, writer, log, bytes, file };
     for (minute, path) in (1..).zip(minutes) {
         let records = std::fs::read(path)?;
         let records = split(&records)?;
@@ -61,8 +56,7 @@ pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result
         }
         capture.pass(last, (minute + 1) * MINUTE)?;
     }
-    capture.merge(Moment(i64::MAX / 2))?;
-    let (log, objects) = living(archive, i64::try_from(minutes.len())? * MINUTE)?;
+    let (log, objects) = capture.log.finish(archive, &capture.writer)?;
     let Bytes { updates, flushed, records, json, gzipped } = capture.bytes;
     Ok(format!(
         "{{\"updates\": {updates}, \"recordBytes\": {records}, \"flushedBytes\": {flushed}, \
@@ -89,25 +83,12 @@ impl Capture {
         if passes(FLUSH) && self.cutter.bytes() > 0 {
             let (cut, now) = (self.cutter.cut(WITNESS, Moment(from))?, Moment(to));
             self.bytes.records += cut.logical_bytes;
-            self.journal.add(&cut)?;
-            let written = self.writer.append(&cut, now)?;
-            self.bytes.flushed += written.bytes;
-            let kept = self.journal.newest().ok_or("it was kept")?.clone();
-            self.merging.wrote(kept, written);
-            self.merge(now)?;
+            self.bytes.flushed += self.log.append(&mut self.writer, &cut, now)?;
         }
         if passes(FILE) && !self.file.is_empty() {
             let json = format!("[{}]", std::mem::take(&mut self.file));
             self.bytes.json += json.len() as u64;
             self.bytes.gzipped += gzipped(json)?;
-        }
-        Ok(())
-    }
-
-    fn merge(&mut self, now: Moment) -> Result<(), Failure> {
-        while let Some(merge) = self.merging.due(now) {
-            let merged = self.writer.merger().merge(&merge, || now)?;
-            self.merging.done(&merge, Ok(merged), now);
         }
         Ok(())
     }
@@ -157,17 +138,4 @@ fn gzipped(json: String) -> Result<u64, Failure> {
         true => Ok(packed.len() as u64),
         false => Err("gzip failed".into()),
     }
-}
-
-/// Bytes of the log when what was merged is gone, and objects.
-fn living(archive: &Archive, end: i64) -> Result<(u64, usize), Failure> {
-    for days in 1..=3 {
-        let policy = Policy { log: Some(1000 * DAY), last: 1, ..Policy::default() };
-        let now = Moment(end + days * DAY);
-        let request = PruneRequest { policy, bases_max: 10, grace: 1, now };
-        plan_prune(archive, &request)?.carry_out(archive)?;
-    }
-    let listed = archive.store().list("timelines")?;
-    let segments: Vec<_> = listed.iter().filter(|it| it.name.ends_with(".seg")).collect();
-    Ok((segments.iter().map(|found| found.bytes).sum(), segments.len()))
 }

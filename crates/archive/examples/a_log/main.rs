@@ -1,18 +1,22 @@
 //! Puts a base and a log behind it into an empty archive, as a capture would, to measure with.
 //!
 //! - `a_log DIRECTORY KEYS UPDATES`: of values of 1 KB that do not compress, in segments as large as those that
-//!   a busy capture writes.
+//!   a busy capture writes. With `--merged IDENTITY` behind it they are merged in an encrypted archive, and what they were
+//!   made of is pruned; it prints how many objects are left.
 //! - `a_log DIRECTORY --kubernetes SPOOL FILE...`: of records of Kubernetes, a minute in each file, as
 //!   `crates/client/examples/kubernetes` writes them down. Prints what they come to, as JSON: `updates`, and their
 //!   `recordBytes`; `flushedBytes`, as written every 5 s; `logBytes` and `logObjects`, when that was merged; `jsonBytes` and
 //!   `gzippedBytes` of etcdbrctl's format, 20 s in a file, without its sum.
 
 mod kubernetes;
+mod merged;
 
+use merged::Merged;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, Change, Cutter, LogWriter, Origin, Progress, Store, Witness, prepare_base,
+    Archive, BaseRequest, Change, Cut, Cutter, Identity, LogWriter, Origin, Progress, Store,
+    Witness, prepare_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::{
@@ -47,10 +51,21 @@ fn main() -> Result<(), Failure> {
             Ok(())
         }
         [directory, keys, updates] => {
-            updates_of(&open(directory)?, keys.parse()?, updates.parse()?)
+            let append = |writer: &mut LogWriter, cut: &Cut| Ok(writer.append(cut, cut.state).map(drop)?);
+            updates_of(&open(directory)?, keys.parse()?, updates.parse()?, append).map(drop)
+        }
+        [directory, keys, updates, flag, identity] if flag == "--merged" => {
+            let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
+ let (archive, spool) = (open(directory)?.with_identities(&identities)?, tempfile::tempdir()?);
+            let mut log = Merged::new(spool.path())?;
+            let append = |writer: &mut LogWriter, cut: &Cut| log.append(writer, cut, cut.state).map(drop);
+            let writer = updates_of(&archive, keys.parse()?, updates.parse()?, append)?;
+            let (_, objects) = log.finish(&archive, &writer)?;
+println!("{objects}");
+            Ok(())
         }
         _ => {
-            Err("a_log DIRECTORY KEYS UPDATES, or a_log DIRECTORY --kubernetes SPOOL FILE..."
+            Err("a_log DIRECTORY KEYS UPDATES [--merged IDENTITY], or a_log DIRECTORY --kubernetes SPOOL FILE..."
                 .into())
         }
     }
@@ -74,7 +89,12 @@ fn start(archive: &Archive, keys: i64) -> Result<(LogWriter, Revision), Failure>
 }
 
 /// Keys are updated, one after the other.
-fn updates_of(archive: &Archive, keys: i64, updates: i64) -> Result<(), Failure> {
+fn updates_of(
+    archive: &Archive,
+    keys: i64,
+    updates: i64,
+    mut append: impl FnMut(&mut LogWriter, &Cut) -> Result<(), Failure>,
+) -> Result<LogWriter, Failure> {
     let (mut writer, next) = start(archive, keys)?;
     let mut cutter = Cutter::new(next);
     for number in 0..updates {
@@ -90,10 +110,10 @@ fn updates_of(archive: &Archive, keys: i64, updates: i64) -> Result<(), Failure>
         let at = Moment(2 + number / RATE);
         cutter.add(&[Change { kv, is_delete: false }], at)?;
         if cutter.bytes() >= SEGMENT_BYTES || number + 1 == updates {
-            writer.append(&cutter.cut(WITNESS, at)?, at)?;
+            append(&mut writer, &cutter.cut(WITNESS, at)?)?;
         }
     }
-    Ok(())
+    Ok(writer)
 }
 
 /// A database of keys of one version each.

@@ -280,14 +280,30 @@ fn uncompressed(raw: &[u8]) -> Vec<u8> {
 }
 
 impl Entry {
+    /// Compares the block as stored with its digest.
+    pub(crate) fn check(&self, stored: &[u8]) -> Result<(), FormatFault> {
+        match Domain::Block.digest(&[stored]) == self.digest {
+            true => Ok(()),
+            false => Err(FormatFault::Digest { what: WHAT }),
+        }
+    }
+
+    /// Whether it has any revision from the first to the last of these.
+    pub(crate) fn overlaps(&self, (first, last): (Revision, Revision)) -> bool {
+        self.last.revision >= first && self.first.revision <= last
+    }
+
+    /// It is large enough to show that its records do not compress.
+    pub(crate) fn is_incompressible(&self) -> bool {
+        self.raw >= Packing::QUICK.bytes / 2 && self.stored > self.raw - self.raw / WORTH
+    }
+
     /// The block's records.
     ///
     /// # Errors
     /// Whatever no writer writes.
     pub fn open(&self, stored: &[u8]) -> Result<Records, FormatFault> {
-        if Domain::Block.digest(&[stored]) != self.digest {
-            return Err(FormatFault::Digest { what: WHAT });
-        }
+        self.check(stored)?;
         self.open_unchecked(stored)
     }
 

@@ -20,6 +20,8 @@ pub enum Domain {
     Block,
     /// The index of a run.
     Index,
+    /// The sections of a segment.
+    Sections,
     /// The records of a range of the log.
     Log,
     /// What a timeline's id follows from.
@@ -46,6 +48,7 @@ impl Domain {
             Self::Body => "rekindle 2026 body",
             Self::Block => "rekindle 2026 block",
             Self::Index => "rekindle 2026 index",
+            Self::Sections => "rekindle 2026 sections",
             Self::Log => "rekindle 2026 log",
             Self::Timeline => "rekindle 2026 timeline",
             Self::Table => "rekindle 2026 table",

@@ -24,7 +24,7 @@ use super::cursor::{Cursor, Put};
 use super::digest::{DIGEST, Domain};
 use super::fault::FormatFault;
 use super::header::Facts;
-use rekindle_etcd::RecordKey;
+use rekindle_etcd::{RecordKey, Revision};
 use std::ops::Range;
 
 const WHAT: &str = "the index of a run";
@@ -182,6 +182,36 @@ impl Run {
     /// The blocks in order: where in the content each lies, and what the index says of it.
     pub fn blocks(&self) -> impl ExactSizeIterator<Item = (Range<usize>, &Entry)> {
         self.blocks.iter().map(|(range, entry)| (range.clone(), entry))
+    }
+
+    /// Only the blocks that have any of these revisions: where in the content they lie, and an index of them alone.
+    pub(crate) fn part(&self, revisions: (Revision, Revision)) -> (Range<usize>, Self) {
+        let blocks = || self.blocks().filter(|(_, entry)| entry.overlaps(revisions));
+        let place = blocks().map(|(range, _)| range).reduce(|all, next| all.start..next.end);
+        let Range { start, end } = place.unwrap_or_default();
+        let moved = blocks().map(|(it, entry)| (it.start - start..it.end - start, entry.clone()));
+        (start..end, Self { blocks: moved.collect(), index_digest: self.index_digest })
+    }
+
+    /// Cuts revisions into ranges of which each but the last has blocks of at least so many stored bytes.
+    pub(crate) fn split(
+        &self,
+        (first, last): (Revision, Revision),
+        bytes: usize,
+    ) -> Vec<(Revision, Revision)> {
+        let (mut ranges, mut from, mut stored) = (Vec::new(), first, 0_usize);
+        for (_, entry) in self.blocks().filter(|(_, entry)| entry.overlaps((first, last))) {
+            stored = stored.saturating_add(entry.stored);
+            let end = entry.last.revision;
+            if let Some(next) =
+                end.later(1).filter(|_| stored >= bytes && (from..last).contains(&end))
+            {
+                ranges.push((from, end));
+                (from, stored) = (next, 0);
+            }
+        }
+        ranges.push((from, last));
+        ranges
     }
 
     /// A block as stored, out of the run's content.

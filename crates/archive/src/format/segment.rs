@@ -26,12 +26,20 @@
 //!    one a range, in order
 //!       varint  its first revision, less the last one of the range before (of the first: as it is)
 //!       varint  how many come behind that
+//!
+//! section 10: what whoever followed knew of users at its end
+//!    1       1 where the cluster asked for passwords, else 0
+//!    varint  the revision of its users and roles, at least
+//!
+//! section 8, the last one: for whoever reads the sections without the rest
+//!    32      BLAKE3 of all bytes of the segment before these
 //! ```
 //!
 //! One without a record says that nothing had come: its first revision is the one behind its last, and
 //! its state is of when that was still so.
 
 use super::cursor::{Cursor, Put};
+use super::digest::{DIGEST, Domain};
 use super::fault::FormatFault;
 use super::header::Moment;
 use rekindle_etcd::Revision;
@@ -42,6 +50,10 @@ const TIMES: u64 = 2;
 const LEASES: u64 = 4;
 /// The sort of the section of revisions that nobody saw come.
 const UNSEEN: u64 = 6;
+/// The sort of the section with the digest of all sections.
+const CHECKSUM: u64 = 8;
+/// The sort of the section of authentication.
+const AUTH: u64 = 10;
 
 const WHAT: &str = "a segment";
 
@@ -54,6 +66,17 @@ pub struct Notes {
     pub leases: Vec<LeaseGrant>,
     /// Revisions that were there already when whoever followed was told of them: the first and the last of each range.
     pub unseen: Vec<(Revision, Revision)>,
+    /// What whoever followed knew of users at its end.
+    pub auth: Option<Auth>,
+}
+
+/// All that etcd tells of its users without a snapshot (`Auth/AuthStatus`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Auth {
+    /// It asks for passwords.
+    pub enabled: bool,
+    /// Grows with each change of users and roles; it is at least this.
+    pub revision: u64,
 }
 
 impl Notes {
@@ -167,8 +190,8 @@ impl Times {
 #[must_use]
 pub fn encode(notes: &Notes) -> Vec<u8> {
     let mut out = Vec::new();
-    let others = [!notes.leases.is_empty(), !notes.unseen.is_empty()];
-    out.put_varint(1 + others.into_iter().filter(|is_there| *is_there).count() as u64);
+    let others = [!notes.leases.is_empty(), !notes.unseen.is_empty(), notes.auth.is_some()];
+    out.put_varint(2 + others.into_iter().filter(|is_there| *is_there).count() as u64);
     out.put_varint(TIMES);
     out.put_sized(&encode_times(&notes.times));
     if !notes.leases.is_empty() {
@@ -179,7 +202,26 @@ pub fn encode(notes: &Notes) -> Vec<u8> {
         out.put_varint(UNSEEN);
         out.put_sized(&encode_unseen(&notes.unseen));
     }
+    if let Some(auth) = notes.auth {
+        let mut section = vec![u8::from(auth.enabled)];
+        section.put_varint(auth.revision);
+        out.put_varint(AUTH);
+        out.put_sized(&section);
+    }
+    out.put_varint(CHECKSUM);
+    out.put_varint(DIGEST as u64);
+    let digest = Domain::Sections.digest(&[&out]);
+    out.extend_from_slice(&digest);
     out
+}
+
+/// Reads all that stands before a segment's run, without the rest. None where that is damaged, or has no digest: only that of
+/// the whole body tells which.
+#[must_use]
+pub fn parse_sections(sections: &[u8]) -> Option<Notes> {
+    let (before, digest) = sections.split_last_chunk::<DIGEST>()?;
+    let is_whole = Domain::Sections.digest(&[before]) == *digest;
+    is_whole.then(|| parse(sections).ok())?.map(|(notes, _)| notes)
 }
 
 fn encode_leases(leases: &[LeaseGrant]) -> Vec<u8> {
@@ -230,11 +272,25 @@ pub fn parse(content: &[u8]) -> Result<(Notes, &[u8]), FormatFault> {
             TIMES => notes.times = parse_times(section)?,
             LEASES => notes.leases = parse_leases(section)?,
             UNSEEN => notes.unseen = parse_unseen(section)?,
+            AUTH => notes.auth = Some(parse_auth(section)?),
             unknown if unknown % 2 == 0 => {}
             _ => return Err(FormatFault::NotYet { what: "a segment with more than records" }),
         }
     }
     Ok((notes, cursor.rest()))
+}
+
+fn parse_auth(section: &[u8]) -> Result<Auth, FormatFault> {
+    let mut cursor = Cursor::new(section, "the authentication of a segment");
+    let auth = Auth { enabled: parse_flag(&mut cursor)?, revision: cursor.varint()? };
+    cursor.end().map(|()| auth)
+}
+
+fn parse_flag(cursor: &mut Cursor<'_>) -> Result<bool, FormatFault> {
+    match cursor.array()? {
+        [flag @ (0 | 1)] => Ok(flag == 1),
+        _ => Err(cursor.senseless()),
+    }
 }
 
 fn parse_leases(section: &[u8]) -> Result<Vec<LeaseGrant>, FormatFault> {
@@ -265,10 +321,7 @@ fn parse_unseen(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatFault
 
 fn parse_times(section: &[u8]) -> Result<Times, FormatFault> {
     let mut cursor = Cursor::new(section, "the times of a segment");
-    let reckoned = match cursor.array()? {
-        [flag @ (0 | 1)] => flag == 1,
-        _ => return Err(cursor.senseless()),
-    };
+    let reckoned = parse_flag(&mut cursor)?;
     let mut marks: Vec<(Revision, Moment)> = Vec::new();
     let mut before = Revision::default();
     for number in 0..cursor.varint()? {
@@ -298,6 +351,7 @@ mod tests {
             times: some_times(),
             leases: vec![lease(-7, 60), lease(i64::MAX, u64::MAX)],
             unseen: vec![range(5, 5), range(7, 900), range(902, i64::MAX)],
+            auth: Some(Auth { enabled: true, revision: 300 }),
         }
     }
 
@@ -308,6 +362,17 @@ mod tests {
         for notes in [some_notes(), unseen, timed, Notes::default()] {
             let content = [&encode(&notes)[..], b"run"].concat();
             assert_eq!(parse(&content).unwrap(), (notes, &b"run"[..]));
+        }
+    }
+
+    #[test]
+    fn sections_by_themselves_show_any_changed_byte() {
+        let sections = encode(&some_notes());
+        assert_eq!(parse_sections(&sections), Some(some_notes()));
+        for at in 0..sections.len() {
+            let mut changed = sections.clone();
+            changed[at] ^= 2;
+            assert_eq!(parse_sections(&changed), None, "byte {at}");
         }
     }
 

@@ -20,7 +20,7 @@ pub(crate) use public::{ArchiveKeys, KNOWN, Public, later_generations};
 pub use rekey::{RekeyFault, RekeyPlan, RekeyRequest};
 pub(crate) use rekey::{execute, plan};
 pub use seal::{Identity, KeyFault, Recipient, open_sealed};
-pub(crate) use seal::{Unopened, seal, unseal_body};
+pub(crate) use seal::{SealedBody, Unopened, seal_in_place, unseal_body};
 pub use secrets::Closed;
 pub(crate) use secrets::{Secret, Secrets, check_key_object, create_key_object};
 pub use sign::{Signer, SigningKey};

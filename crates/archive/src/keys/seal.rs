@@ -3,23 +3,22 @@
 //!
 //! What may never happen here: a secret in an error or in `{:?}`.
 
-use super::stream::{Changed, FILE_KEY, NONCE, PayloadKey};
+use super::stream::{Changed, FILE_KEY, NONCE, PIECE, PayloadKey, TAG};
 use age::secrecy::ExposeSecret;
 
 use age_core::format::{FileKey, Stanza};
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt;
 use std::io::{BufRead, Read};
 use std::iter;
+use std::ops::Range;
 use std::str::FromStr;
-use zeroize::Zeroizing;
+use zeroize::{Zeroize, Zeroizing};
 
 /// What age adds to a body at most, but for 16 bytes in each 64 KiB: its header and a nonce.
 const OVERHEAD: usize = 1024;
-/// Bytes of the pieces that age seals one by one.
-const PIECE: usize = 64 << 10;
 
 /// Why text is no key of the sort that was wanted. The text itself is not repeated: it may be a secret
 /// in the wrong place.
@@ -252,15 +251,31 @@ pub(crate) fn seal(
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
     let len: usize = parts.iter().map(|part| part.len()).sum();
-    out.reserve_exact(len + len / PIECE * 16 + recipients.len() * 128 + OVERHEAD);
+    // A buffer that grows would leave what is not sealed yet behind in the one before.
+    out.reserve_exact(len + len / PIECE * TAG + recipients.len() * 128 + OVERHEAD);
+    let start = out.len();
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+    seal_in_place(recipients, out, start).inspect_err(|_| out.zeroize())
+}
+
+/// Seals all bytes from `start` on to all recipients, where they lie.
+///
+/// # Errors
+/// As [`seal`].
+pub(crate) fn seal_in_place(
+    recipients: &[Recipient],
+    bytes: &mut Vec<u8>,
+    start: usize,
+) -> Result<(), String> {
     let joint = Joint::new(recipients);
     let to = (!recipients.is_empty()).then_some(&joint as &dyn age::Recipient);
     let encryptor = age::Encryptor::with_recipients(to.into_iter());
     let encryptor = encryptor.map_err(|error| error.to_string())?;
     // Head and nonce are written at once, and nothing else before something is to be sealed.
-    drop(encryptor.wrap_output(&mut *out).map_err(|error| error.to_string())?);
-    let key = joint.payload_key(out.last_chunk());
-    let sealed = key.ok_or(Changed).and_then(|key| key.seal(parts, out));
+    let mut head = Vec::new();
+    drop(encryptor.wrap_output(&mut head).map_err(|error| error.to_string())?);
+    let key = joint.payload_key(head.last_chunk());
+    let sealed = key.ok_or(Changed).and_then(|key| key.seal(&head, bytes, start));
     sealed.map_err(|Changed| "the cipher failed".to_owned())
 }
 
@@ -292,6 +307,47 @@ pub(crate) fn unseal_body(identity: &Identity, sealed: Bytes) -> Result<Bytes, U
             key.open(payload, &mut opened).map_err(changed)?;
             Ok(opened.into())
         }
+    }
+}
+
+/// Opens ranges of a sealed body without the rest: each piece has a tag of its own, which binds its place and whether it
+/// is the last (age-encryption.org/v1, "Payload").
+pub(crate) struct SealedBody {
+    key: PayloadKey,
+    /// Where in the body its pieces lie.
+    payload: Range<usize>,
+}
+
+impl SealedBody {
+    /// Out of the first bytes of a body that has `len`.
+    pub(crate) fn of(identity: &Identity, start: &[u8], len: usize) -> Result<Self, Unopened> {
+        let (key, head) = payload_key(std::slice::from_ref(identity), start)?;
+        Ok(Self { key, payload: head..len })
+    }
+
+    /// Bytes of what was sealed.
+    pub(crate) fn len(&self) -> usize {
+        self.payload.len().saturating_sub(self.pieces() * TAG)
+    }
+
+    /// Where in the body the pieces lie that hold a range of what was sealed.
+    pub(crate) fn place_of(&self, range: &Range<usize>) -> Range<usize> {
+        let at = |piece: usize| self.payload.end.min(self.payload.start + piece * (PIECE + TAG));
+        at(range.start / PIECE)..at(range.end.div_ceil(PIECE))
+    }
+
+    /// That range, out of those pieces.
+    pub(crate) fn open(&self, range: &Range<usize>, pieces: Bytes) -> Result<Bytes, Unopened> {
+        let (mut bytes, skip) = (BytesMut::from(pieces), range.start % PIECE);
+        let opened = self.key.open_part(range.start / PIECE..self.pieces(), &mut bytes);
+        match opened.map_err(changed)? >= skip + range.len() {
+            true => Ok(bytes.freeze().slice(skip..skip + range.len())),
+            false => Err(changed(Changed)),
+        }
+    }
+
+    fn pieces(&self) -> usize {
+        self.payload.len().div_ceil(PIECE + TAG)
     }
 }
 
@@ -426,5 +482,26 @@ mod tests {
         check("AGE-PLUGIN-YUBIKEY-1QQQ\n", KeyFault::Plugin);
         check(&one.public().to_string(), KeyFault::IsPublic);
         check("\nnonsense\n", KeyFault::Line { line: 2 });
+    }
+
+    #[test]
+    fn any_range_of_a_body_opens_by_itself_and_in_its_own_place_only() {
+        let identity = Identity::generate();
+        for len in [3 * PIECE, 3 * PIECE + 9] {
+            let (plain, mut sealed) = (rekindle_testkit::content::noise(1, len), Vec::new());
+            seal(&[identity.public()], &[&plain], &mut sealed).unwrap();
+            let body = SealedBody::of(&identity, &sealed[..OVERHEAD], sealed.len()).unwrap();
+            assert_eq!(body.len(), len);
+            let pieces = |range| Bytes::copy_from_slice(&sealed[body.place_of(&range)]);
+            let borders = [0, 1, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, len - 1, len];
+            let ranges = borders.into_iter().flat_map(|start| borders.map(|end| start..end));
+            for range in ranges.filter(|range| !range.is_empty()) {
+                assert!(body.open(&range, pieces(range.clone())).unwrap() == plain[range]);
+            }
+            body.open(&(0..9), pieces(PIECE..PIECE + 9)).expect_err("another piece");
+            body.open(&(0..PIECE + 1), pieces(0..9)).expect_err("too few pieces");
+            let cut = SealedBody::of(&identity, &sealed, body.place_of(&(0..9)).end).unwrap();
+            cut.open(&(0..9), pieces(0..9)).expect_err("it is not the last");
+        }
     }
 }

@@ -13,9 +13,9 @@ use std::ops::Range;
 use std::thread;
 
 /// Bytes of a piece.
-const PIECE: usize = 64 << 10;
+pub(super) const PIECE: usize = 64 << 10;
 /// Bytes of its tag, which stands behind it.
-const TAG: usize = 16;
+pub(super) const TAG: usize = 16;
 /// Bytes of a key that age makes for each file.
 pub(super) const FILE_KEY: usize = 16;
 /// Bytes of the nonce that a payload begins with.
@@ -39,34 +39,27 @@ impl PayloadKey {
         Ok(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
-    /// Puts the parts, one behind the other and sealed, behind `out`.
-    pub(super) fn seal(&self, parts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), Changed> {
-        let (mut number, mut start) = (0, out.len());
-        for part in parts {
-            let mut part = *part;
-            while !part.is_empty() {
-                if out.len() - start == PIECE {
-                    self.seal_piece(number, false, out, start)?;
-                    (number, start) = (number + 1, out.len());
-                }
-                let (now, later) = part.split_at(part.len().min(PIECE - (out.len() - start)));
-                out.extend_from_slice(now);
-                part = later;
-            }
-        }
-        self.seal_piece(number, true, out, start)
-    }
-
-    fn seal_piece(
+    /// Seals all bytes from `start` on where they lie, and puts `head` before them.
+    pub(super) fn seal(
         &self,
-        number: usize,
-        last: bool,
-        out: &mut Vec<u8>,
+        head: &[u8],
+        bytes: &mut Vec<u8>,
         start: usize,
     ) -> Result<(), Changed> {
-        let piece = out.get_mut(start..).unwrap_or_default();
-        let tag = self.0.seal_in_place_separate_tag(nonce(number, last), Aad::empty(), piece);
-        out.extend_from_slice(tag.map_err(|_| Changed)?.as_ref());
+        let end = bytes.len();
+        let pieces = end.checked_sub(start).ok_or(Changed)?.div_ceil(PIECE).max(1);
+        bytes.resize(end + head.len() + pieces * TAG, 0);
+        // The last one first: each moves back by the tags before it, over what has moved already.
+        for number in (0..pieces).rev() {
+            let from = start + number * PIECE;
+            let (len, to) = (PIECE.min(end - from), from + head.len() + number * TAG);
+            bytes.copy_within(from..from + len, to);
+            let (piece, room) = bytes.get_mut(to..to + len + TAG).ok_or(Changed)?.split_at_mut(len);
+            let nonce = nonce(number, number + 1 == pieces);
+            let tag = self.0.seal_in_place_separate_tag(nonce, Aad::empty(), piece);
+            room.copy_from_slice(tag.map_err(|_| Changed)?.as_ref());
+        }
+        bytes.get_mut(start..start + head.len()).ok_or(Changed)?.copy_from_slice(head);
         Ok(())
     }
 
@@ -99,11 +92,20 @@ impl PayloadKey {
 
     /// Opens what was sealed where it lies, and tells how many bytes of it are what was sealed.
     pub(super) fn open_in_place(&self, sealed: &mut [u8]) -> Result<usize, Changed> {
-        let pieces = sealed.len().div_ceil(PIECE + TAG);
+        self.open_part(0..sealed.len().div_ceil(PIECE + TAG), sealed)
+    }
+
+    /// The same of whole pieces from the first of `numbers` on, of a payload that ends where those end.
+    pub(super) fn open_part(
+        &self,
+        numbers: Range<usize>,
+        sealed: &mut [u8],
+    ) -> Result<usize, Changed> {
+        let (pieces, here) = (numbers.end, sealed.len().div_ceil(PIECE + TAG));
         let (mut rest, mut opened) = (sealed, 0);
-        for number in 0..pieces {
+        for (before, number) in numbers.take(here).enumerate() {
             // What stands before it are the tags of those before.
-            let gap = number * TAG;
+            let gap = before * TAG;
             let end = rest.len().min(gap + PIECE + TAG);
             let piece = rest.get_mut(..end).unwrap_or_default();
             let (piece, tag) = piece.split_last_chunk_mut::<TAG>().ok_or(Changed)?;
@@ -169,9 +171,10 @@ mod tests {
         let many = PIECES_A_THREAD * THREADS_MAX * PIECE;
         for len in [1, 2, PIECE - 1, PIECE, PIECE + 1, 5 * PIECE, many, many + PIECE + 7] {
             let bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
-            let (one, other) = bytes.split_at(len / 3);
-            let mut sealed = Vec::new();
-            a_key().seal(&[one, &[], other], &mut sealed).unwrap();
+            let mut all = [b"before", &bytes[..]].concat();
+            a_key().seal(b", head", &mut all, 6).unwrap();
+            let sealed = all.split_off(12);
+            assert_eq!(all, b"before, head");
             assert_eq!(sealed.len(), len + len.div_ceil(PIECE) * TAG);
             assert!(opened(&sealed).unwrap() == bytes, "{len}");
         }
@@ -180,8 +183,8 @@ mod tests {
     #[test]
     fn pieces_that_were_moved_cut_or_added_are_noticed() {
         let len = (PIECES_A_THREAD * 2 + 3) * PIECE + 100;
-        let mut sealed = Vec::new();
-        a_key().seal(&[&vec![9; len]], &mut sealed).unwrap();
+        let mut sealed = vec![9; len];
+        a_key().seal(&[], &mut sealed, 0).unwrap();
         let refused = |bytes: &[u8], what: &str| assert_eq!(opened(bytes), Err(Changed), "{what}");
         for number in 0..sealed.len() / (PIECE + TAG) {
             let at = number * (PIECE + TAG);
@@ -199,7 +202,7 @@ mod tests {
         refused(&[&sealed[..], &[0; TAG]].concat(), "longer by a tag");
         refused(&[], "nothing");
         let mut empty = Vec::new();
-        a_key().seal(&[], &mut empty).unwrap();
+        a_key().seal(&[], &mut empty, 0).unwrap();
         refused(&empty, "empty");
     }
 }

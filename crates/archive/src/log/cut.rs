@@ -5,7 +5,7 @@ use crate::format::FormatFault;
 use crate::format::block::{self, Packing};
 use crate::format::header::Moment;
 use crate::format::run;
-use crate::format::segment::{self, LeaseGrant, Notes, Times};
+use crate::format::segment::{self, Auth, LeaseGrant, Notes, Times};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 
 /// Revisions that came within so many milliseconds have one time, as they are written and in what was
@@ -83,6 +83,7 @@ pub struct Cutter {
     packing: Packing,
     leases: Vec<LeaseGrant>,
     unseen: Vec<(Revision, Revision)>,
+    auth: Option<Auth>,
 }
 
 impl Cutter {
@@ -101,12 +102,14 @@ impl Cutter {
             packing: Packing::QUICK,
             leases: Vec::new(),
             unseen: Vec::new(),
+            auth: None,
         }
     }
 
-    /// One that puts cuts together.
-    pub(super) fn merging(next: Revision) -> Self {
-        Self { mark_every: MARK_EVERY_MERGED, packing: Packing::DENSE, ..Self::new(next) }
+    /// One that puts cuts together, with room for so many bytes.
+    pub(super) fn merging(next: Revision, bytes: usize) -> Self {
+        let run = run::Builder::with_memory(Vec::with_capacity(bytes));
+        Self { run, mark_every: MARK_EVERY_MERGED, packing: Packing::DENSE, ..Self::new(next) }
     }
 
     /// The revision that it waits for.
@@ -125,11 +128,6 @@ impl Cutter {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.run.bytes() + self.block.bytes()
-    }
-
-    /// Bytes of the blocks that are closed.
-    pub(super) fn closed_bytes(&self) -> usize {
-        self.run.bytes()
     }
 
     /// Adds the revision that it waits for: all changes of a transaction, in their order.
@@ -172,6 +170,12 @@ impl Cutter {
         let (notes, content) = segment::parse(&cut.content).map_err(failed)?;
         let run = run::Run::parse_index(content).map_err(failed)?;
         for (range, entry) in run.blocks() {
+            if entry.is_incompressible() && entry.first.revision == self.next {
+                self.close_block()?;
+                self.run.add(run::Run::stored(content, &range).map_err(failed)?, entry.clone());
+                self.next = entry.last.revision.later(1).ok_or(Error::Panicked)?;
+                continue;
+            }
             let mut records = run::Run::open(content, &range, entry).map_err(failed)?;
             let mut revision: Vec<(RecordKey, Vec<u8>)> = Vec::new();
             while let Some(key) = records.advance() {
@@ -188,6 +192,7 @@ impl Cutter {
         }
         self.latest = self.latest.max(Some(cut.state));
         self.leases.extend(notes.leases);
+        self.auth = notes.auth.or(self.auth);
         notes.unseen.into_iter().for_each(|range| self.add_unseen(range));
         match cut.last.later(1) == Some(self.next) {
             true => Ok(()),
@@ -225,13 +230,19 @@ impl Cutter {
         self.leases.push(lease);
     }
 
+    /// What the next cut says of users.
+    pub fn with_auth(&mut self, auth: Option<Auth>) -> &mut Self {
+        self.auth = auth;
+        self
+    }
+
     /// What has come since the last cut. Where nothing has, that this was so at `at`.
     ///
     /// # Errors
     /// There is no memory for compression.
     pub fn cut(&mut self, witness: Witness, at: Moment) -> Result<Cut, Error> {
         self.close_block()?;
-        let Self { mark_every, packing, .. } = *self;
+        let Self { mark_every, packing, auth, .. } = *self;
         let next = Self { mark_every, packing, ..Self::new(self.next) };
         let Self { first, next: end, run, mut times, unmarked, latest, leases, unseen, .. } =
             std::mem::replace(self, next);
@@ -243,9 +254,9 @@ impl Cutter {
                 (records + entry.records, raw + entry.raw as u64)
             });
         let told = leases.len() as u64;
-        let notes = Notes { times: Times { reckoned: false, marks: times }, leases, unseen };
-        let mut content = segment::encode(&notes);
-        content.extend_from_slice(&run.finish().0);
+        let notes = Notes { times: Times { reckoned: false, marks: times }, leases, unseen, auth };
+        let (mut content, _) = run.finish();
+        content.splice(..0, segment::encode(&notes));
         Ok(Cut { first, last, records, logical_bytes, leases: told, state, witness, content })
     }
 
@@ -346,7 +357,7 @@ mod tests {
     #[test]
     fn merging_moves_no_time_by_more_than_marks_are_apart() {
         let came = [0, 37, 66, 90, 20_000, 20_050, 20_120, 20_500].map(|at| Moment(1_000 + at));
-        let mut merging = Cutter::merging(revision(7));
+        let mut merging = Cutter::merging(revision(7), 0);
         for (at, number) in came.iter().zip(7..) {
             let mut cutter = Cutter::new(revision(number));
             cutter.add(&[put(b"a")], *at).unwrap();
@@ -401,7 +412,7 @@ mod tests {
                 cuts.push(cutter.cut(Witness::default(), Moment(number)).unwrap());
             }
         }
-        let mut merged = Cutter::merging(revision(7));
+        let mut merged = Cutter::merging(revision(7), 0);
         cuts.iter().for_each(|cut| merged.add_cut(cut).unwrap());
         let merged = merged.cut(Witness::default(), Moment(0)).unwrap();
         let notes = segment::parse(&merged.content).unwrap().0;

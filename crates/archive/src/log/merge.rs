@@ -1,4 +1,5 @@
-//! Merging: what was written every few seconds becomes one segment for five minutes, an hour, a day.
+//! Merging: what was written every few seconds becomes one segment for five minutes, an hour, a day, as
+//! [`crate::plan::merge`] says.
 //!
 //! It is put together from the journal, so a host that cannot open the archive can do it. The segments that
 //! it was merged of stay until a prune finds that they say nothing that the merged one does not.
@@ -6,20 +7,21 @@
 //! What may never happen here: segments of two turns in one; what the journal has in the place of what another
 //! host has written; a merged one taken back that is all there is.
 
-use super::cut::{Cutter, Witness};
+use super::cut::{Cut, Cutter, Witness};
 use super::journal::{Kept, LogView};
 use super::writer::{Turn, Written};
 use crate::error::Error;
 use crate::format::header::{Facts, Moment};
+use crate::index::is_large;
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
+use crate::plan::merge;
 use rekindle_etcd::Revision;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// What a merged segment of each level is of, in milliseconds, from level 1 on.
-const SPANS: [i64; 3] = [5 * 60_000, 60 * 60_000, 24 * 60 * 60_000];
-/// The most bytes of a merged segment, about: a restore holds a few of them in memory.
-const MERGED_MAX: u64 = 12 << 20;
+/// Memory of a merged segment beside that of what it is made of: it must not have to grow when it is sealed.
+const MARGIN: usize = 1 << 20;
 /// After a failure of the store, so many milliseconds nothing is tried.
 const PATIENCE: i64 = 60_000;
 
@@ -29,74 +31,85 @@ pub struct Merging {
     stretches: Vec<Stretch>,
     /// Nothing before this.
     not_before: Option<Moment>,
+    is_signed: bool,
 }
 
 /// A part of the log that is one segment.
 #[derive(Clone, Debug)]
 struct Stretch {
-    /// In which turn it was written.
-    epoch: Epoch,
-    /// How often it was merged, or was found to be not worth it.
-    level: u8,
+    /// Its level says how often it was merged, or had nothing to be merged with.
+    segment: SegmentEntry,
+    /// When its last revision came.
+    at: Moment,
     /// What it is in the journal.
     kept: Vec<Kept>,
-    /// The segment's name, and its bytes.
-    name: String,
-    bytes: u64,
 }
 
 impl Stretch {
-    /// One that was listed, if the journal has just that.
-    fn listed(segment: &SegmentEntry, log: &LogView) -> Option<Self> {
-        let SegmentEntry { name, bytes, level, epoch, first, last } = segment;
-        let kept = log.pieces(*first, *last).to_vec();
-        let is_on_disk = kept.iter().all(|kept| !kept.is_in_memory());
-        let is_open = usize::from(*level) < SPANS.len() && !kept.is_empty() && is_on_disk;
-        is_open.then(|| Self {
-            epoch: *epoch,
-            level: *level,
-            kept,
-            name: name.clone(),
-            bytes: *bytes,
-        })
+    /// None where the journal has nothing of it, or has it in memory: it would stay there for a day.
+    fn of(segment: SegmentEntry, kept: Vec<Kept>) -> Option<Self> {
+        let at = kept.last()?.state;
+        kept.iter().all(|kept| !kept.is_in_memory()).then_some(Self { segment, at, kept })
     }
 
-    fn first(&self) -> Option<Revision> {
-        self.kept.first().map(|kept| kept.first)
-    }
-
-    fn last(&self) -> Option<Revision> {
-        self.kept.last().map(|kept| kept.last)
-    }
-
-    /// Which span of a level it belongs to.
-    fn span(&self, length: i64) -> Option<i64> {
-        self.kept.last().map(|kept| kept.state.0.div_euclid(length))
+    fn written(written: &Written, kept: Vec<Kept>) -> Option<Self> {
+        Self::of(SegmentEntry::named(&written.name, written.bytes)?, kept)
     }
 }
 
-/// Segments that become one, or fewer.
+/// Segments that become one.
 #[derive(Clone, Debug)]
 pub struct Merge {
     epoch: Epoch,
     level: u8,
     first: Revision,
     last: Revision,
-    /// What each of the segments is in the journal, and its bytes.
-    parts: Vec<(Vec<Kept>, u64)>,
-    /// Names of the segments.
+    /// Bytes of them all.
+    bytes: u64,
+    /// What each of them is in the journal.
+    parts: Vec<Vec<Kept>>,
+    /// Their names.
     names: Vec<String>,
+}
+
+impl Merge {
+    /// Whether it takes tens of megabytes of memory.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        is_large(self.bytes)
+    }
+
+    /// None of one alone.
+    fn of(group: &[Stretch]) -> Option<Self> {
+        let [Stretch { segment: first, .. }, .., Stretch { segment: last, .. }] = group else {
+            return None;
+        };
+        Some(Self {
+            epoch: first.epoch,
+            level: first.level + 1,
+            first: first.first,
+            last: last.last,
+            bytes: group.iter().map(|stretch| stretch.segment.bytes).sum(),
+            parts: group.iter().map(|stretch| stretch.kept.clone()).collect(),
+            names: group.iter().map(|stretch| stretch.segment.name.clone()).collect(),
+        })
+    }
+
+    /// What they come to, out of the journal.
+    fn cut(&self) -> Result<Cut, Error> {
+        let room = usize::try_from(self.bytes).unwrap_or_default() + MARGIN;
+        let mut cutter = Cutter::merging(self.first, room);
+        self.parts.iter().flatten().try_for_each(|kept| cutter.add_cut(&kept.read()?))?;
+        let last = self.parts.iter().flatten().next_back().ok_or(Error::Panicked)?;
+        cutter.cut(last.witness, last.state)
+    }
 }
 
 impl Merging {
     /// A piece of the journal is written.
-    pub fn wrote(&mut self, kept: Kept, Written { name, epoch, .. }: Written) {
-        if kept.is_in_memory() {
-            // It would stay there for a day.
-            return;
-        }
-        let bytes = kept.bytes;
-        self.stretches.push(Stretch { epoch, level: 0, kept: vec![kept], name, bytes });
+    pub fn wrote(&mut self, kept: Kept, written: Written) {
+        self.is_signed = written.is_signed;
+        self.stretches.extend(Stretch::written(&written, vec![kept]));
     }
 
     /// Finds what earlier turns have left to be merged, as far as the journal has it: whoever begins anew knows
@@ -105,107 +118,50 @@ impl Merging {
     /// # Errors
     /// [`Error::Store`].
     pub fn find_left(&mut self, Merger { turn }: &Merger, log: &LogView) -> Result<(), Error> {
+        self.is_signed = turn.is_signed();
         let living = turn.living()?;
         let merged: BTreeSet<_> = superseded(&living).into_iter().map(|it| &it.0.name).collect();
         let is_left = |it: &&SegmentEntry| it.epoch < turn.epoch && !merged.contains(&it.name);
         let left = living.iter().filter(is_left);
-        let mut left: Vec<_> = left.filter_map(|it| Stretch::listed(it, log)).collect();
-        left.sort_by_key(|stretch| (stretch.epoch, stretch.first()));
+        let stretch =
+            |it: &SegmentEntry| Stretch::of(it.clone(), log.pieces(it.first, it.last).to_vec());
+        let mut left: Vec<_> = left.filter_map(stretch).collect();
+        left.sort_by_key(|stretch| (stretch.segment.epoch, stretch.segment.first));
         self.stretches.splice(0..0, left);
         Ok(())
     }
 
-    /// What is to be merged now: all of a time that is over, if that makes fewer objects.
-    pub fn due(&mut self, now: Moment) -> Option<Merge> {
-        if self.not_before.is_some_and(|moment| now < moment) {
+    /// What is to be merged now that all is written which came before `until`. That is not the time of day while an archive
+    /// catches up: each piece would be all there is of a time that is over.
+    pub fn due(&mut self, until: Moment) -> Option<Merge> {
+        if self.not_before.is_some_and(|moment| until < moment) {
             return None;
         }
-        for (level, length) in (1..).zip(SPANS) {
-            let current = now.0.div_euclid(length);
-            let mut at = 0;
-            while let Some(stretch) = self.stretches.get(at) {
-                let (span, count) = (stretch.span(length), self.group(at, level, length));
-                if count == 0 || span.is_none_or(|span| span >= current) {
-                    at += count.max(1);
-                    continue;
-                }
-                let group = self.stretches.get(at..at + count).unwrap_or_default();
-                if let Some(merge) = merge_of(group, level) {
-                    return Some(merge);
-                }
-                let group = self.stretches.iter_mut().skip(at).take(count);
-                group.for_each(|stretch| stretch.level = level);
-                at += count;
+        loop {
+            self.stretches.retain(|stretch| stretch.segment.level < merge::LAST);
+            let log: Vec<_> = self.stretches.iter().map(|it| (&it.segment, it.at)).collect();
+            let places = merge::next(&log, until, self.is_signed)?;
+            match self.stretches.get_mut(places)? {
+                [alone] => alone.segment.level += 1,
+                group => return Merge::of(group),
             }
-        }
-        // What nothing comes of any more is forgotten.
-        self.stretches.retain(|stretch| usize::from(stretch.level) < SPANS.len());
-        None
-    }
-
-    /// So many from this place on are of one span, go on from each other, and are still to be merged so often.
-    fn group(&self, at: usize, level: u8, length: i64) -> usize {
-        let behind = self.stretches.get(at..).unwrap_or_default();
-        let goes_on = |(before, it): (&Stretch, &Stretch)| {
-            before.epoch == it.epoch
-                && before.last().and_then(|last| last.later(1)) == it.first()
-                && before.span(length) == it.span(length)
-                && it.level < level
-        };
-        match behind.first().is_some_and(|first| first.level < level) {
-            true => {
-                1 + behind.iter().zip(behind.iter().skip(1)).take_while(|it| goes_on(*it)).count()
-            }
-            false => 0,
         }
     }
 
     /// What became of it. Where the journal has it no more, or some of it was erased, it stays as it is; where
     /// the store has failed, it is tried again later.
-    pub fn done(&mut self, merge: &Merge, result: Result<Merged, Error>, now: Moment) {
-        let is_of = |stretch: &Stretch| {
-            stretch.epoch == merge.epoch
-                && stretch.first() >= Some(merge.first)
-                && stretch.last() <= Some(merge.last)
-        };
+    pub fn done(&mut self, merge: &Merge, result: Result<Written, Error>, now: Moment) {
+        let is_of = |stretch: &Stretch| merge.names.contains(&stretch.segment.name);
         let Some(at) = self.stretches.iter().position(is_of) else { return };
-        match result {
-            Ok(Merged(merged)) => {
-                self.stretches.retain(|stretch| !is_of(stretch));
-                self.stretches.splice(at..at, merged);
-            }
-            Err(Error::Store(_)) => self.not_before = Some(Moment(now.0.saturating_add(PATIENCE))),
-            Err(_) => {
-                let group = self.stretches.iter_mut().filter(|stretch| is_of(stretch));
-                group.for_each(|stretch| stretch.level = merge.level);
-            }
+        if let Err(Error::Store(_)) = result {
+            self.not_before = Some(Moment(now.0.saturating_add(PATIENCE)));
+            return;
         }
-    }
-}
-
-fn merge_of(group: &[Stretch], level: u8) -> Option<Merge> {
-    let bytes: u64 = group.iter().map(|stretch| stretch.bytes).sum();
-    let (objects, fewer) = (group.len() as u64, bytes.div_ceil(MERGED_MAX));
-    // What hardly makes fewer is not read and written again.
-    if fewer * 5 > objects * 4 {
-        return None;
-    }
-    let (epoch, first, last) =
-        (group.first()?.epoch, group.first()?.first()?, group.last()?.last()?);
-    let parts = group.iter().map(|stretch| (stretch.kept.clone(), stretch.bytes)).collect();
-    let names = group.iter().map(|stretch| stretch.name.clone()).collect();
-    Some(Merge { epoch, level, first, last, parts, names })
-}
-
-/// What was merged.
-#[derive(Debug)]
-pub struct Merged(Vec<Stretch>);
-
-impl Merged {
-    /// So many objects came of it.
-    #[must_use]
-    pub fn objects(&self) -> usize {
-        self.0.len()
+        // What cannot be merged would keep its neighbours from it at the next level.
+        self.stretches.retain(|stretch| !is_of(stretch));
+        let merged =
+            result.ok().and_then(|written| Stretch::written(&written, merge.parts.concat()));
+        self.stretches.splice(at..at, merged);
     }
 }
 
@@ -220,13 +176,12 @@ impl Merger {
         Self { turn }
     }
 
-    /// Puts segments together and writes what they come to. Takes memory of one merged segment and its
-    /// sealed form.
+    /// Puts segments together and writes what they come to. Takes memory of that, once, and of a few blocks.
     ///
     /// # Errors
     /// [`Error::Journal`] where it has them no more, or something else; [`Error::Vanished`] where one was erased meanwhile;
     /// [`Error::Overtaken`]; [`Error::Store`].
-    pub fn merge(&self, merge: &Merge, now: impl Fn() -> Moment) -> Result<Merged, Error> {
+    pub fn merge(&self, merge: &Merge, now: impl Fn() -> Moment) -> Result<Written, Error> {
         self.turn.check()?;
         if merge.epoch != self.turn.epoch {
             self.check_is_of_journal(merge)?;
@@ -235,37 +190,17 @@ impl Merger {
         if let Some(object) = self.turn.pruned(&merge.names)? {
             return Err(Error::Vanished { object });
         }
-        let mut cutter = Cutter::merging(merge.first);
-        let (mut merged, mut taken): (Vec<Stretch>, Vec<Kept>) = Default::default();
-        let mut write = |cutter: &mut Cutter, taken: &mut Vec<Kept>| {
-            let Some(last) = taken.last() else { return Ok(()) };
-            let cut = cutter.cut(last.witness, last.state)?;
-            let (epoch, level) = (merge.epoch, merge.level);
-            let Written { name, bytes, .. } = self.turn.create((level, epoch), &cut, now())?;
-            let kept = std::mem::take(taken);
-            merged.push(Stretch { epoch, level, kept, name, bytes });
-            Ok::<_, Error>(())
-        };
-        for (part, bytes) in &merge.parts {
-            // Each goes into one as a whole: one that two stand for would never be superseded.
-            if cutter.closed_bytes() as u64 + bytes > MERGED_MAX {
-                write(&mut cutter, &mut taken)?;
-            }
-            for kept in part {
-                cutter.add_cut(&kept.read()?)?;
-                taken.push(kept.clone());
-            }
-        }
-        write(&mut cutter, &mut taken)?;
+        let cut = Cow::Owned(merge.cut()?);
+        let merged = self.turn.create((merge.level, merge.epoch), cut, now())?;
         // Whoever erases looks again after he has said what goes: he finds these, or is found here.
         if let Some(object) = self.turn.gone(&merge.names)? {
             if !self.has_others(merge)? {
-                return Ok(Merged(merged));
+                return Ok(merged);
             }
-            merged.iter().try_for_each(|stretch| self.turn.remove(&stretch.name))?;
+            self.turn.remove(&merged.name)?;
             return Err(Error::Vanished { object });
         }
-        Ok(Merged(merged))
+        Ok(merged)
     }
 
     /// Whether the log has all of it without what was merged. It has not where this host was frozen meanwhile, and a prune
@@ -282,7 +217,7 @@ impl Merger {
     /// same revisions, but has not seen them at the same moments.
     fn check_is_of_journal(&self, merge: &Merge) -> Result<(), Error> {
         let headers = self.turn.headers(&merge.names)?;
-        for (header, (pieces, _)) in headers.into_iter().zip(&merge.parts) {
+        for (header, pieces) in headers.into_iter().zip(&merge.parts) {
             let Facts { records, state, cluster, member, term, .. } = header?.facts;
             let Some(last) = pieces.last() else { continue };
             let kept: u64 = pieces.iter().map(|kept| kept.records).sum();

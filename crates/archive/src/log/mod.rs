@@ -12,6 +12,6 @@ mod writer;
 
 pub use cut::{Change, Cut, Cutter, Witness};
 pub use journal::{Journal, Kept, LogView};
-pub use merge::{Merge, Merged, Merger, Merging};
+pub use merge::{Merge, Merger, Merging};
 pub(crate) use rows::{LogFound, LogRange, LogRows, LogSource, Stored};
 pub use writer::{Activity, Claim, LogEnd, LogWriter, Signs, Written};

@@ -18,6 +18,7 @@ use crate::store::StoreFaultKind;
 use crate::tail::{Erased, headers};
 use rekindle_etcd::{ClusterId, RaftIndex, Revision};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// So many claims are left: whoever had a turn before these, and was frozen since, finds his own gone.
@@ -292,7 +293,7 @@ impl LogWriter {
         let written = match created {
             // It may have been created in another place, where a mount was gone meanwhile.
             Some((_, created)) if self.turn.is_there(&created.name)? => created,
-            _ => self.turn.create((0, self.turn.epoch), cut, now)?,
+            _ => self.turn.create((0, self.turn.epoch), Cow::Borrowed(cut), now)?,
         };
         self.created = Some((own, written.clone()));
         self.check_turn()?;
@@ -345,6 +346,10 @@ impl Signs {
 }
 
 impl Turn {
+    pub(super) fn is_signed(&self) -> bool {
+        !self.archive.signers().is_empty()
+    }
+
     fn is_there(&self, name: &str) -> Result<bool, Error> {
         match self.archive.store().modified(name) {
             Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(false),
@@ -356,7 +361,7 @@ impl Turn {
     pub(super) fn create(
         &self,
         (level, epoch): (u8, Epoch),
-        cut: &Cut,
+        cut: Cow<'_, Cut>,
         now: Moment,
     ) -> Result<Written, Error> {
         self.archive.check_newest_keys()?;
@@ -382,13 +387,16 @@ impl Turn {
             etcd: String::new(),
             erased: false,
         };
-        let built = object::build(&self.archive, &facts, &[&cut.content])?;
-        let (first, last) = (cut.first, cut.last);
+        let built = match cut {
+            Cow::Borrowed(cut) => object::build(&self.archive, &facts, &[&cut.content])?,
+            Cow::Owned(cut) => object::build_in_place(&self.archive, &facts, cut.content)?,
+        };
+        let (first, last) = (facts.first, facts.last);
         let place = SegmentName { level, epoch, first, last };
         let name = names::segment(self.timeline, place, facts.id);
         let bytes = built.bytes.len() as u64;
         self.archive.store().create(&name, built.bytes)?;
-        Ok(Written { name, bytes, epoch })
+        Ok(Written { name, bytes, is_signed: self.is_signed() })
     }
 
     /// The segments that there are, but for those that wait for a prune because they have what was erased.
@@ -449,8 +457,7 @@ impl Turn {
 pub struct Written {
     /// Its name.
     pub(super) name: String,
-    /// In which turn what it has was written.
-    pub(super) epoch: Epoch,
+    pub(super) is_signed: bool,
     /// So many bytes it has in the store.
     pub bytes: u64,
 }

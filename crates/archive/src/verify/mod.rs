@@ -457,8 +457,9 @@ impl<'a> Verification<'a> {
                 for (_, piece) in self.pieces.iter().filter(|(point, _)| *point == place) {
                     let reading = self.readings.get_mut(piece.name.as_str());
                     if let Some(reading) = reading.filter(|reading| !reading.is_compared) {
-                        progress.add(usize::try_from(reading.bytes).unwrap_or_default());
                         reading.compared();
+                        let done = if reading.is_compared { reading.bytes } else { 0 };
+                        progress.add(usize::try_from(done).unwrap_or_default());
                     }
                 }
             }

@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::format::base::{Base, Part};
 use crate::format::{FormatFault, Kind};
 use crate::host;
+use crate::index::is_large;
 use crate::keys;
 use crate::names;
 use crate::object;
@@ -18,6 +19,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Most threads that compare: each holds two objects.
 const THREADS_MAX: usize = 4;
+/// The same where some objects are large.
+const THREADS_MAX_LARGE: usize = 2;
 /// Most bytes of a segment; one is a single request.
 const SEGMENT_MAX: u64 = 1 << 30;
 
@@ -50,9 +53,9 @@ impl Reading {
         Self { what, bytes, is_compared: false }
     }
 
-    /// Every byte of it was compared.
+    /// A base's records were read of it: that has compared every byte, unless it is large.
     pub(crate) fn compared(&mut self) {
-        self.is_compared = true;
+        self.is_compared |= !is_large(self.bytes);
     }
 
     /// A base says of a pack that it is this.
@@ -127,7 +130,9 @@ pub(crate) fn read_all(
     with_good: &(dyn Fn(&str, Bytes) -> Result<(), Error> + Sync),
 ) -> Result<Outcomes, Error> {
     let next = Mutex::new(readings.iter());
-    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+    let has_large = readings.iter().any(|(_, reading)| is_large(reading.bytes));
+    let most = if has_large { THREADS_MAX_LARGE } else { THREADS_MAX };
+    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(most);
     std::thread::scope(|scope| {
         let work = || -> Result<Outcomes, Error> {
             let take = || {
@@ -135,10 +140,10 @@ pub(crate) fn read_all(
                 next.map(|(name, reading)| (*name, *reading, reading.fetch(archive, name)))
             };
             let mut outcomes = Vec::new();
-            let mut coming = take();
-            while let Some((name, reading, bytes)) = coming {
-                // The next one comes while this one is compared.
-                coming = take();
+            let mut coming = None;
+            while let Some((name, reading, bytes)) = coming.or_else(take) {
+                // The next one comes while a small one is compared.
+                coming = if is_large(reading.bytes) { None } else { take() };
                 progress.go_on()?;
                 let read = bytes.wait().map_err(Error::from).and_then(|bytes| {
                     progress.add(bytes.len());

@@ -154,6 +154,8 @@ pub enum Comparison {
         older: Revision,
         /// What was counted.
         counts: Counts,
+        /// The log has something between both that this host could not compare.
+        skips_log: bool,
     },
     /// It contradicts the last base, and was written in full into a timeline of its own.
     Contradicted {
@@ -162,6 +164,14 @@ pub enum Comparison {
         /// The first record that does.
         contradiction: Contradiction,
     },
+}
+
+impl Comparison {
+    /// Whether all that the archive has since the older base was found to be what the cluster has.
+    #[must_use]
+    pub fn is_proof(&self) -> bool {
+        matches!(self, Self::Agreed { counts, skips_log: false, .. } if counts.unverified == 0)
+    }
 }
 
 /// A base that was written.
@@ -209,13 +219,9 @@ pub fn prepare_base<'a, S: ReadAt>(
     let unreadable = std::mem::take(&mut listing.unreadable);
     let unreadable = unreadable.into_iter().map(says_nothing_of_others);
     let mut unreadable = unreadable.collect::<Result<Vec<_>, _>>()?;
-    let position = (etcd.term, etcd.consistent_index);
-    let mut choice = timeline::choose(request.archive, &listing, request.origin, position)?;
+    let mut choice = timeline::choose(request.archive, &listing, request.origin, &etcd)?;
     if let (true, Choice::GoesOn(timeline)) = (request.first, &choice) {
-        let claim = request.archive.activity(*timeline)?.claim;
-        let host = claim.map_or_else(|| "another host".to_owned(), |claim| claim.host);
-        let place = request.archive.store().place().to_owned();
-        return Err(Error::Overtaken { place, host });
+        return Err(overtaken(request.archive, *timeline)?);
     }
     let (mut last, mut comparison) = last_base(request, &listing, &choice)?;
     let (mut behind, mut is_apart) = (Behind::Nothing, false);
@@ -239,6 +245,8 @@ pub fn prepare_base<'a, S: ReadAt>(
         let facts = Facts { timeline, ..header.clone() };
         let older = last.as_ref().map(|last| (last.revision, last.timeline));
         let making = Making { request, backend, facts: &facts };
+        let has_moved = older.is_some_and(|(older, _)| older < facts.last);
+        let skips_log = has_moved && matches!(behind, Behind::Unknown);
         let made = making.make(last.take(), std::mem::replace(&mut behind, Behind::Nothing));
         match (made, older) {
             // It is made again without what cannot be read.
@@ -256,13 +264,13 @@ pub fn prepare_base<'a, S: ReadAt>(
             (Err(Error::Contradiction(contradiction)), Some((older, timeline)))
                 if request.forks =>
             {
-                choice = Choice::forks(timeline, contradiction.agreed());
+                choice = Choice::forks(request, (older, timeline), contradiction);
                 comparison = Some(Comparison::Contradicted { older, contradiction });
             }
             (made, older) => {
                 let made = made?;
                 let counts = made.packed.counts;
-                let agreed = |(older, _)| Comparison::Agreed { older, counts };
+                let agreed = |(older, _)| Comparison::Agreed { older, counts, skips_log };
                 let comparison = comparison.or(older.map(agreed)).unwrap_or(Comparison::First);
                 let mut prepared = made.prepare(*request, backend, facts, began, comparison)?;
                 prepared.unreadable = unreadable;
@@ -270,6 +278,13 @@ pub fn prepare_base<'a, S: ReadAt>(
             }
         }
     }
+}
+
+/// Another host has begun that history meanwhile.
+fn overtaken(archive: &Archive, timeline: TimelineId) -> Result<Error, Error> {
+    let claim = archive.activity(timeline)?.claim;
+    let host = claim.map_or_else(|| "another host".to_owned(), |claim| claim.host);
+    Ok(Error::Overtaken { place: archive.store().place().to_owned(), host })
 }
 
 /// What the log of a timeline has behind its last base, and whether the timeline goes on with the snapshot. `from`: the

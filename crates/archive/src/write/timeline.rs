@@ -1,11 +1,12 @@
 //! Which history of a cluster a snapshot belongs to.
 
-use super::Origin;
+use super::{BaseRequest, Contradiction, ContradictionKind, Origin};
 use crate::archive::{Archive, BaseEntry, Listing, TimelineOrigin};
+use crate::dispute::DISPUTES;
 use crate::error::Error;
-use crate::format::TimelineId;
 use crate::format::header::Moment;
-use rekindle_etcd::{ClusterId, RaftIndex, RaftTerm, Revision};
+use crate::format::{Facts, TimelineId};
+use rekindle_etcd::{ClusterId, Revision};
 
 /// A timeline.
 pub(super) enum Choice {
@@ -16,13 +17,21 @@ pub(super) enum Choice {
 }
 
 impl Choice {
-    /// One that leaves another behind that revision.
-    pub(super) fn forks(parent: TimelineId, fork: Revision) -> Self {
-        Self::Begins(TimelineOrigin {
-            parent: Some(parent),
-            fork,
-            reason: "what the cluster has contradicts its last base",
-        })
+    /// One that leaves another, whose last base or log the cluster contradicts.
+    pub(super) fn forks(
+        request: &BaseRequest<'_>,
+        (base, parent): (Revision, TimelineId),
+        found: Contradiction,
+    ) -> Self {
+        let fork = found.agreed();
+        // No log changes a record of the base before it.
+        let is_of_log = found.kind != ContradictionKind::Changed || fork >= base;
+        // No restore explains it where a watch went on all the time.
+        let reason = match is_of_log && request.followed && request.log.is_some() {
+            true => DISPUTES,
+            false => "what the cluster has contradicts its last base",
+        };
+        Self::Begins(TimelineOrigin { parent: Some(parent), fork, reason })
     }
 
     /// One that leaves another, of which nobody knows where.
@@ -61,7 +70,7 @@ pub(super) fn choose(
     archive: &Archive,
     listing: &Listing,
     origin: &Origin,
-    position: (Option<RaftTerm>, Option<RaftIndex>),
+    snapshot: &rekindle_etcd::Facts,
 ) -> Result<Choice, Error> {
     let current = archive.current_timeline(listing, origin.cluster)?;
     let is_current = |base: &&BaseEntry| Some(base.header.facts.timeline) == current;
@@ -74,19 +83,32 @@ pub(super) fn choose(
         }));
     };
     let before = newest_first.find(|base| base.header.facts.ended < origin.state);
-    let went_back = before.is_some_and(|base| {
-        let there = (base.header.facts.term, base.header.facts.index);
-        matches!(position, (Some(term), Some(index)) if (term, index) < there)
-    });
     let timeline = newest.header.facts.timeline;
-    match (went_back, origin.current) {
-        (false, _) => Ok(Choice::GoesOn(timeline)),
-        (true, false) => Err(Error::Lagging),
-        (true, true) => Ok(Choice::Begins(TimelineOrigin {
-            parent: Some(timeline),
-            // Where it parts is not known.
-            fork: Revision::default(),
-            reason: "the cluster went back behind the newest base: it was restored",
-        })),
-    }
+    let reason = match before.map(|base| &base.header.facts) {
+        Some(base) if went_back(base, snapshot) && !origin.current => return Err(Error::Lagging),
+        Some(base) if went_back(base, snapshot) => {
+            "the cluster went back behind the newest base: it was restored"
+        }
+        Some(base) if was_bumped(base, snapshot) => {
+            "the revision was raised: the cluster was restored"
+        }
+        _ => return Ok(Choice::GoesOn(timeline)),
+    };
+    // Where it parts is not known.
+    Ok(Choice::Begins(TimelineOrigin { parent: Some(timeline), fork: Revision::default(), reason }))
+}
+
+/// Neither falls within a history. The database of etcd 3.4 has no term, and between two writes its members note the index at
+/// times of their own (`mvcc/kvstore.go`, `Commit`).
+fn went_back(base: &Facts, snapshot: &rekindle_etcd::Facts) -> bool {
+    let is_telling = snapshot.term.is_some() || snapshot.revision() != base.last;
+    snapshot.consistent_index.is_some_and(|index| is_telling && index < base.index)
+        || snapshot.term.is_some_and(|term| term < base.term)
+}
+
+/// An entry of raft's log makes one revision at most, and `etcdutl snapshot restore --bump-revision` compacts all that it skips.
+fn was_bumped(base: &Facts, snapshot: &rekindle_etcd::Facts) -> bool {
+    let entries = snapshot.consistent_index.map(|index| index.0.saturating_sub(base.index.0));
+    let most = entries.and_then(|entries| base.last.later(entries));
+    most.is_some() && snapshot.compaction.revision() > most
 }

@@ -10,6 +10,7 @@ mod forks;
 mod journal;
 #[path = "../keyspaces/mod.rs"]
 mod keyspaces;
+mod large;
 mod lost;
 mod merging;
 mod turns;

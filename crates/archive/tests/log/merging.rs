@@ -287,13 +287,13 @@ fn what_is_merged_goes_into_one_as_a_whole() {
             let written = following.follow();
             merging.wrote(following.journal.newest().unwrap().clone(), written);
         };
-        // Two of these are more than is merged into one.
+        // Two of these are more than is merged into one of an hour.
         write(&format!("/large/{number}"), 7 << 20);
         (0..8).for_each(|_| write("/small", 9));
         advance(300_000);
         merge_due(&following, &mut merging);
     }
-    advance(2 * 3_600_000);
+    advance(24 * 3_600_000);
     merge_due(&following, &mut merging);
     let archive = &following.saving.archive;
     for _ in 0..3 {
@@ -313,7 +313,7 @@ fn what_is_merged_goes_into_one_as_a_whole() {
 fn a_prune_took_a_merged_segment_with_what_it_was_made_of() {
     let (mut following, mut merging) = (Following::new(), Merging::default());
     for round in 0..9 {
-        // No two of the first ones fit into one, and each is merged alone.
+        // No two of the first ones fit into one.
         let bytes = if round < 3 { 1 << 20 } else { 9 };
         for _ in 0..11 {
             following.keyspace.write(&[("/key", false)], bytes);
@@ -326,6 +326,11 @@ fn a_prune_took_a_merged_segment_with_what_it_was_made_of() {
     advance(2 * 3_600_000);
     merge_due(&following, &mut merging);
     let archive = following.saving.archive.clone();
+    // Each of those was once merged alone.
+    for name in segments(&archive).iter().filter(|name| name.contains("/log/1/")).take(2) {
+        let bytes = archive.store().read(name, u64::MAX).unwrap().to_vec();
+        archive.store().create(&name.replace("/log/1/", "/log/2/"), bytes).unwrap();
+    }
     let first = archive.list().unwrap().bases.remove(0);
     // What comes now is in the kept log, and stands on the first base; a later one needs none of it.
     following.write(3);

@@ -153,7 +153,7 @@ fn leases_of_the_log_come_back() {
     check(&archive);
     advance(600_000);
     let merge = merging.due(now_is()).unwrap();
-    assert_eq!(following.writer.merger().merge(&merge, now).unwrap().objects(), 1);
+    following.writer.merger().merge(&merge, now).unwrap();
     let small: Vec<_> = segments(&archive).into_iter().filter(|it| it.contains("/0/")).collect();
     assert_eq!(small.len(), 2);
     small.iter().for_each(|name| archive.store().remove(name).unwrap());

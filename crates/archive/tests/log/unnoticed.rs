@@ -163,3 +163,25 @@ fn keys_are_found_where_others_stand_in_for_a_damaged_segment() {
     read_up_to(&archive, &entry, following.end).unwrap();
     assert_eq!(look(), before);
 }
+
+/// Only what lay between two ranges of the log was listed as a gap, and the base behind it passed for a proof.
+#[test]
+fn a_gap_between_the_log_and_a_base_is_named() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let mut check = |is_followed: bool| {
+        following.keyspace.write(&[(if is_followed { "/key/1" } else { "/key/2" }, true)], 0);
+        (0..3).for_each(|_| following.keyspace.write(&[("/other", false)], 9));
+        if is_followed {
+            following.follow();
+        }
+        following.keyspace.compact(following.keyspace.revision - 1);
+        let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+        assert_eq!(base.comparison.is_proof(), is_followed, "{:?}", base.comparison);
+        let listing = archive.list().unwrap();
+        let gaps = listing.gaps(&archive.log_of(&listing).unwrap()).into_iter();
+        gaps.map(|it| [it.first, it.last].map(|end| end.get() - following.end)).collect::<Vec<_>>()
+    };
+    assert!(check(true).is_empty());
+    assert_eq!(check(false), [[1, 2]]);
+}

@@ -18,6 +18,12 @@ pub fn a_capture_follows(scene: &Scene) {
     let mut said = BufReader::new(capture.stderr.take().unwrap()).lines().map_while(Result::ok);
     assert!(said.by_ref().any(|line| line.contains("writing into")), "it ended");
     // Whoever says more and is not heard would wait for that.
+    let (base, bases) = std::sync::mpsc::channel();
+    let said = said.inspect(move |line| {
+        if line.contains("base of revision") {
+            let _ = base.send(line.clone());
+        }
+    });
     let said = std::thread::spawn(move || said.collect::<Vec<_>>());
     // A watch that has told nothing yet is nothing to go on from.
     scene.put_on(&[0, 1, 2], 1);
@@ -27,6 +33,8 @@ pub fn a_capture_follows(scene: &Scene) {
         scene.network.cut(cut);
         let others: Vec<_> = (0..3).filter(|host| *host != cut).collect();
         scene.put_on(&others, KEYS);
+        let last = first + i64::try_from((2 * cut + 1) * KEYS).unwrap();
+        scene.eventually("another member is watched at", || scene.has_log(first, last));
         scene.network.mend(cut);
         scene.put_on(&[0, 1, 2], KEYS);
     }
@@ -35,6 +43,9 @@ pub fn a_capture_follows(scene: &Scene) {
     drop(slow);
     scene.put_on(&[0, 1, 2], KEYS);
     let last = scene.revision();
+    kill_process(Pid::from_child(&capture), Signal::USR1).unwrap();
+    let base = bases.recv_timeout(Duration::from_secs(120)).unwrap();
+    assert!(base.contains("equal to what was there") && !base.contains("but for"), "{base}");
     let said = ended(capture, said);
     assert_eq!(scene.has_log(first, last), Ok(()), "{said:#?}");
     for revision in (first..=last).step_by(KEYS / 4).chain([last]) {

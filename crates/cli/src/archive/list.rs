@@ -5,7 +5,7 @@ use super::{open_at, shown};
 use crate::args::ListArgs;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
-use rekindle_archive::{Archive, BaseEntry, Listing, LogRange, Verified};
+use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, Verified};
 use rekindle_etcd::Revision;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -52,10 +52,6 @@ pub(super) fn add_log(
     let (mut rows, mut told, log) = (Vec::new(), Vec::new(), archive.log_of(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
         for (place, range) in of_timeline.iter().enumerate() {
-            let before = place.checked_sub(1).and_then(|place| of_timeline.get(place));
-            if let Some((from, to)) = before.and_then(|before| gap(before, range)) {
-                rows.push(("gap", format!("revisions {from} to {to} are in no segment")));
-            }
             // Of the others a later one tells that they have ended.
             let until = match place + 1 == of_timeline.len() {
                 true => archive.log_until(range)?.map(shown),
@@ -71,17 +67,30 @@ pub(super) fn add_log(
             );
         }
     }
+    let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
+    for LogRange { timeline, first, last } in listing.gaps(&log) {
+        let (from, to) = (grouped(first), grouped(last));
+        rows.push((
+            "gap",
+            format!("revisions {from} to {to} are no restore points: missed, or pruned (timeline {timeline})"),
+        ));
+        gaps.push(
+            json!({ "timeline": timeline.to_string(), "first": first.get(), "last": last.get() }),
+        );
+    }
+    for dispute @ Dispute { timeline, first, by } in archive.disputes(listing)? {
+        rows.push(("disputed", dispute.to_string()));
+        disputes.push(
+            json!({ "timeline": timeline.to_string(), "first": first.get(), "by": by.to_string() }),
+        );
+    }
     if !rows.is_empty() {
         out.text += &output::lines(&rows);
     }
     out.add("log", "Log", told);
+    out.add("gaps", "Gaps", gaps);
+    out.add("disputed", "Disputed", disputes);
     Ok(())
-}
-
-/// The revisions between two ranges.
-fn gap(before: &LogRange, after: &LogRange) -> Option<(String, String)> {
-    let last = Revision::new(after.first.get() - 1)?;
-    Some((grouped(before.last.later(1)?), grouped(last)))
 }
 
 fn listing_output(listing: &Listing, verified: &Found) -> Output {

@@ -26,8 +26,8 @@ const SPOOL_FULL: &str = "the disk of the spool is full: what comes is kept in m
                           ends before; make room there";
 
 const STOPPING: &str = "ending: what has come is written first; interrupt again to end at once";
-const STRANGERS: &str = "left out, for the others are of another cluster";
-const NO_USER: &str = "the cluster wants a user, and none was given, or his password has changed: what is written is followed, but \
+const STRANGERS: &str = "left out, for the others are of another cluster (to follow this one instead, start capture with its endpoints alone)";
+const NO_USER: &str = "the cluster wants a user, and none was given, or he lacks the role root, or his password has changed: what is written is followed, but \
                        no base can be made, so the archive does not get users and passwords, and what is restored may be open \
                        to everybody; begin again with --user root";
 
@@ -303,8 +303,17 @@ impl Words {
         let compared = match &written.comparison {
             Comparison::First => "the first one".to_owned(),
             Comparison::Unknown { reason } => format!("in full: {reason}"),
-            Comparison::Agreed { older, .. } => {
-                format!("equal to what was there since revision {}", grouped(older.get()))
+            Comparison::Agreed { older, counts, skips_log } => {
+                let but = match (skips_log, counts.unverified) {
+                    (true, _) => {
+                        ", but for the log since then, which this host cannot compare".to_owned()
+                    }
+                    (false, 0) => String::new(),
+                    (false, keys) => {
+                        format!(", but for {} keys that went when nobody watched", grouped(keys))
+                    }
+                };
+                format!("equal to what was there since revision {}{but}", grouped(older.get()))
             }
             Comparison::Contradicted { older, contradiction } => format!(
                 "CONTRADICTS what was there since revision {}: {contradiction}; in full, into a history \

@@ -184,7 +184,7 @@ fn compared(comparison: &Comparison) -> String {
         Comparison::Unknown { reason } => {
             format!("with nothing, so it was written in full: {reason}")
         }
-        Comparison::Agreed { older, counts } => {
+        Comparison::Agreed { older, counts, .. } => {
             let mut text = format!(
                 "with the base of revision {older}: equal; {} records were there, {} came since",
                 grouped(counts.known),

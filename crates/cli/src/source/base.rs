@@ -1,10 +1,12 @@
 //! A base of an archive as a source, with what the log has behind it, and whose users it comes with.
 
+use super::doubts::{check_is_undisputed, check_users_of_log};
 use super::newest::{before_damage, check_nothing_is_missing, named};
 use crate::archive::{Life, Meant, Point, came_after, came_before, now, shown, with_what_remains};
 use crate::failure::{Code, Failure};
 use crate::output::{self, grouped};
-use jiff::SignedDuration;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
@@ -110,20 +112,20 @@ fn base_before<'a>(
 /// The newest of these later bases that can be read; none where nothing later tells whose rights are whose.
 fn newest_users<'a>(
     archive: &Archive,
-    (base, own): (&Base, ClusterId),
+    (base, own): (&Base, TimelineId),
     newer: Vec<&'a BaseEntry>,
     accepted: Option<UsersFrom>,
 ) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
     let (mut open, mut unread) = (BTreeSet::new(), None);
     for entry in newer {
-        let cluster = entry.header.facts.cluster;
-        if open.contains(&cluster) {
+        let timeline = entry.header.facts.timeline;
+        if open.contains(&timeline) {
             continue;
         }
         match read_base(archive, entry) {
-            // An etcd that was started empty is another cluster, too, and has taken no rights from anybody.
-            Ok(later) if cluster != own && !later.asks_for_passwords()? => {
-                open.insert(cluster);
+            // An etcd that was started empty begins a history, whatever its ids, and has taken no rights from anybody.
+            Ok(later) if timeline != own && !later.asks_for_passwords()? => {
+                open.insert(timeline);
             }
             Ok(later) => return Ok(Some((entry, later))),
             Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
@@ -161,8 +163,9 @@ fn with_users(
     newer: Vec<&BaseEntry>,
     accepted: Option<UsersFrom>,
 ) -> Result<(Base, Option<Moment>), Failure> {
-    let own = entry.header.facts.cluster;
-    let Some((newest, later)) = newest_users(archive, (&base, own), newer, accepted)? else {
+    let own = &entry.header.facts;
+    let Some((newest, later)) = newest_users(archive, (&base, own.timeline), newer, accepted)?
+    else {
         return Ok((base, None));
     };
     match (base.users_drift(&later)?, accepted) {
@@ -173,7 +176,7 @@ fn with_users(
         (_, Some(UsersFrom::Point)) | (None, None) => {
             Ok((base.with_users(UsersFrom::Point, &later)?, None))
         }
-        (Some(drift), None) => Err(gives_rights_back(&drift, own, newest)),
+        (Some(drift), None) => Err(gives_rights_back(&drift, own.cluster, newest)),
     }
 }
 
@@ -332,6 +335,36 @@ fn instead_of(
     Some((Meant { perhaps: meant.perhaps, ..other }, base))
 }
 
+/// The base that a point stands on, and the listing in which it was found.
+fn find(archive: &Archive, point: &Point) -> Result<(Listing, Meant, Base), Failure> {
+    let lost = known_as_lost(archive);
+    loop {
+        let listing = archive.list()?;
+        let meant = point.find(archive, &listing)?;
+        let entry = &meant.entry;
+        let (meant, base) = match read_base(archive, entry) {
+            // A prune may have come between: then it is not listed any more, and another is meant.
+            Err(Error::Store(fault))
+                if fault.kind == StoreFaultKind::NotFound
+                    && !archive.list()?.bases.contains(entry) =>
+            {
+                continue;
+            }
+            // What the store does not hand out now is not damaged.
+            Err(error @ Error::Store(_)) => {
+                return Err(with_what_remains(error.into(), archive, entry));
+            }
+            Ok(base) if !lost.contains(&entry.name) => (meant, base),
+            read => match (instead_of(archive, (&listing, &lost), point, &meant), read) {
+                (Some(other), _) => other,
+                (None, Ok(base)) => (meant, base),
+                (None, Err(error)) => return Err(with_what_remains(error.into(), archive, entry)),
+            },
+        };
+        return Ok((listing, meant, base));
+    }
+}
+
 /// A base, taken up to a revision.
 struct Taken {
     entry: BaseEntry,
@@ -405,30 +438,7 @@ impl ArchivedBase {
             let what = format!("{} is in the future", shown(*asked));
             return Err(Failure::usage(what).remedy("--latest is the newest that there is"));
         }
-        let lost = known_as_lost(&archive);
-        let (listing, Meant { entry, to, perhaps }, base) = loop {
-            let listing = archive.list()?;
-            let meant = point.find(&archive, &listing)?;
-            let entry = &meant.entry;
-            match read_base(&archive, entry) {
-                // A prune may have come between: then it is not listed any more, and another is meant.
-                Err(Error::Store(fault))
-                    if fault.kind == StoreFaultKind::NotFound
-                        && !archive.list()?.bases.contains(entry) => {}
-                // What the store does not hand out now is not damaged.
-                Err(error @ Error::Store(_)) => {
-                    return Err(with_what_remains(error.into(), &archive, entry));
-                }
-                Ok(base) if !lost.contains(&entry.name) => break (listing, meant, base),
-                read => match (instead_of(&archive, (&listing, &lost), point, &meant), read) {
-                    (Some((meant, base)), _) => break (listing, meant, base),
-                    (None, Ok(base)) => break (listing, meant, base),
-                    (None, Err(error)) => {
-                        return Err(with_what_remains(error.into(), &archive, entry));
-                    }
-                },
-            }
-        };
+        let (listing, Meant { entry, to, perhaps }, base) = find(&archive, point)?;
         let own_revision = entry.header.facts.last;
         let taken = Taken::up_to(&archive, &listing, entry.clone(), base, to);
         let taken = taken.map_err(|failure| with_what_is_before(failure, &archive, &entry));
@@ -439,6 +449,9 @@ impl ArchivedBase {
             let last = tail.as_ref().map_or(entry.header.facts.last, |tail| tail.to);
             check_nothing_is_missing(&archive, &entry, last)?;
             check_none_got_further(&archive, &listing, &entry, last, users)?;
+        }
+        if let Some(tail) = &tail {
+            check_is_undisputed(&archive, &listing, tail, point, users)?;
         }
         let newest = newest_base(&listing, &entry).clone();
         let after = came_after(&listing, entry.header.facts.cluster);
@@ -451,6 +464,7 @@ impl ArchivedBase {
             }
             Users::Accepted(accepted) => with_users(&archive, base, &entry, newer, accepted)?,
         };
+        check_users_of_log(&archive, &listing, &entry, &base, users)?;
         let users_of = users_of.or(users_before);
         let base = Self {
             archive,
@@ -512,7 +526,7 @@ impl ArchivedBase {
         let (revision, at) = behind.unwrap_or((facts.last, facts.state));
         if facts.timeline != self.entry.header.facts.timeline {
             return Some(format!(
-                "all that the cluster has had since it went back behind this one, which is another history of it: {}, up to \
+                "all that the cluster has had since it parted from this one, which is another history of it: {}, up to \
                  revision {revision} of {}",
                 facts.timeline,
                 shown(at)
@@ -558,7 +572,11 @@ impl ArchivedBase {
         let objects = objects_of(&self.archive, &self.entry, &self.base, self.tail.as_ref())?;
         let bytes = objects.iter().map(|object| object.bytes).sum();
         let noun = if objects.len() == 1 { "object" } else { "objects" };
-        Ok(format!("{} {noun} of the archive, {}", grouped(objects.len()), output::bytes(bytes)))
+        Ok(format!(
+            "{} {noun} of the archive, {} at most",
+            grouped(objects.len()),
+            output::bytes(bytes)
+        ))
     }
 
     /// What the log has changed since; none where more than [`CHANGED_BYTES_MAX`] would be read for that.
@@ -655,9 +673,30 @@ impl ArchivedBase {
             }
             (false, _) => "then".to_owned(),
         };
-        let asked = shown(asked);
+        let asked = with_local_time(asked, &TimeZone::system());
         format!(
             "asked for {asked}: the archive has revision {revision}, at which the cluster was {when}"
         )
+    }
+}
+
+/// A time in UTC, and as a clock in that zone shows it: whoever has typed it sees whether it was understood.
+fn with_local_time(moment: Moment, zone: &TimeZone) -> String {
+    let local = Timestamp::from_millisecond(moment.0).map(|it| it.to_zoned(zone.clone()));
+    match local.ok().filter(|local| !local.offset().is_zero()) {
+        Some(local) => format!("{} ({} on this host)", shown(moment), local.strftime("%F %T %Z")),
+        None => shown(moment),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_told_back_in_this_hosts_zone() {
+        let told = with_local_time(Moment(0), &TimeZone::posix("CET-1").unwrap());
+        assert_eq!(told, "1970-01-01T00:00:00.000Z (1970-01-01 01:00:00 CET on this host)");
+        assert_eq!(with_local_time(Moment(0), &TimeZone::UTC), "1970-01-01T00:00:00.000Z");
     }
 }

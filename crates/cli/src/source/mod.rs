@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 mod base;
+mod doubts;
 mod newest;
 
 pub(crate) use base::{ArchivedBase, CHANGED_BYTES_MAX, Users};

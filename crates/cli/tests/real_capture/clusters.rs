@@ -1,10 +1,12 @@
 //! What a cluster goes through while it is followed: the log goes on, or says what it has not.
 
-use crate::harness::{Capturing, Place, archived_hash, done, hash, put, put_at, rekindle};
+use crate::harness::{
+    Capturing, DEADLINE, Place, archived_hash, done, hash, put, put_at, rekindle,
+};
+use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::etcd::{Cluster, Hosts, Members};
-use serde_json::Value;
+use rekindle_testkit::etcd::{Cluster, Hosts, Member, Members, etcdutl};
 use std::fs;
 use std::path::Path;
 
@@ -23,6 +25,7 @@ fn a_member_that_falls_silent_is_left() {
     place.wait_until_it_has(before + 1);
     silent.thaw();
     let last = put(&cluster, "a", "3");
+    capturing.prove();
     let said = capturing.stop();
     assert!(!said.iter().any(|line| line.contains("no restore points")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
@@ -54,6 +57,7 @@ fn a_full_database_is_followed_on() {
     cluster.etcdctl(["defrag"]);
     cluster.etcdctl(["alarm", "disarm"]);
     let last = put(&cluster, "small", "1");
+    capturing.prove();
     let said = capturing.stop();
     assert!(!said.iter().any(|line| line.contains("no restore points")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(full)), at_full);
@@ -68,7 +72,8 @@ fn certificates_are_renewed() {
     let (ca, renewed) = (Ca::new("etcd-ca"), Ca::new("another-ca"));
     let server = ca.issue("server", &Leaf::server());
     let client = ca.issue("client", &Leaf::client("capture"));
-    let cluster = Cluster::with(Version::LATEST).mutual_tls(&ca, &server).start();
+    let cluster =
+        Cluster::with(Version::LATEST).members(Members(3)).mutual_tls(&ca, &server).start();
     let place = Place::new();
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
     let flags = [flag("cacert", &ca.path()), flag("cert", &client.cert), flag("key", &client.key)];
@@ -76,7 +81,7 @@ fn certificates_are_renewed() {
     let mut capturing = place.capture(&cluster, "host", &flags);
     capturing.wait_for("writing into");
     put(&cluster, "a", "1");
-    cluster.member(0).kill();
+    cluster.members().iter().for_each(Member::kill);
     let copy = |from: &Path| fs::copy(from, ca.path().with_file_name(from.file_name().unwrap()));
     copy(&renewed.path()).unwrap();
     for (name, leaf) in [
@@ -88,9 +93,12 @@ fn certificates_are_renewed() {
         copy(&files.cert).unwrap();
         copy(&files.key).unwrap();
     }
+    cluster.member(2).start_unready();
+    cluster.member(1).start();
     cluster.member(0).start();
     let last = put(&cluster, "a", "2");
     place.wait_until_it_has(last);
+    capturing.prove();
     let said = capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last), "{said:#?}");
 }
@@ -120,8 +128,7 @@ fn what_was_compacted_meanwhile_is_a_gap() {
     capturing.stop();
     assert_eq!(archived_hash(&place.at(before)), at_before);
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
-    let listed = done(["archive", "list", "-w=json", place.archive().to_str().unwrap()]);
-    let listed: Value = serde_json::from_str(&listed).unwrap();
+    let listed = place.listed();
     let holds = |revision: i64| {
         let mut ranges = listed["log"].as_array().unwrap().iter();
         ranges.any(|range| {
@@ -130,6 +137,8 @@ fn what_was_compacted_meanwhile_is_a_gap() {
         })
     };
     assert_eq!([before, gone, last].map(holds), [true, false, true], "{listed}");
+    let gap = &listed["gaps"][0];
+    assert!(gap["first"] == gone && gap["last"] == kept - 1, "{listed}");
     let refused = rekindle(["hashkv", &place.at(gone)]).output().unwrap();
     assert_eq!(refused.status.code(), Some(6));
 }
@@ -197,8 +206,7 @@ fn a_cluster_that_is_restored_meanwhile_is_saved_as_what_it_is() {
     capturing.wait_for("base of revision");
     capturing.wait_for("writing into");
     capturing.stop();
-    let listed = done(["archive", "list", "-w=json", place.archive().to_str().unwrap()]);
-    let listed: Value = serde_json::from_str(&listed).unwrap();
+    let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     let clusters: Vec<_> = points.iter().map(|it| it["cluster"].as_str().unwrap()).collect();
     assert_eq!(clusters, [format!("{before:x}"), format!("{:x}", id())]);
@@ -319,14 +327,114 @@ fn endpoints_of_two_clusters_are_told_apart() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// What was written was followed on, and that nobody saved users and passwords was never said.
+/// It was down when capture began, and was followed for good as soon as the right one was down for a moment.
 #[test]
-fn a_cluster_that_wants_a_user_is_told_of() {
-    let mut cluster = Cluster::start(Version::LATEST, Members(1));
+fn another_cluster_does_not_take_over_from_one_that_is_down() {
+    let [cluster, other] = [(); 2].map(|()| Cluster::start(Version::LATEST, Members(1)));
     let place = Place::new();
+    let endpoints = [other.client_urls(), cluster.client_urls()].concat().join(",");
+    other.member(0).kill();
+    let mut capture = rekindle(["capture", "--flush-interval=1s", "--endpoints", &endpoints]);
+    capture.arg("--spool").arg(place.path().join("host")).arg("--archive").arg(place.archive());
+    let mut capturing = Capturing::start(capture);
+    capturing.wait_for("writing into");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    cluster.member(0).kill();
+    other.member(0).start();
+    let told = capturing.wait_for("left out");
+    assert!(told.contains(&other.client_urls().join(",")), "{told}");
+    cluster.member(0).start();
+    let last = put(&cluster, "a", "2");
+    place.wait_until_it_has(last);
+    let said = capturing.stop();
+    assert!(!said.iter().any(|line| line.contains("has not what it had")), "{said:#?}");
+    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
+}
+
+/// Many revisions at once; the last one.
+fn flood(cluster: &Cluster, count: usize, bytes: usize) -> i64 {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut config = Config::new(cluster.client_urls());
+    config.timeouts.command = DEADLINE;
+    let client = Client::new(config).unwrap();
+    let put = || runtime.block_on(client.put(Put::new("flood", vec![0; bytes]))).unwrap().revision;
+    (0..count).fold(0, |_, _| put())
+}
+
+/// etcd reads everything again and again for a watch that lags: what it has not said comes from a snapshot, all of it.
+#[test]
+fn who_is_far_behind_catches_up_by_a_snapshot() {
+    let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing into");
-    cluster.enable_auth();
-    capturing.wait_for("the archive does not get users and passwords");
+    let before = put(&cluster, "a", "1");
     capturing.stop();
+    let last = flood(&cluster, 2100, 1);
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for_all(&["the watch was ended to spare etcd", "equal to what was there"]);
+    capturing.stop();
+    for revision in [before, before + 1, before + 1000, last] {
+        assert_eq!(archived_hash(&place.at(revision)), hash(&cluster, revision));
+    }
+}
+
+/// More is written than a member holds for a watch that nobody listens to, and compacted before it is told.
+#[test]
+fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
+    let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(3)));
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing into");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    capturing.freeze();
+    let compact = flood(&cluster, 500, 10_000);
+    cluster.etcdctl(["compact", "--physical", &compact.to_string()]);
+    capturing.thaw();
+    capturing.wait_for_all(&["are no restore points of", "equal to what was there"]);
+    let last = put(&cluster, "a", "2");
+    capturing.stop();
+    assert_eq!(place.listed()["gaps"][0]["last"], compact - 1);
+    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
+}
+
+/// With the token and the URLs that it had, its ids are the same, and with a raised revision nothing has gone back: it was taken
+/// for one history with a gap of a billion revisions.
+#[test]
+fn a_restore_under_the_same_ids_begins_a_history() {
+    let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing into");
+    let kept = put(&cluster, "a", "kept");
+    put(&cluster, "b", "undone");
+    capturing.stop();
+    let member = cluster.member(0);
+    member.stop();
+    fs::remove_dir_all(member.data_dir()).unwrap();
+    let file = place.path().join("snapshot.db").display().to_string();
+    done(["archive", "export", &place.at(kept), &file]);
+    etcdutl(
+        Version::LATEST,
+        [
+            "snapshot",
+            "restore",
+            &file,
+            &format!("--initial-advertise-peer-urls={}", member.peer_url()),
+            &format!("--name={}", member.name()),
+            &format!("--initial-cluster={}", cluster.sites().initial_cluster()),
+            &format!("--data-dir={}", member.data_dir().display()),
+            "--initial-cluster-token=testkit",
+            "--bump-revision=1000000000",
+            "--mark-compacted",
+        ],
+    );
+    member.start();
+    // Its raft index gets beyond what it was.
+    let last = flood(&cluster, 30, 1);
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("base of revision");
+    capturing.stop();
+    let listed = place.listed();
+    let [before, after] = [0, 1].map(|base| &listed["restorePoints"][base]);
+    assert_eq!(before["cluster"], after["cluster"]);
+    assert_ne!(before["timeline"], after["timeline"]);
+    assert_eq!(archived_hash(&place.at("latest")), hash(&cluster, last));
 }

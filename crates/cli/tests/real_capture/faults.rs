@@ -27,6 +27,7 @@ fn a_member_that_dies_is_left() {
         cluster.member(member).start();
     }
     let last = put(&cluster, "last", "");
+    capturing.prove();
     capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
@@ -74,8 +75,7 @@ fn who_takes_over_a_sealed_log_goes_on_in_it() {
     second.wait_for("writing into");
     revisions.push(put(&cluster, "a", "last"));
     second.stop();
-    let told = done(["archive", "list", "-w=json", place.archive().to_str().unwrap()]);
-    let told: Value = serde_json::from_str(&told).unwrap();
+    let told = place.listed();
     assert_eq!(told["log"].as_array().unwrap().len(), 1, "{told:#}");
     assert!(told["log"][0]["until"].is_string(), "{told:#}");
     for revision in revisions {
@@ -240,25 +240,25 @@ fn without_any_archive_nothing_is_followed() {
     assert!(said.starts_with("error: ") && said.contains("what to do: "), "{said}");
 }
 
-/// Every member is replaced by another one: those that were named at the beginning are all gone.
+/// Another member takes the place of all: those that were named at the beginning are all gone.
 #[test]
 fn members_are_replaced() {
     // It would first watch for seconds whether the new one stays.
     let hasty = "--strict-reconfig-check=false";
-    let cluster = Cluster::with(Version::LATEST).members(Members(1)).flag(hasty).start();
+    let cluster = Cluster::with(Version::LATEST).members(Members(3)).flag(hasty).start();
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing into");
     put(&cluster, "a", "1");
-    let (first, sites) = (cluster.member(0), Sites::new(Members(1)));
+    let sites = Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
     let peer_urls = format!("--peer-urls={}", site.peer_url());
     cluster.etcdctl(["member", "add", "another", &peer_urls]);
-    let both = format!("{}={},another={}", first.name(), first.peer_url(), site.peer_url());
+    let all = format!("{},another={}", cluster.sites().initial_cluster(), site.peer_url());
     let another = Cluster::with(Version::LATEST)
         .on(sites)
         .flag("--name=another")
-        .flag(format!("--initial-cluster={both}"))
+        .flag(format!("--initial-cluster={all}"))
         .flag("--initial-cluster-state=existing")
         .flag(hasty)
         .start();
@@ -271,9 +271,12 @@ fn members_are_replaced() {
         format!("{:x}", member["ID"].as_u64().unwrap())
     };
     cluster.etcdctl(["move-leader", &id("another")]);
-    another.etcdctl(["member", "remove", &id(first.name())]);
-    first.kill();
+    for member in cluster.members() {
+        another.etcdctl(["member", "remove", &id(member.name())]);
+        member.kill();
+    }
     let last = put(&another, "a", "2");
+    capturing.prove();
     let said = capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&another, last), "{said:#?}");
 }
@@ -311,10 +314,19 @@ fn what_one_member_alone_says_becomes_no_base() {
     capturing.wait_for("contradicts what was followed");
     capturing.wait_for("equal to what was there");
     let said = capturing.stop();
+    // Nor does it where nothing shows that the cluster was followed all the time; and the others name it.
+    for entry in std::fs::read_dir(place.path().join("host")).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("journal-") {
+            std::fs::remove_dir_all(entry.path()).unwrap();
+        }
+    }
+    let mut capturing = place.capture(&cluster, "host", &["--witness-interval=1s"]);
+    capturing.wait_for_all(&["contradicts what was followed", "equal to what was there"]);
+    let alarm = capturing.wait_for("members differ");
+    assert!(alarm.contains("replace it"), "{alarm}");
+    capturing.stop();
     assert_eq!(archived_hash(&place.at("latest")), agreed, "{said:#?}");
-    let archive = place.archive();
-    let listed = done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
-    let listed: Value = serde_json::from_str(&listed).unwrap();
+    let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     assert!(points.iter().all(|it| it["timeline"] == points[0]["timeline"]), "{listed:#}");
 }

@@ -62,12 +62,29 @@ impl Place {
         format!("{}@{point}", self.archive().display())
     }
 
+    /// What `archive list` says of it.
+    pub fn listed(&self) -> Value {
+        serde_json::from_str(&done([
+            "archive",
+            "list",
+            "-w=json",
+            self.archive().to_str().unwrap(),
+        ]))
+        .unwrap()
+    }
+
+    /// Plans a restore of a point: the exit code, and all that was said.
+    pub fn plan(&self, point: impl std::fmt::Display, more: &[&str]) -> (Option<i32>, String) {
+        let mut restore = rekindle(["restore", &self.at(point), "--dry-run", "--data-dir"]);
+        let output = restore.arg(self.path().join("planned")).args(more).output().unwrap();
+        (output.status.code(), told(&output))
+    }
+
     /// Waits until the archive's log has come to a revision.
     pub fn wait_until_it_has(&self, revision: i64) {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let told = done(["archive", "list", "-w=json", self.archive().to_str().unwrap()]);
-            let told: Value = serde_json::from_str(&told).unwrap();
+            let told = self.listed();
             let mut ranges = told["log"].as_array().unwrap().iter();
             if ranges.any(|range| range["last"].as_i64().unwrap() >= revision) {
                 return;
@@ -175,6 +192,13 @@ impl Capturing {
     /// Asks for a base at once.
     pub fn make_base(&self) {
         signal("-USR1", self.child.id());
+    }
+
+    /// Has a base made, which must be what the log said, record by record.
+    pub fn prove(&mut self) {
+        self.make_base();
+        let told = self.wait_for("base of revision");
+        assert!(told.contains("equal to what was there") && !told.contains("but for"), "{told}");
     }
 
     /// Stops it amid whatever it does, until it is thawed.

@@ -12,4 +12,5 @@ mod lies;
 mod looking;
 mod others;
 mod put_back;
+mod users;
 mod workload;

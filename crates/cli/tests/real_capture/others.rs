@@ -1,9 +1,8 @@
 //! Others write into the same archive: a save, or a capture on another host. What came here meanwhile is not forgotten.
 
-use crate::harness::{Capturing, DEADLINE, Place, archived_hash, done, hash, put, rekindle};
+use crate::harness::{Capturing, DEADLINE, Place, archived_hash, hash, put, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Hosts, Members};
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -81,8 +80,7 @@ fn who_takes_over_after_a_restore_goes_on_in_its_history() {
     second.make_base();
     second.wait_for("base of revision");
     second.stop();
-    let listed = done(["archive", "list", "-w=json", place.archive().to_str().unwrap()]);
-    let listed: Value = serde_json::from_str(&listed).unwrap();
+    let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     let histories: BTreeSet<_> = points.iter().map(|it| it["timeline"].as_str()).collect();
     assert_eq!(histories.len(), 2, "{listed:#}");

@@ -3,8 +3,6 @@
 //! Blocks say which keys they may hold ([`crate::format::filter`]); only such are read. What is handed out was compared
 //! with its digests.
 
-mod index;
-
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::forks;
@@ -12,30 +10,17 @@ use crate::format::base::Base;
 use crate::format::block::Entry;
 use crate::format::filter::{self, KeyHash};
 use crate::format::header::Moment;
-use crate::format::segment::Notes;
 use crate::format::{FormatFault, TimelineId};
+use crate::index::{Clip, Indexed, Indexes};
 use crate::names;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
-use crate::read::{BaseRecords, Clip, Source, Wanted, sources};
+use crate::read::{BaseRecords, Source, Wanted, sources};
 use crate::stand_in::{Whose, open_others};
 use crate::store::{Listed, StoreFaultKind};
 use crate::tail::{Erased, Tail, TailPiece};
 use crate::verify::proof::of_fault;
-use index::{Indexed, Indexes};
 use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Blocks that are read at once.
-const BLOCKS: usize = 4;
-
-/// What segments say beside their records, one after the other. Where parts of objects can be read, little more than that is.
-pub(crate) fn notes_of(
-    archive: &Archive,
-    segments: Vec<Listed>,
-) -> impl Iterator<Item = Result<Notes, Error>> {
-    let segments = segments.into_iter().map(|segment| ((), segment));
-    Indexes::open(archive, segments.collect()).map(|((), segment)| segment?.notes())
-}
 
 /// A record that was found, as etcd has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,6 +184,7 @@ impl Archive {
                 match looked {
                     // A prune took it meanwhile.
                     Err(Error::Store(fault)) if fault.kind == StoreFaultKind::NotFound => {}
+                    Err(Error::Missing { .. }) => {}
                     Err(Error::Store(fault)) => return Err(fault.into()),
                     Err(error) => doubts.push(error),
                     Ok(()) => {}
@@ -293,21 +279,20 @@ impl Archive {
 
 /// Shows what a segment has of some revisions, behind the record that was shown last. The inner error is that of `show`.
 fn show_piece<E>(
-    opened: &Indexed<'_>,
+    opened: &Indexed,
     clip: Clip,
     shown: &mut Option<RecordKey>,
     show: &mut impl FnMut(RecordKey, &[u8]) -> Result<(), E>,
 ) -> Result<Result<(), E>, Error> {
-    let blocks: Vec<_> = opened.run.blocks().filter(|(_, entry)| overlap(entry, clip)).collect();
-    for blocks in blocks.chunks(BLOCKS) {
-        for mut records in opened.records(blocks)? {
-            while let Some(key) = records.advance() {
-                if is_in(key.revision, clip) && shown.is_none_or(|shown| shown < key) {
-                    if let Err(error) = show(key, records.value()) {
-                        return Ok(Err(error));
-                    }
-                    *shown = Some(key);
+    for (from, to) in opened.slices(clip) {
+        let slice = opened.slice((from, to))?;
+        let mut records = slice.within(from, to);
+        while let Some(key) = records.advance().map_err(|fault| opened.damaged(fault))? {
+            if shown.is_none_or(|shown| shown < key) {
+                if let Err(error) = show(key, records.value()) {
+                    return Ok(Err(error));
                 }
+                *shown = Some(key);
             }
         }
     }
@@ -329,7 +314,7 @@ impl Sought {
 impl InPart {
     fn look_through(
         &mut self,
-        opened: &Indexed<'_>,
+        opened: &Indexed,
         source: &Source,
         part: Option<&Wanted>,
         sought: &Sought,
@@ -339,25 +324,24 @@ impl InPart {
             (Some(Wanted::Part(part)), Ok(number)) => part.dead.contains(number),
             _ => false,
         };
-        for block in opened.run.blocks().filter(|(_, entry)| overlap(entry, clip)) {
+        for block in opened.run.blocks().filter(|(_, entry)| entry.overlaps(clip)) {
             let entry = block.1;
             let is_whole = is_in(entry.first.revision, clip) && is_in(entry.last.revision, clip);
             if is_whole && !sought.may_be_in(&entry.filter) {
                 self.records += entry.records;
                 continue;
             }
-            for mut records in opened.records(&[block])? {
-                while let Some(key) = records.advance() {
-                    if !is_in(key.revision, clip) {
-                        continue;
-                    }
-                    let name = name_of(opened, records.value())?;
-                    if sought.0.contains_key(name) && !is_dead(self.records) {
-                        let record = FoundRecord { key, value: records.value().to_vec() };
-                        self.newest.insert(name.to_vec(), record);
-                    }
-                    self.records += 1;
+            let mut records = opened.records(block)?;
+            while let Some(key) = records.advance() {
+                if !is_in(key.revision, clip) {
+                    continue;
                 }
+                let name = name_of(opened, records.value())?;
+                if sought.0.contains_key(name) && !is_dead(self.records) {
+                    let record = FoundRecord { key, value: records.value().to_vec() };
+                    self.newest.insert(name.to_vec(), record);
+                }
+                self.records += 1;
             }
         }
         Ok(())
@@ -365,7 +349,7 @@ impl InPart {
 }
 
 fn versions_in(
-    opened: &Indexed<'_>,
+    opened: &Indexed,
     to: Revision,
     sought: &Sought,
     found: &mut BTreeMap<RecordKey, (Vec<u8>, When)>,
@@ -373,11 +357,10 @@ fn versions_in(
     let may_be_in = |entry: &Entry| entry.first.revision <= to && sought.may_be_in(&entry.filter);
     let mut hits = Vec::new();
     for block in opened.run.blocks().filter(|(_, entry)| may_be_in(entry)) {
-        for mut records in opened.records(&[block])? {
-            while let Some(key) = records.advance() {
-                if key.revision <= to && sought.0.contains_key(name_of(opened, records.value())?) {
-                    hits.push((key, records.value().to_vec()));
-                }
+        let mut records = opened.records(block)?;
+        while let Some(key) = records.advance() {
+            if key.revision <= to && sought.0.contains_key(name_of(opened, records.value())?) {
+                hits.push((key, records.value().to_vec()));
             }
         }
     }
@@ -412,15 +395,11 @@ impl When {
 }
 
 /// The key that a record is about; none of an erased one.
-fn name_of<'a>(opened: &Indexed<'_>, value: &'a [u8]) -> Result<&'a [u8], Error> {
+fn name_of<'a>(opened: &Indexed, value: &'a [u8]) -> Result<&'a [u8], Error> {
     let kv = KeyValue::parse(value);
     kv.map(|kv| kv.key).map_err(|_| opened.damaged(FormatFault::Senseless { what: "a record" }))
 }
 
 fn is_in(revision: Revision, (from, to): Clip) -> bool {
     revision >= from && revision <= to
-}
-
-fn overlap(entry: &Entry, (from, to): Clip) -> bool {
-    entry.last.revision >= from && entry.first.revision <= to
 }

@@ -1,0 +1,131 @@
+//! Which segments become one next.
+//!
+//! A segment goes through the levels in turn. At each it joins its neighbours of the same five minutes, hour or day, as soon
+//! as that time is over or no more of them fit. Lower levels stay small, so that whole ones fill the last level well.
+//!
+//! What may never happen here: a segment split over two merged ones, for neither would stand for it; segments of two turns in
+//! one, or of both sides of a gap.
+
+use super::cover::SegmentEntry;
+use crate::format::header::Moment;
+use std::ops::Range;
+
+/// What a merged segment is made of at most.
+struct Level {
+    span_ms: i64,
+    bytes: u64,
+}
+
+/// Bytes of a segment of which a reader may hold a few.
+const SMALL: u64 = 12 << 20;
+
+/// From level 1 on. A full one of the last has more than 51 MiB, which makes fewer than 100 of 5 GB, and stays below the 64 MiB
+/// of one request.
+const LEVELS: [Level; LAST as usize] = [
+    Level { span_ms: 5 * 60_000, bytes: SMALL },
+    Level { span_ms: 60 * 60_000, bytes: SMALL },
+    Level { span_ms: 24 * 60 * 60_000, bytes: 63 << 20 },
+];
+
+/// What has this level is merged no more.
+pub(crate) const LAST: u8 = 3;
+
+/// The places of the segments that go on to the next level together; one that is alone does so as it is. `log` has each with the
+/// time of its last revision, in order; all that came before `until` is in it. What `is_signed` is only read as a whole, and stays small.
+pub(crate) fn next(
+    log: &[(&SegmentEntry, Moment)],
+    until: Moment,
+    is_signed: bool,
+) -> Option<Range<usize>> {
+    (0..).zip(&LEVELS).find_map(|(below, level)| {
+        let span = |at: Moment| at.0.div_euclid(level.span_ms);
+        let mut start = 0;
+        for group in log.chunk_by(|one, next| goes_on(one.0, next.0) && span(one.1) == span(next.1))
+        {
+            if let Some((_, at)) = group.first().filter(|(first, _)| first.level == below) {
+                let fit = fitting(group, if is_signed { SMALL } else { level.bytes });
+                if fit < group.len() || span(*at) < span(until) {
+                    return Some(start..start + fit);
+                }
+            }
+            start += group.len();
+        }
+        None
+    })
+}
+
+fn goes_on(one: &SegmentEntry, next: &SegmentEntry) -> bool {
+    (one.epoch, one.level, one.last.later(1)) == (next.epoch, next.level, Some(next.first))
+}
+
+/// So many have no more than so many bytes together; one at least.
+fn fitting(group: &[(&SegmentEntry, Moment)], bytes_max: u64) -> usize {
+    let fit = group.iter().scan(bytes_max, |room, (segment, _)| {
+        room.checked_sub(segment.bytes).map(|left| *room = left)
+    });
+    fit.count().max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::Epoch;
+    use rekindle_etcd::Revision;
+
+    const DAY: i64 = 24 * 60 * 60_000;
+
+    fn a_segment(revision: i64, bytes: u64) -> SegmentEntry {
+        let first = Revision::new(revision).unwrap();
+        SegmentEntry { name: String::new(), bytes, level: 0, epoch: Epoch(1), first, last: first }
+    }
+
+    /// Merges all that is due; nothing compresses.
+    fn settle(log: &mut Vec<(SegmentEntry, Moment)>, until: Moment) {
+        while let Some(places) =
+            next(&log.iter().map(|(it, at)| (it, *at)).collect::<Vec<_>>(), until, false)
+        {
+            let parts: Vec<_> = log.drain(places.clone()).collect();
+            let (last, at) = parts.last().unwrap().clone();
+            let (first, bytes) = (parts[0].0.first, parts.iter().map(|(it, _)| it.bytes).sum());
+            log.insert(
+                places.start,
+                (SegmentEntry { first, bytes, level: last.level + 1, ..last }, at),
+            );
+        }
+    }
+
+    #[test]
+    fn five_gigabytes_are_fewer_than_a_hundred_objects_at_any_rate() {
+        for bytes in [30_000, 100_000, 111_111, 183_000, 210_000, 1 << 20, 6_400_000, 9 << 20] {
+            let mut log = Vec::new();
+            for flush in 0..5_000_000_000 / bytes {
+                log.push((a_segment(flush + 2, bytes.cast_unsigned()), Moment(flush * 5000)));
+                settle(&mut log, Moment(flush * 5000));
+            }
+            settle(&mut log, Moment(100 * DAY));
+            assert!(log.len() < 100, "{} of {bytes} bytes a flush", log.len());
+            assert!(log.iter().all(|(it, _)| it.level == LAST && it.bytes < 64 << 20));
+        }
+    }
+
+    #[test]
+    fn what_is_signed_stays_small() {
+        let hours = [2, 3].map(|revision| SegmentEntry { level: 2, ..a_segment(revision, SMALL) });
+        let log = hours.each_ref().map(|hour| (hour, Moment(0)));
+        assert_eq!([false, true].map(|it| next(&log, Moment(DAY), it)), [Some(0..2), Some(0..1)]);
+    }
+
+    #[test]
+    fn only_neighbours_of_one_turn_and_one_time_are_joined() {
+        let check = |second: SegmentEntry, at, until, want| {
+            let log = [(&a_segment(2, 9), Moment(0)), (&second, Moment(at))];
+            assert_eq!(next(&log, Moment(until), false), want, "{second:?}");
+        };
+        check(a_segment(3, 9), 1, 299_999, None);
+        check(a_segment(3, 9), 1, 300_000, Some(0..2));
+        check(a_segment(3, 9), 300_000, DAY, Some(0..1));
+        check(a_segment(4, 9), 1, DAY, Some(0..1));
+        check(SegmentEntry { epoch: Epoch(2), ..a_segment(3, 9) }, 1, DAY, Some(0..1));
+        check(a_segment(3, 12 << 20), 1, 1, Some(0..1));
+    }
+}

@@ -1,0 +1,80 @@
+//! What capture has found out that speaks against a point of its log.
+
+use super::Users;
+use crate::archive::{Point, shown};
+use crate::failure::Failure;
+use rekindle_archive::format::base::Base;
+use rekindle_archive::{
+    Archive, BaseEntry, Dispute, Error, Listing, StoreFaultKind, Tail, UsersFrom,
+};
+
+/// Nobody restores unasked what the next snapshot has contradicted. Whoever names the history may: the cluster's disk may be what
+/// is wrong.
+pub(super) fn check_is_undisputed(
+    archive: &Archive,
+    listing: &Listing,
+    tail: &Tail,
+    point: &Point,
+    users: Users,
+) -> Result<(), Failure> {
+    let mut disputes = archive.disputes(listing)?.into_iter();
+    let found = disputes.find(|it| it.timeline == tail.timeline && it.first <= tail.to);
+    let Some(dispute @ Dispute { timeline, first, by }) = found else { return Ok(()) };
+    if point.names_history() || !matches!(users, Users::Accepted(_)) {
+        eprintln!("warning: {dispute}");
+        return Ok(());
+    }
+    let (to, before) = (tail.to, first.get() - 1);
+    Err(Failure::refused(dispute.to_string()).remedy(format!(
+        "@{by}:{to} is what that snapshot has, unless that was compacted away; @{timeline}:{before} is the last revision before; \
+         @{timeline}:{to} takes the log all the same"
+    )))
+}
+
+/// Users may have changed after the last base of a history: its log knows that they have, and not how. `base` has the users that
+/// would come back.
+pub(super) fn check_users_of_log(
+    archive: &Archive,
+    listing: &Listing,
+    entry: &BaseEntry,
+    base: &Base,
+    users: Users,
+) -> Result<(), Failure> {
+    if matches!(users, Users::OfPoint | Users::Accepted(Some(UsersFrom::Point))) {
+        return Ok(());
+    }
+    let timeline = entry.header.facts.timeline;
+    let last =
+        listing.bases.iter().rfind(|it| it.header.facts.timeline == timeline).unwrap_or(entry);
+    match archive.users_changed_after(last) {
+        Ok(true) => {}
+        Ok(false) => return Ok(()),
+        Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
+            return Err(fault.into());
+        }
+        // What is damaged, or sealed to later keys, keeps nobody from an earlier point.
+        Err(error) => {
+            eprintln!("warning: nobody knows whether users changed after the last base: {error}");
+            return Ok(());
+        }
+    }
+    let since = shown(last.header.facts.state);
+    if base.asks_for_passwords()? {
+        eprintln!(
+            "warning: users or roles were changed after the base of {since}, and no base has that change: make it again \
+             after the restore"
+        );
+        return Ok(());
+    }
+    let what = format!(
+        "the cluster began to ask for passwords after the base of {since}, and no base has that: whoever reaches it could \
+         read and change everything"
+    );
+    if matches!(users, Users::Told) {
+        eprintln!("warning: {what}");
+        return Ok(());
+    }
+    Err(Failure::refused(what).remedy(
+        "--accept-auth-from point restores it open all the same: add its users and run etcdctl auth enable before anybody can reach it",
+    ))
+}

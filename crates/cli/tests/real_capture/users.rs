@@ -1,0 +1,75 @@
+//! Users change while a cluster is followed, and no base gets them.
+
+use crate::harness::{DEADLINE, Place, put, rekindle};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
+use std::time::Instant;
+
+/// Waits until the plan for the newest point says this, which the next heartbeat brings about; its exit code.
+fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let (code, told) = place.plan("latest", &[]);
+        if told.contains(text) {
+            return code;
+        }
+        assert!(Instant::now() < deadline, "{told}");
+    }
+}
+
+/// What was written was followed on, nobody saved users and passwords, and all came back open to everybody without a word.
+#[test]
+fn a_cluster_that_has_shut_capture_out_is_not_opened_unasked() {
+    let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing into");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    assert_eq!(place.plan("latest", &[]).0, Some(0));
+    cluster.enable_auth();
+    capturing.wait_for("the archive does not get users and passwords");
+    assert_eq!(plan_that_says(&place, "began to ask for passwords"), Some(4));
+    capturing.stop();
+    assert_eq!(place.plan("latest", &["--accept-auth-from=latest"]).0, Some(4));
+    assert_eq!(place.plan("latest", &["--accept-auth-from=point"]).0, Some(0));
+}
+
+#[test]
+fn a_password_that_no_base_has_is_told_of() {
+    let (place, cluster) = (Place::new(), Cluster::with(Version::LATEST).auth().start());
+    cluster.etcdctl(["user", "add", "backup:secret"]);
+    cluster.etcdctl(["user", "grant-role", "backup", "root"]);
+    let mut capturing = place.capture(&cluster, "host", &["--user=backup:secret"]);
+    capturing.wait_for("writing into");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    let (warning, (_, told)) = ("no base has that change", place.plan("latest", &[]));
+    assert!(!told.contains(warning), "{told}");
+    cluster.etcdctl(["user", "delete", "backup"]);
+    capturing.wait_for("the archive does not get users and passwords");
+    assert_eq!(plan_that_says(&place, warning), Some(0));
+}
+
+/// It has the ids of the one before, and nobody in it: those passed for the newest users, and `latest` opened the cluster.
+#[test]
+fn an_emptied_etcd_does_not_say_whose_rights_are_whose() {
+    let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
+    let (endpoint, archive) = (cluster.client_urls().join(","), place.archive());
+    let save = || {
+        let mut save = rekindle(["save", archive.to_str().unwrap(), "--endpoints", &endpoint]);
+        save.arg(format!("--user={ROOT_USER}:{ROOT_PASSWORD}"))
+            .arg("--spool")
+            .arg(place.path().join("host"));
+        assert!(save.output().unwrap().status.success());
+    };
+    let open = put(&cluster, "a", "1");
+    save();
+    cluster.enable_auth();
+    put(&cluster, "a", "2");
+    save();
+    cluster.member(0).kill();
+    std::fs::remove_dir_all(cluster.member(0).data_dir()).unwrap();
+    cluster.member(0).start();
+    save();
+    assert_eq!(place.plan(open, &[]).0, Some(4));
+    let (_, told) = place.plan(open, &["--accept-auth-from=latest"]);
+    assert!(told.contains("authentication is on"), "{told}");
+}
