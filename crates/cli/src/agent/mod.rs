@@ -394,9 +394,9 @@ impl From<Error> for Failure {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_configuration_in_the_readme_is_good() {
-        let readme = include_str!("../../../../README.md");
-        let (_, rest) = readme.split_once("```yaml\n").unwrap();
+    fn the_configuration_in_the_page_is_good() {
+        let page = include_str!("../../../../docs/agent.md");
+        let (_, rest) = page.split_once("```yaml\n").unwrap();
         let (yaml, _) = rest.split_once("```").unwrap();
         let config = rekindle_agent::config::Config::parse(yaml).unwrap();
         let jobs = rekindle_agent::jobs::jobs_of(&config.clusters[0]).unwrap();
