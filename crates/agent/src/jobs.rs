@@ -348,8 +348,9 @@ mod tests {
         };
         let slot: Timestamp = "2026-11-20T00:00:00Z".parse().unwrap();
         let mut begun = std::collections::BTreeSet::new();
+        let mut config = Config::parse(&yaml("c")).unwrap();
         for number in 0..20 {
-            let config = Config::parse(&yaml(&format!("c{number}"))).unwrap();
+            config.clusters[0].name = format!("c{number}");
             for job in jobs_of(&config.clusters[0]).unwrap() {
                 let begins = job.begins(slot);
                 let later = begins.duration_since(slot).as_millis();

@@ -47,5 +47,7 @@ pub fn noise(seed: u64, len: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     };
-    (0..len.div_ceil(8)).flat_map(|_| next()).take(len).collect()
+    let mut bytes = (0..len.div_ceil(8)).map(|_| next()).collect::<Vec<_>>().into_flattened();
+    bytes.truncate(len);
+    bytes
 }

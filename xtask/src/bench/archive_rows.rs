@@ -1,6 +1,6 @@
 //! What is measured on archives. Nothing runs here.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::rows::{Input, Job, Maker, Row, Who, line, row};
 use super::series::Target;
@@ -14,6 +14,8 @@ pub const PROVE: &str = "archive verify --level proven";
 pub const PROVE_SEALED: &str = "archive verify --level proven, encrypted";
 pub const RESTORE_LOG: &str = "restore of 300,000 updates of 1 KB from the log";
 pub const RESTORE_LOG_SEALED: &str = "restore of 300,000 updates of 1 KB from the log, encrypted";
+pub const RESTORE_LOG_IN_MEMORY: &str =
+    "restore of 300,000 updates of 1 KB from the log, encrypted, into memory";
 pub const RESTORE_LONG_LOG: &str = "restore of 3,000,000 updates of 1 KB from the log";
 pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
 pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
@@ -21,6 +23,9 @@ pub const LIST: &str = "archive list of 10,000 bases";
 
 /// Bases of which a listing is measured.
 pub const BASES: u64 = 10_000;
+
+/// Of each value in a log.
+const UPDATE_BYTES: u64 = 1000;
 
 /// Memory that never depends on the size of the db.
 const MEMORY_MAX: u64 = 128 << 20;
@@ -141,14 +146,26 @@ impl Maker<'_> {
 
     /// Of a base with 20,000 keys, and so many updates behind it.
     pub fn restore_log(&self, name: &str, kept: &Kept, updates: u64) -> Row {
+        let values = (updates * UPDATE_BYTES).to_string();
+        let disk = self.limit("write + fsync of the values", &["write", &self.output(), &values]);
         Row {
             targets: vec![Target::Revisions { count: updates, least: 500_000.0 }],
             memory_max: Some(MEMORY_MAX),
             note: "Segments are read, compared with their digests and decompressed, and their records \
                    written as they are. etcdbrctl 0.44 was measured with 7,500 revisions a second and 793 MB \
                    on the same work; it is not run here.",
-            ..row(name, vec![self.restoring(Who::Us, kept)])
+            ..row(name, vec![self.restoring(Who::Us, kept), disk])
         }
+    }
+
+    /// The same where no disk is the limit: into a folder in memory.
+    pub fn restore_log_into(&self, memory: &Path, kept: &Kept, updates: u64) -> Row {
+        let output = memory.join("restored").display().to_string();
+        let restore =
+            kept.reading(&self.programs.rekindle, &["restore", &kept.place, "--data-dir", &output]);
+        let before = vec![line("rm", &["-rf", &output])];
+        let job = Job { before, input: kept.input(), ..self.hot(Who::Us, vec![restore]) };
+        Row { jobs: vec![job], ..self.restore_log(RESTORE_LOG_IN_MEMORY, kept, updates) }
     }
 
     /// Of a key that is written again with each 20,000 updates.

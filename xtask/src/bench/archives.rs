@@ -54,7 +54,10 @@ impl Bench<'_> {
             let words = [&self.programs.a_log, &kept.place, LOG_KEYS, &updates.to_string()];
             checkout::run_quietly(&mut etcd::command(&words))?;
             let row = self.maker(snapshot).restore_log(name, &kept, updates);
-            all.outcomes.extend(self.measure([row])?);
+            let memory = tempfile::tempdir_in(super::cost::MEMORY)?;
+            let unbound = sealed
+                .then(|| self.maker(snapshot).restore_log_into(memory.path(), &kept, updates));
+            all.outcomes.extend(self.measure([row].into_iter().chain(unbound))?);
             data::remove(&kept.files)?;
         }
         if self.wants(names::RESTORE_MERGED) || self.wants(names::HISTORY_MERGED) {

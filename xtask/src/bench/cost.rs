@@ -34,7 +34,7 @@ const PHASES: [(&str, f64); 3] = [
 /// A capture takes snapshots a minute apart.
 const SNAPSHOTS_APART: Duration = Duration::from_secs(62);
 /// A file system in memory.
-const MEMORY: &str = "/dev/shm";
+pub const MEMORY: &str = "/dev/shm";
 
 /// 99th percentiles of one round, in milliseconds.
 #[derive(Clone, Copy, Debug)]

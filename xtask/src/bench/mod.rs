@@ -260,7 +260,7 @@ impl Bench<'_> {
         Ok(outcomes.into_iter().map(|outcome| (gigabytes, outcome)).collect())
     }
 
-    fn measure<const N: usize>(&self, rows: [Row; N]) -> Result<Vec<Outcome>> {
+    fn measure(&self, rows: impl IntoIterator<Item = Row>) -> Result<Vec<Outcome>> {
         let wanted = rows.into_iter().filter(|row| self.wants(&row.name));
         wanted.map(|row| self.runner.run(row)).collect()
     }

@@ -110,7 +110,7 @@ impl Maker<'_> {
         self.hot(Who::Peer, vec![line(&self.programs.etcdutl, words)])
     }
 
-    fn limit(&self, name: &'static str, words: &[&str]) -> Job {
+    pub(super) fn limit(&self, name: &'static str, words: &[&str]) -> Job {
         self.hot(Who::Reference(name), vec![line(&self.programs.limits, words)])
     }
 

@@ -32,7 +32,8 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             flush_every: Duration::from_secs(5),
-            flush_bytes: 8 << 20,
+            // Several are in memory at a time, beside a merged one.
+            flush_bytes: 4 << 20,
             behind_max: 2000,
             behind_time: Duration::from_secs(2),
             snapshots_every: Duration::from_secs(60),

@@ -32,7 +32,7 @@ type Failure = Box<dyn Error>;
 const PAGE: usize = 4096;
 const VALUE_BYTES: usize = 1000;
 /// As the capture cuts by default.
-const SEGMENT_BYTES: usize = 8 << 20;
+const SEGMENT_BYTES: usize = 4 << 20;
 const CLUSTER: ClusterId = ClusterId(1);
 const MEMBER: MemberId = MemberId(2);
 const TERM: RaftTerm = RaftTerm(5);

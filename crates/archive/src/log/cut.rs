@@ -243,7 +243,10 @@ impl Cutter {
     pub fn cut(&mut self, witness: Witness, at: Moment) -> Result<Cut, Error> {
         self.close_block()?;
         let Self { mark_every, packing, auth, .. } = *self;
-        let next = Self { mark_every, packing, ..Self::new(self.next) };
+        // The next one will have about as much: each step of growing to that would leave its memory behind.
+        let room = if packing == Packing::QUICK { self.run.bytes() * 17 / 16 } else { 0 };
+        let run = run::Builder::with_memory(Vec::with_capacity(room));
+        let next = Self { run, mark_every, packing, ..Self::new(self.next) };
         let Self { first, next: end, run, mut times, unmarked, latest, leases, unseen, .. } =
             std::mem::replace(self, next);
         times.extend(unmarked);

@@ -18,6 +18,8 @@ struct Level {
 
 /// Bytes of a segment of which a reader may hold a few.
 const SMALL: u64 = 12 << 20;
+/// One of so many bytes waits for the last level: it would be written again to spare a few objects for a short while.
+const WAITS: u64 = 3 << 20;
 
 /// From level 1 on. A full one of the last has more than 51 MiB, which makes fewer than 100 of 5 GB, and stays below the 64 MiB
 /// of one request.
@@ -42,7 +44,10 @@ pub(crate) fn next(
         let mut start = 0;
         for group in log.chunk_by(|one, next| goes_on(one.0, next.0) && span(one.1) == span(next.1))
         {
-            if let Some((_, at)) = group.first().filter(|(first, _)| first.level == below) {
+            if let Some((first, at)) = group.first().filter(|(first, _)| first.level == below) {
+                if below + 1 < LAST && first.bytes >= WAITS {
+                    return Some(start..start + 1);
+                }
                 let fit = fitting(group, if is_signed { SMALL } else { level.bytes });
                 if fit < group.len() || span(*at) < span(until) {
                     return Some(start..start + fit);
@@ -106,6 +111,13 @@ mod tests {
             assert!(log.len() < 100, "{} of {bytes} bytes a flush", log.len());
             assert!(log.iter().all(|(it, _)| it.level == LAST && it.bytes < 64 << 20));
         }
+    }
+
+    #[test]
+    fn what_is_large_is_written_again_only_once() {
+        let flushes = [2, 3].map(|revision| a_segment(revision, WAITS));
+        let log = flushes.each_ref().map(|flush| (flush, Moment(0)));
+        assert_eq!(next(&log, Moment(DAY), false), Some(0..1));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub(crate) struct CaptureArgs {
 
 pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     keep_to_ourselves();
+    // It runs for months beside etcd, and half-used huge pages would be a third of its memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let settings = settings(args)?;
     let spool = Spool::new(args.spool.directory(), "capture")?;
     let places = reaching::places(&args.archives, &args.store)?;
