@@ -22,7 +22,17 @@ mod tools;
 pub mod turns;
 pub mod watch_proxy;
 
+use std::time::{Duration, Instant};
 pub use tools::{Version, tool};
+
+/// Pauses between two looks at a condition, and says whether there is time for another. A test that spins takes a core from
+/// what it waits for.
+#[must_use]
+pub fn poll_again(deadline: Instant) -> bool {
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    std::thread::sleep(POLL_INTERVAL);
+    Instant::now() < deadline
+}
 
 /// Makes ring the TLS provider of this process.
 ///

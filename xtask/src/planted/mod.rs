@@ -108,12 +108,9 @@ impl Copy {
     fn fail(&self, tests: &[&str]) -> Result<bool> {
         let mut build = self.cargo();
         build.args(["test", "--locked", "--workspace", "--no-run", "--quiet"]).args(tests);
-        // Warnings of what is planted say nothing.
-        build.env("RUSTFLAGS", "--cap-lints=warn -Awarnings");
         checkout::run_quietly(&mut build)?;
         let mut test = self.cargo();
         test.args(["test", "--locked", "--workspace", "--quiet"]).args(tests);
-        test.env("RUSTFLAGS", "--cap-lints=warn -Awarnings");
         test.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(!test.status().with_context(|| checkout::missing(&test))?.success())
     }

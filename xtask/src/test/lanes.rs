@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 use std::num::NonZero;
+use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
-use std::thread::available_parallelism;
+use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -61,24 +62,29 @@ fn clippy(_: &[String]) -> Result<Count> {
         // Nothing is linked here, and building libFuzzer would take a C++ compiler.
         .env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a");
     must_succeed(cargo)?;
-    let mut vet = Command::new("go");
-    vet.args(["vet", "."])
-        .current_dir(checkout::root().join("tools/go/oracle"))
-        .envs([("GOTOOLCHAIN", "local"), ("GOFLAGS", "-mod=readonly")]);
+    let mut vet = tools::go("vet", "oracle");
+    vet.arg(".");
     must_succeed(vet)
 }
 
+/// In two halves at once: cargo runs one test binary at a time, and the last test of each leaves a core idle.
 fn unit(filters: &[String]) -> Result<Count> {
     let targets = integration_tests()?.into_iter().filter(|name| !runs_real_servers(name));
-    let mut cargo = cargo_test(&["--lib", "--bins"]);
-    for target in targets {
-        cargo.args(["--test", &target]);
+    let mut halves = [cargo_test(&["--lib"]), cargo_test(&["--bins"])];
+    for (number, target) in targets.enumerate() {
+        halves[number % 2].args(["--test", &target]);
     }
-    count_tests(cargo.arg("--").args(filters))
+    thread::scope(|threads| {
+        let running = halves.map(|mut cargo| {
+            cargo.arg("--").args(filters);
+            threads.spawn(|| count_tests(cargo, Shown::ByBinary))
+        });
+        running.into_iter().map(|half| half.join().unwrap_or_else(|it| resume_unwind(it))).sum()
+    })
 }
 
 fn doc(_: &[String]) -> Result<Count> {
-    count_tests(&mut cargo_test(&["--doc"]))
+    count_tests(cargo_test(&["--doc"]), Shown::ByLine)
 }
 
 fn real(filters: &[String]) -> Result<Count> {
@@ -93,7 +99,8 @@ fn real(filters: &[String]) -> Result<Count> {
     }
     // Most of the time servers are waited for: as many tests as there are cores leave these idle.
     let threads = 2 * available_parallelism().map_or(2, NonZero::get);
-    count_tests(cargo.args(["--", &format!("--test-threads={threads}")]).args(filters))
+    cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
+    count_tests(cargo, Shown::ByLine)
 }
 
 /// Automatic recovery of clusters whose hosts have networks of their own. A machine that cannot give them any says so, and goes on.
@@ -149,22 +156,36 @@ fn must_succeed(mut command: Command) -> Result<Count> {
     Ok(Count::default())
 }
 
+/// When the output of tests is passed on.
+#[derive(Clone, Copy, PartialEq)]
+enum Shown {
+    ByLine,
+    /// So that binaries that run at once are not mixed up.
+    ByBinary,
+}
+
 /// Runs `cargo test`, passes on what it prints, and adds up the results.
-fn count_tests(cargo: &mut Command) -> Result<Count> {
+fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
     let mut child =
-        cargo.stdout(Stdio::piped()).spawn().with_context(|| checkout::missing(cargo))?;
-    let mut count = Count::default();
+        cargo.stdout(Stdio::piped()).spawn().with_context(|| checkout::missing(&cargo))?;
+    let (mut count, mut held) = (Count::default(), String::new());
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).lines() {
             let line = line.context("cannot read what the tests print")?;
-            println!("{line}");
-            count = [count].into_iter().chain(libtest::parse(&line)).sum();
+            let result = libtest::parse(&line);
+            count = [count].into_iter().chain(result).sum();
+            held.extend([&line, "\n"]);
+            // The harness says so of a test that may never end.
+            if shown == Shown::ByLine || result.is_some() || line.contains("has been running for") {
+                print!("{}", std::mem::take(&mut held));
+            }
         }
     }
+    print!("{held}");
     let status = child.wait()?;
     if !status.success() && count.failed == 0 {
         // It did not compile, or a test binary died before it could say how its tests went.
-        eprintln!("error: `{}` failed ({status})", checkout::show(cargo));
+        eprintln!("error: `{}` failed ({status})", checkout::show(&cargo));
         count.failed = 1;
     }
     Ok(count)

@@ -18,6 +18,7 @@ pub use cache::place;
 use cache::{Cache, Place};
 pub use digest::of_files as digest_of;
 use recipe::Recipe;
+pub use recipe::go;
 pub use versions::{Pin, VERSIONS, parse};
 
 pub const COMMAND: Command = Command {

@@ -163,6 +163,21 @@ pub fn of(name: &str) -> Result<&'static Recipe> {
     }
 }
 
+/// A command of Go's in the module `tools/go/NAME`. All have the same settings, so that what they share is compiled once.
+pub fn go(verb: &str, name: &str) -> Command {
+    let mut go = Command::new("go");
+    // The linker would drop the debug information anyway.
+    go.args([verb, "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false"])
+        .current_dir(checkout::root().join("tools/go").join(name))
+        // What go.mod and go.sum pin, built by the Go that is here: no other toolchain is
+        // fetched, and no C library is linked.
+        .envs([("GOTOOLCHAIN", "local"), ("GOFLAGS", "-mod=readonly")])
+        .envs([("CGO_ENABLED", "0"), ("GOWORK", "off")])
+        // The compiler collects its garbage less often: a sixth less time, for some more memory.
+        .env("GOGC", "400");
+    go
+}
+
 impl Recipe {
     /// Puts the binaries into the place, saying each step.
     pub fn build(&self, pin: &Pin, place: &Place, say: &mut dyn FnMut(&str)) -> Result<()> {
@@ -197,17 +212,8 @@ impl Recipe {
         }
         for (package, binary) in packages.iter().zip(self.binaries) {
             say(binary);
-            let mut go = Command::new("go");
-            go.args(["build", "-trimpath", "-buildvcs=false", &flags, "-o"])
-                .arg(place.binaries.join(binary))
-                .arg(package)
-                .current_dir(checkout::root().join("tools/go").join(self.name))
-                // What go.mod and go.sum pin, built by the Go that is here: no other toolchain is
-                // fetched, and no C library is linked.
-                .envs([("GOTOOLCHAIN", "local"), ("GOFLAGS", "-mod=readonly")])
-                .envs([("CGO_ENABLED", "0"), ("GOWORK", "off")])
-                // The compiler collects its garbage less often: a sixth less time, for some more memory.
-                .env("GOGC", "400");
+            let mut go = go("build", self.name);
+            go.args([&flags, "-o"]).arg(place.binaries.join(binary)).arg(package);
             checkout::run_quietly(&mut go)?;
         }
         Ok(())

@@ -327,7 +327,7 @@ fn a_prune_took_a_merged_segment_with_what_it_was_made_of() {
     merge_due(&following, &mut merging);
     let archive = following.saving.archive.clone();
     // Each of those was once merged alone.
-    for name in segments(&archive).iter().filter(|name| name.contains("/log/1/")).take(2) {
+    for name in segments(&archive).iter().filter(|name| name.contains("/log/1/")).take(3) {
         let bytes = archive.store().read(name, u64::MAX).unwrap().to_vec();
         archive.store().create(&name.replace("/log/1/", "/log/2/"), bytes).unwrap();
     }

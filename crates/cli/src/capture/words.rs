@@ -279,8 +279,8 @@ impl Words {
             }
             Notice::AnotherHistory { at } => Line::AnotherHistory {
                 text: format!(
-                    "at revision {} the cluster has not what it had: it was restored, or is another one. A \
-                     history of its own begins with the next base",
+                    "at revision {} the cluster has not what it had: it was restored, is another one, or its \
+                     members differ. A new timeline begins with the next base",
                     grouped(at.get())
                 ),
             },

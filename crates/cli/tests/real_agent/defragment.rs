@@ -6,6 +6,7 @@ use rekindle_agent::records;
 use rekindle_archive::Store;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::process::Output;
 use std::time::Instant;
@@ -30,7 +31,7 @@ fn emptied() -> Cluster {
         if in_use.max() < Some(Some(1 << 20)) {
             return cluster;
         }
-        assert!(Instant::now() < deadline, "{statuses}");
+        assert!(poll_again(deadline), "{statuses}");
     }
 }
 

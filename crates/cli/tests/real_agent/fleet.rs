@@ -5,6 +5,7 @@
 use crate::harness::{DEADLINE, Guarding, Place};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -93,8 +94,7 @@ fn wait_until_archived(address: &str, clusters: &[Cluster], healthy: &[usize]) {
         if heads.iter().all(has) {
             return;
         }
-        assert!(Instant::now() < deadline, "{heads:?}: {written:?}");
-        std::thread::yield_now();
+        assert!(poll_again(deadline), "{heads:?}: {written:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! An agent that runs, and what it has said and kept.
 
 use rekindle_testkit::etcd::Cluster;
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::fs;
@@ -166,8 +167,7 @@ impl Guarding {
             if page.lines().any(|line| line.starts_with(want)) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{want} is not in {page}");
-            std::thread::yield_now();
+            assert!(poll_again(deadline), "{want} is not in {page}");
         }
     }
 

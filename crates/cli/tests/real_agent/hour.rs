@@ -10,6 +10,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::content::noise;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::poll_again;
 use rekindle_testkit::stores::{Bucket, Minio};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,8 +202,7 @@ fn wait_until_archived(agents: &mut [Guarding], last: i64) {
         if written.any(|written| written >= last) {
             return;
         }
-        assert!(Instant::now() < deadline, "{pages:#?}");
-        std::thread::yield_now();
+        assert!(poll_again(deadline), "{pages:#?}");
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::harness::{DEADLINE, Guarding, Place, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -37,8 +38,7 @@ fn once_it_is_not(early: &str, mut ask: impl FnMut() -> String) -> String {
         if !answer.starts_with(early) {
             return answer;
         }
-        assert!(Instant::now() < deadline, "{answer}");
-        std::thread::yield_now();
+        assert!(poll_again(deadline), "{answer}");
     }
 }
 

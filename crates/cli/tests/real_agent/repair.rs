@@ -3,6 +3,7 @@
 use crate::harness::{DEADLINE, Guarding, Place, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Hosts, Members};
+use rekindle_testkit::poll_again;
 use rustix::process::Signal;
 use std::fs;
 use std::path::PathBuf;
@@ -122,8 +123,7 @@ fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
     let standing = place.path("state/clusters/prod/unattended.standing.json");
     let deadline = Instant::now() + DEADLINE;
     while !fs::read_to_string(&standing).unwrap_or_default().contains("\"ready\"") {
-        assert!(Instant::now() < deadline, "{:?}", fs::read_to_string(&standing));
-        std::thread::yield_now();
+        assert!(poll_again(deadline), "{:?}", fs::read_to_string(&standing));
     }
     agent
 }

@@ -6,6 +6,7 @@ use rekindle_agent::records;
 use rekindle_archive::Store;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -174,8 +175,7 @@ fn records_are_kept_as_a_changed_configuration_says() {
             all.iter().filter(|it| it.host == "it was").count()
         };
         while count() != want {
-            assert!(Instant::now() < deadline, "{} records are left", count());
-            std::thread::yield_now();
+            assert!(poll_again(deadline), "{} records are left", count());
         }
     };
     let mut agent = Guarding::start(&config);

@@ -3,6 +3,7 @@
 use crate::harness::{DEADLINE, Guarding, Place};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -29,7 +30,7 @@ fn one_does_what_two_could() {
             if records.len() >= wanted {
                 return records;
             }
-            assert!(Instant::now() < deadline, "{records:#?}");
+            assert!(poll_again(deadline), "{records:#?}");
         }
     };
     let records = until(6);

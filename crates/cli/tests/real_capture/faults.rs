@@ -320,7 +320,16 @@ fn what_one_member_alone_says_becomes_no_base() {
             std::fs::remove_dir_all(entry.path()).unwrap();
         }
     }
-    let mut capturing = place.capture(&cluster, "host", &["--witness-interval=1s"]);
+    let watching = |first: &Member, witnesses: &str| {
+        let mut urls = cluster.client_urls();
+        urls.sort_by_key(|url| *url != first.client_url());
+        let mut command = rekindle(["capture", "--flush-interval=1s", witnesses]);
+        command.args(["--endpoints", &urls.join(","), "--spool"]).arg(place.path().join("host"));
+        command.arg("--archive").arg(place.archive());
+        Capturing::start(command)
+    };
+    let leader = cluster.members().iter().find(|it| !is_follower(it)).unwrap();
+    let mut capturing = watching(leader, "--witness-interval=1s");
     capturing.wait_for_all(&["contradicts what was followed", "equal to what was there"]);
     let alarm = capturing.wait_for("members differ");
     assert!(alarm.contains("replace it"), "{alarm}");
@@ -329,6 +338,11 @@ fn what_one_member_alone_says_becomes_no_base() {
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     assert!(points.iter().all(|it| it["timeline"] == points[0]["timeline"]), "{listed:#}");
+    // Nor does its watch make the cluster look restored.
+    let capturing = watching(bad, "--witness-interval=0s");
+    place.wait_until_it_has(put(&cluster, "b", "later"));
+    let said = capturing.stop();
+    assert!(!said.iter().any(|line| line.contains("has not what it had")), "{said:#?}");
 }
 
 /// Into a sealed archive, by a host that cannot read it.

@@ -1,6 +1,7 @@
 //! A capture that runs, and what a member says of revisions.
 
 use rekindle_testkit::etcd::Cluster;
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -89,7 +90,7 @@ impl Place {
             if ranges.any(|range| range["last"].as_i64().unwrap() >= revision) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{told}");
+            assert!(poll_again(deadline), "{told}");
         }
     }
 
@@ -336,7 +337,7 @@ pub fn put_at(cluster: &Cluster, member: usize, key: &str, value: &str) {
         if output.status.success() {
             return;
         }
-        assert!(Instant::now() < deadline, "{}", told(&output));
+        assert!(poll_again(deadline), "{}", told(&output));
     }
 }
 

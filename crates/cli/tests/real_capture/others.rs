@@ -3,6 +3,7 @@
 use crate::harness::{Capturing, DEADLINE, Place, archived_hash, hash, put, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Hosts, Members};
+use rekindle_testkit::poll_again;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,7 @@ fn wait_until_it_keeps(spool: &Path) {
     let is_piece = |path: PathBuf| path.extension().is_some_and(|it| it == "cut");
     let deadline = Instant::now() + DEADLINE;
     while !entries(spool).any(|journal| entries(&journal).any(is_piece)) {
-        assert!(Instant::now() < deadline, "nothing came into {}", spool.display());
-        std::thread::yield_now();
+        assert!(poll_again(deadline), "nothing came into {}", spool.display());
     }
 }
 

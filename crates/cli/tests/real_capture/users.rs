@@ -3,6 +3,7 @@
 use crate::harness::{DEADLINE, Place, put, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::poll_again;
 use std::time::Instant;
 
 /// Waits until the plan for the newest point says this, which the next heartbeat brings about; its exit code.
@@ -13,7 +14,7 @@ fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
         if told.contains(text) {
             return code;
         }
-        assert!(Instant::now() < deadline, "{told}");
+        assert!(poll_again(deadline), "{told}");
     }
 }
 

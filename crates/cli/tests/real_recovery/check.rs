@@ -3,6 +3,7 @@
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
+use rekindle_testkit::poll_again;
 use serde_json::Value;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -40,7 +41,7 @@ fn until(endpoints: &str, code: i32) -> Value {
         if is == code {
             return checked;
         }
-        assert!(Instant::now() < deadline, "{is}: {checked:#}");
+        assert!(poll_again(deadline), "{is}: {checked:#}");
     }
 }
 

@@ -4,6 +4,7 @@ use crate::harness::{done, member, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};
+use rekindle_testkit::poll_again;
 use std::fs;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -108,7 +109,7 @@ fn check(hosts: &Hosts) -> Option<i32> {
 fn until(mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_so() {
-        assert!(Instant::now() < deadline, "it does not come");
+        assert!(poll_again(deadline), "it does not come");
     }
 }
 

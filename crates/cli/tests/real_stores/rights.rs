@@ -3,6 +3,7 @@
 use crate::command::{done, endpoint, endpoints, failed, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::poll_again;
 use rekindle_testkit::stores::{Bucket, Minio};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -53,7 +54,7 @@ fn a_host_that_saves_can_neither_read_nor_remove() {
     };
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while !points() {
-        assert!(std::time::Instant::now() < deadline, "{heard:?}");
+        assert!(poll_again(deadline), "{heard:?}");
     }
     capture.kill().unwrap();
     capture.wait().unwrap();
