@@ -3,6 +3,7 @@
 use rekindle_agent::capture::{Action, Event, From, Machine, Notice, Now, Said, Settings, Tail};
 use rekindle_archive::Witness;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment;
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 use std::time::Duration;
 
@@ -917,4 +918,23 @@ fn bringing_waits_for_its_turn_and_ends_when_it_is_told_to() {
     assert_eq!(told, [Action::Write { archive: 0, from: revision(6) }]);
     // An archive that is away keeps nobody who wants to end.
     assert!(bringing().hear(Event::Stop).contains(&Action::End));
+}
+
+/// A restore to a second within the stall took an older revision, and called it exact.
+#[test]
+fn what_waited_during_a_stall_has_no_certain_time() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.passed += Duration::from_secs(8);
+    for number in 6..=9 {
+        scene.say(0, puts(number, &["a"]));
+        scene.passed += Duration::from_secs(1);
+    }
+    let unseen =
+        scene.tick(Settings::default().flush_every).iter().find_map(|action| match action {
+            Action::Keep(cut) => Some(segment::parse(&cut.content).unwrap().0.unseen),
+            _ => None,
+        });
+    assert_eq!(unseen.unwrap(), [(revision(6), revision(7))]);
 }

@@ -243,7 +243,11 @@ pub(crate) fn headers(archive: &Archive, segments: &[SegmentEntry]) -> Vec<Resul
 }
 
 /// Until when nothing had come behind a revision, as far as segments tell that end with it.
-fn told_until(archive: &Archive, log: &[SegmentEntry], last: Revision) -> Option<Moment> {
+pub(crate) fn told_until(
+    archive: &Archive,
+    log: &[SegmentEntry],
+    last: Revision,
+) -> Option<Moment> {
     let telling: Vec<_> = log.iter().filter(|it| it.last == last).cloned().collect();
     let headers = headers(archive, &telling).into_iter().filter_map(Result::ok);
     headers.map(|header| header.facts.state).max()
@@ -287,6 +291,11 @@ impl<'a> Following<'a> {
     #[must_use]
     pub fn last(&self) -> Revision {
         self.segments.last().map_or(self.entry.header.facts.last, |segment| segment.last)
+    }
+
+    /// The last revision that any segment tells of, be it a heartbeat or behind a gap.
+    pub(crate) fn furthest(&self) -> Option<Revision> {
+        self.log.iter().map(|segment| segment.last).max()
     }
 
     /// Names of the segments that it takes from the base up to a revision.

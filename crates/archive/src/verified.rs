@@ -191,7 +191,7 @@ impl Archive {
         let bases = names::bases(entry.header.facts.timeline);
         let missed = self.missed_bases().into_iter().filter(|(name, _)| name.starts_with(&bases));
         let missed = missed.filter_map(|(name, _)| names::parse_base(&name));
-        let in_log = self.following(entry)?.end()?.1;
+        let in_log = self.following(entry)?.furthest();
         Ok(missed.chain(in_log).filter(|revision| *revision > last).max())
     }
 

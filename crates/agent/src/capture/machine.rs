@@ -22,7 +22,7 @@ use super::tail::{Match, Recent, Tail};
 use super::times::{
     ANSWER_MAX, ASK_AT_LAST, ASK_FOR_SNAPSHOT, BLINK, FAREWELL, FIRST_WITNESS, FIRST_WORD, LAG_MAX,
     LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, RETRY_MAX, RETRY_MIN, SILENCE_MAX,
-    SILENT, WITNESS_RETRY,
+    SILENT, STALL, WITNESS_RETRY,
 };
 use rekindle_archive::format::segment::{Auth, LeaseGrant};
 use rekindle_archive::{Cutter, Error, Witness};
@@ -61,6 +61,10 @@ pub struct Machine {
     run: Option<Revision>,
     /// Up to there the cluster was before anything was told of it.
     unseen: Option<Revision>,
+    /// When the last step was.
+    stepped: Duration,
+    /// What comes before then may have waited on its way.
+    late_until: Duration,
     /// When the first of what the cutter has came.
     since: Option<Duration>,
     /// The last revision in the journal.
@@ -121,6 +125,8 @@ impl Machine {
             cutter: None,
             run: None,
             unseen: None,
+            stepped: Duration::ZERO,
+            late_until: Duration::ZERO,
             since: None,
             ahead: None,
             agreed: None,
@@ -248,6 +254,7 @@ impl Machine {
     /// # Errors
     /// A revision that no segment takes; there is no memory.
     pub fn step(&mut self, event: Event, now: Now) -> Result<VecDeque<Action>, Error> {
+        self.notice_stall(now);
         self.hear(event, now)?;
         self.look_after_watch(now)?;
         self.cut_if_due(now)?;
@@ -256,6 +263,15 @@ impl Machine {
         self.look_after_witnesses(now);
         self.end_if_done(now);
         Ok(std::mem::take(&mut self.actions))
+    }
+
+    /// Where this host or the member stood still, the time at which a revision comes is not that at which it was written.
+    fn notice_stall(&mut self, now: Now) {
+        let stepped = std::mem::replace(&mut self.stepped, now.passed);
+        let Watch::Open { asked, .. } = self.watch else { return };
+        if now.passed >= asked.unwrap_or(stepped) + STALL {
+            self.late_until = now.passed + STALL;
+        }
     }
 
     fn hear(&mut self, event: Event, now: Now) -> Result<(), Error> {
@@ -491,7 +507,7 @@ impl Machine {
             }
             let records: Vec<_> = changes.iter().filter_map(change_of).collect();
             cutter.add(&records, now.wall)?;
-            if Some(revision) <= self.unseen {
+            if Some(revision) <= self.unseen || now.passed < self.late_until {
                 cutter.last_was_there();
             }
             self.since.get_or_insert(now.passed);

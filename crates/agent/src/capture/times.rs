@@ -18,6 +18,8 @@ pub(super) const LAG_MAX: Duration = Duration::from_secs(10);
 /// How long a watch that begins with what is known has time to say it before it is asked how far it has come: etcd before
 /// 3.4.25 and 3.5.8 answers at once, whatever it has still to say (its issue 15220).
 pub(super) const FIRST_WORD: Duration = Duration::from_secs(1);
+/// So long without a step or an answer is a stall, and for so long afterwards the watch may say what had waited.
+pub(super) const STALL: Duration = Duration::from_secs(2);
 /// How long an answer may take.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// How often is asked when all is to end.

@@ -519,7 +519,8 @@ impl Journal {
     #[must_use]
     pub fn view(&self, timeline: TimelineId, last: Revision) -> LogView {
         let kept = self.kept.iter().filter(|kept| kept.first <= last).cloned().collect();
-        LogView { timeline, kept }
+        let next = self.kept.iter().find(|kept| kept.last > last).cloned();
+        LogView { timeline, kept, next }
     }
 }
 
@@ -793,6 +794,8 @@ pub struct LogView {
     /// The history that it belongs to.
     pub timeline: TimelineId,
     kept: Vec<Kept>,
+    /// The first piece with anything behind its last revision.
+    pub(crate) next: Option<Kept>,
 }
 
 impl LogView {

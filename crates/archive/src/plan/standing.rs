@@ -46,6 +46,9 @@ pub(crate) fn standing(
             None => standing.bases.extend(bases.range(first..=last).next()),
         }
     }
+    // A heartbeat behind all that is left would tell of a loss.
+    let beat = kept.iter().filter(|it| it.is_empty()).map(|it| it.last).max();
+    standing.bases.extend(bases.last().filter(|newest| Some(**newest) <= beat));
     standing
 }
 
@@ -137,6 +140,8 @@ mod tests {
         check(&log, &[(31, 40), (41, 50)], &[10, 30, 45], (&[30], &[]));
         check(&log, &[(31, 40), (41, 50)], &[10], (&[10], &["11-20", "21-30"]));
         check(&log, &[], &[10], (&[], &[]));
+        // A heartbeat alone is kept.
+        check(&[(51, 50)], &[(51, 50)], &[10, 50], (&[50], &[]));
         // A segment reaches over the base.
         check(&log, &log[2..], &[25], (&[25], &["21-30"]));
     }

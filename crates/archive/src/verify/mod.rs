@@ -180,7 +180,10 @@ impl<'a> Verification<'a> {
             let Some(mut last) = own.map(|facts| facts.last).max() else { continue };
             let going = &self.observed.marked;
             let living = self.stock.log(timeline).iter().filter(|it| !going.contains(&it.name));
-            for (first, end) in ranges_of(&living.cloned().collect::<Vec<_>>()) {
+            let living: Vec<_> = living.cloned().collect();
+            // A heartbeat tells how far the log had come.
+            let beat = living.iter().filter(|it| it.is_empty()).map(|it| (it.first, it.last)).max();
+            for (first, end) in ranges_of(&living).chain(beat) {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();

@@ -1,7 +1,8 @@
 //! Whether whoever wrote the log and this host have followed the same cluster, where nobody here can read the log.
 //!
 //! Two who saw the same revisions at the same moments, with as many records between them, told by members of one cluster,
-//! saw one history: a cluster that goes back does not come to the same revision again within seconds.
+//! saw one history: a cluster that goes back does not come to the same revision again within seconds. So did two who saw it
+//! come to one revision together and rest there.
 
 use super::Marks;
 use crate::archive::Archive;
@@ -30,10 +31,11 @@ impl Archive {
         let erased = Erased::read(self)?;
         let stock = self.stock(std::iter::once(log.timeline))?;
         let mut segments = erased.living_log(&stock, log.timeline);
-        segments.retain(|segment| !segment.is_empty() && !segment.is_redacted());
+        segments.retain(|segment| !segment.is_redacted());
+        let mut span = rested_until(self, &segments, log)?.map(|until| (until, until));
+        segments.retain(|segment| !segment.is_empty());
         segments.sort_by_key(|segment| Reverse((segment.last, segment.first)));
         segments.truncate(LOOKED_AT);
-        let mut span: Option<(Moment, Moment)> = None;
         for (segment, header) in segments.iter().zip(tail::headers(self, &segments)) {
             let facts = match header {
                 Ok(header) => header.facts,
@@ -54,6 +56,19 @@ impl Archive {
         }
         Ok(false)
     }
+}
+
+/// Until when the cluster stayed at the last revision of these segments, unless this host saw it go on before that.
+fn rested_until(
+    archive: &Archive,
+    segments: &[SegmentEntry],
+    log: &LogView,
+) -> Result<Option<Moment>, Error> {
+    let last = segments.iter().filter(|it| !it.is_empty()).map(|it| it.last).max();
+    let Some((last, next)) = last.zip(last.and_then(|last| last.later(1))) else { return Ok(None) };
+    let went_on = log.next.as_ref().map_or(Ok(None), |piece| piece.seen(next))?;
+    let until = tail::told_until(archive, segments, last);
+    Ok(until.filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= TOGETHER)))
 }
 
 /// Whether the pieces of a journal have what a segment has, as far as its header says.

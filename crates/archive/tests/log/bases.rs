@@ -5,7 +5,7 @@ use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
 use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdict};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Comparison, Cut, Identity, Journal, Level, Protection, Sealing, Store, Witness,
+    Archive, Comparison, Cut, Cutter, Identity, Journal, Level, Protection, Sealing, Store, Witness,
 };
 use rekindle_etcd::{ClusterId, RaftTerm};
 
@@ -335,6 +335,31 @@ fn who_has_seen_the_same_together_goes_on() {
     let cluster =
         |cut: Cut, _| Cut { witness: Witness { cluster: ClusterId(7), ..witness() }, ..cut };
     check("of another cluster", false, 3000, cluster, 0);
+}
+
+/// It began a timeline, and what only its journal had was lost.
+#[test]
+fn a_stand_by_goes_on_after_a_quiet_spell() {
+    let check = |quiet_until: i64, went_on: i64, want| {
+        let mut following = sealed_for(&Identity::generate());
+        let (first, began) = (following.end + 1, now_is().0);
+        following.write(2);
+        let burst = cut_at(&following.keyspace, first, first, |_| Moment(began));
+        let beat = Cutter::new(revision(first + 1)).cut(witness(), Moment(began + quiet_until));
+        let later = cut_at(&following.keyspace, first + 1, first + 1, |_| Moment(began + went_on));
+        following.writer.append(&burst, now()).unwrap();
+        following.writer.append(&beat.unwrap(), now()).unwrap();
+        let elsewhere = a_spool();
+        let mut journal =
+            Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+        journal.add(&burst).unwrap();
+        journal.add(&later).unwrap();
+        let view = journal.view(following.writer.timeline(), revision(first));
+        assert_eq!(following.saving.archive.has_seen(&view).unwrap(), want, "{went_on}");
+    };
+    check(10_000, 12_000, true);
+    check(10_000, 5_000, false);
+    check(1_000, 1_500, false);
 }
 
 /// As many revisions at the same moments, but not as many records.

@@ -1,8 +1,8 @@
 //! What takes the log away, or brings back what was erased from it: verifying tells.
 
 use crate::following::{Following, segments};
-use crate::keyspaces::{all_of, forget, now, now_is, verdict};
-use rekindle_archive::{Archive, Word};
+use crate::keyspaces::{all_of, forget, now, now_is, revision, verdict, witness};
+use rekindle_archive::{Archive, Cutter, Word};
 
 /// What is lost, by its name.
 fn lost(archive: &Archive) -> Vec<String> {
@@ -27,6 +27,23 @@ fn a_segment_behind_the_last_base_is_missed() {
     // What came behind it is in a base again.
     following.try_save(&following.keyspace, None).unwrap();
     assert_eq!(lost(&archive), [""; 0]);
+}
+
+#[test]
+fn a_heartbeat_shows_that_the_last_segment_is_gone() {
+    let mut following = Following::new();
+    following.write(3);
+    following.follow();
+    let archive = following.saving.archive.clone();
+    let last = segments(&archive).pop_first().unwrap();
+    let beat = Cutter::new(revision(following.end + 1)).cut(witness(), now()).unwrap();
+    following.writer.append(&beat, now()).unwrap();
+    assert_eq!(lost(&archive), [""; 0]);
+    archive.store().remove(&last).unwrap();
+    assert_eq!(lost(&archive).len(), 1);
+    let base = archive.list().unwrap().bases.remove(0);
+    let had = archive.missing_behind(&base, base.header.facts.last).unwrap();
+    assert_eq!(had, Some(revision(following.end)));
 }
 
 /// A damaged note of a prune hid the whole log, or let live again what it said was erased.

@@ -104,7 +104,7 @@ impl Point {
         let point = Self::of_moment(&args.moment, now)?;
         let Some(timeline) = &args.timeline else { return Ok(point) };
         let timeline = TimelineId::parse(timeline).ok_or_else(|| {
-            Failure::usage(format!("--timeline {timeline} is none"))
+            Failure::usage(format!("--timeline {timeline} is not valid"))
                 .remedy("rekindle archive list shows them: 32 hexadecimal digits")
         })?;
         Ok(Some(Self::OfTimeline(timeline, Box::new(point.unwrap_or(Self::Latest)))))
@@ -128,7 +128,7 @@ impl Point {
             }
             let parsed = Self::parse(text, now);
             parsed.ok().filter(|point| want(point.bare())).map(Some).ok_or_else(|| {
-                let what = format!("{flag} {text} is none");
+                let what = format!("{flag} {text} is not valid");
                 Failure::usage(what).remedy(
                     "--to-revision 4711; --to-time 2026-11-20T10:00:00Z, 2026-11-20T10:00 by this host's \
                      clock, or 10m",
@@ -301,7 +301,13 @@ impl Point {
                 Err(error) => eprintln!("warning: a later restore point cannot be read: {error}"),
             }
         }
-        meant.ok_or_else(|| self.no_base())
+        let first = meant_of(listing, self).map(|base| base.header.facts.state).min();
+        meant.ok_or_else(|| match first.map(shown) {
+            Some(first) => self.no_base().remedy(format!(
+                "the first base is of {first}; rekindle archive list shows what there is"
+            )),
+            None => self.no_base(),
+        })
     }
 
     /// The first base from after a time, of the history of the one before it; without one, of the only history that there
@@ -332,12 +338,12 @@ impl Point {
     ) -> Result<(), Failure> {
         let own = entry.header.facts.timeline;
         let is_other = |base: &&BaseEntry| base.header.facts.timeline != own;
-        if self.later_bases(listing, revision).into_iter().any(|base| is_other(&base)) {
-            return Err(of_several(entry, revision));
+        if let Some(base) = self.later_bases(listing, revision).into_iter().find(is_other) {
+            return Err(of_several(&[entry, base], revision));
         }
         for base in self.bases_before(listing, revision).into_iter().filter(is_other) {
             if archive.following(base)?.last() >= revision {
-                return Err(of_several(entry, revision));
+                return Err(of_several(&[entry, base], revision));
             }
         }
         Ok(())
@@ -378,7 +384,7 @@ impl Point {
                      not compacted away when it was saved",
                 ))
             }
-            ([one, ..], _) | ([], [one, ..]) => Err(of_several(one, revision)),
+            (reach, later) => Err(of_several(&[later, reach].concat(), revision)),
         }
     }
 
@@ -523,12 +529,14 @@ fn meant_of<'a>(listing: &'a Listing, point: &Point) -> impl Iterator<Item = &'a
     listing.bases.iter().filter(|base| point.is_of_it(base))
 }
 
-fn of_several(one: &BaseEntry, revision: Revision) -> Failure {
+fn of_several(bases: &[&BaseEntry], revision: Revision) -> Failure {
     let what = format!("the archive holds revision {revision} of several clusters or histories");
-    Failure::refused(what).remedy(format!(
-        "name the history, as rekindle archive list shows them: @{}:{revision}, for example (restore takes --timeline, too)",
-        one.header.facts.timeline
-    ))
+    let facts = bases.iter().map(|base| &base.header.facts);
+    let saved: BTreeMap<_, _> = facts.map(|it| (it.timeline, shown(it.state))).collect();
+    let named = saved.iter().map(|(timeline, at)| format!("@{timeline}:{revision} (base of {at})"));
+    let named = named.collect::<Vec<_>>().join(" or ");
+    Failure::refused(what)
+        .remedy(format!("name the history: {named}; restore takes --timeline, too"))
 }
 
 /// A time of this host's clock, such as 2026-11-20T10:00. None where it is none; an error where the clock

@@ -110,6 +110,9 @@ fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<
     };
     output::print(&text.text())?;
     let has_newer = tell_of_journal(args, source);
+    if let Some(refusal) = prepared.refusal {
+        return Err(refusal);
+    }
     if !args.allow_live_peers {
         let reuses_ids = text::reuses_ids(&prepared.facts, &prepared.plan);
         peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, wanted, source)?;
@@ -235,6 +238,8 @@ struct Prepared {
     /// Whether something is in each target.
     replaced: Vec<bool>,
     checks_digest: bool,
+    /// With what a dry run ends, after its plan.
+    refusal: Option<Failure>,
 }
 
 impl Prepared {
@@ -249,9 +254,16 @@ impl Prepared {
         let facts = backend.facts().map_err(at)?;
         let plan = decide(source, &backend, &facts, wanted)?;
         let targets = targets(&plan, &wanted.directories)?;
+        let mut refusal = None;
         for target in &targets {
             check_is_not_source(source, &target.place)?;
-            check_target(&RealDisk, &target.place)?;
+            match check_target(&RealDisk, &target.place) {
+                // Nobody stops a cluster before he has seen what going back would lose.
+                Err(running @ rekindle_datadir::Error::InUse { .. }) if args.dry_run => {
+                    refusal = Some(running.into());
+                }
+                checked => checked?,
+            }
             check_took_no_part(&plan, target)?;
         }
         if !args.allow_little_space {
@@ -259,7 +271,7 @@ impl Prepared {
         }
         let replaced = targets.iter().map(|target| holds_something(&target.place));
         let replaced = replaced.collect::<Result<_, _>>()?;
-        Ok(Self { facts, plan, targets, replaced, checks_digest })
+        Ok(Self { facts, plan, targets, replaced, checks_digest, refusal })
     }
 
     /// Builds while another thread compares the digest: nothing is put in place before both are

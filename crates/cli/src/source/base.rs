@@ -481,6 +481,7 @@ impl ArchivedBase {
         };
         if let Point::Time(asked) = point.bare() {
             base.tell_of_time(*asked, perhaps, &listing)?;
+            base.tell_of_further(&listing)?;
         }
         Ok(base)
     }
@@ -503,6 +504,15 @@ impl ArchivedBase {
             eprintln!("warning: {warning}");
         }
         Ok(())
+    }
+
+    /// Warns where it is of the newest history, and one before that got further: "ten minutes ago" etcd may have been empty already.
+    fn tell_of_further(&self, listing: &Listing) -> Result<(), Failure> {
+        if self.newest.header.facts.timeline != self.entry.header.facts.timeline {
+            return Ok(());
+        }
+        let last = self.archive.following(&self.newest)?.last();
+        check_none_got_further(&self.archive, listing, &self.entry, last, Users::Told)
     }
 
     /// What another host types to get the very same: not any base of that revision, and not a time, which may mean another one.

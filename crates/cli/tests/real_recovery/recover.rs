@@ -208,6 +208,10 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
         .output()
         .unwrap();
     assert!(told(&restore).contains(further), "{}", told(&restore));
+    // A time may mean it, and once did without a word.
+    let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
+    let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
+    assert!(warned.contains("warning: the newest history"), "{warned}");
     let text = done(scene.recover(&[&format!("{archive}@{further}"), "--although-it-serves"]));
     assert!(text.contains("All are restored from the backup"), "{text}");
     scene.has(10);

@@ -1,7 +1,7 @@
 //! Where a restore writes, what it leaves alone, and the way back.
 
 use crate::booted::hashes;
-use crate::command::{done, only, refused, restore_alone};
+use crate::command::{done, only, refused, rekindle, restore_alone};
 use crate::listing::{aside, listing, names};
 use crate::sources::Source;
 use rekindle_testkit::Version;
@@ -127,6 +127,9 @@ fn a_running_etcd_is_left_alone() {
     let there = names(cluster.sites().dir());
     let told = refused(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
     assert!(told.contains(data_dir) && told.contains("stop etcd first"), "{told}");
+    let dry_run =
+        rekindle(restore_alone(&snapshot, cluster.sites(), &["--dry-run"])).output().unwrap();
+    assert!(dry_run.stdout.starts_with(b"Plan") && dry_run.status.code() == Some(4), "{dry_run:?}");
     let data_dir_flag = format!("--data-dir={data_dir}");
     fs::create_dir(cluster.sites().dir().join("m0.before-20200101T000000Z")).unwrap();
     let told = refused(4, ["restore", "--rollback", "--yes", &data_dir_flag]);
