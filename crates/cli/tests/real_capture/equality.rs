@@ -56,15 +56,22 @@ fn check_every_revision(version: Version) {
     let said = capturing.stop();
     assert!(!said.iter().any(|line| line.contains("warning")), "{said:#?}");
 
-    let mut keys = Keyspace::new();
+    let (mut keys, listed) = (Keyspace::new(), place.listed());
     for (revision, Done { changes, hash }) in &work.done {
         changes.iter().for_each(|change| change.make(*revision, &mut keys));
         let sites = restored(&place.at(revision));
-        let (found, found_hash) = read(&sites, hash.compact_revision, work.tombstones);
+        // A base of this very revision may be from after a compaction, and the member's hash from before: then keys alone compare.
+        let bases = listed["restorePoints"].as_array().unwrap().iter();
+        let bases = bases.filter(|base| base["revision"] == *revision);
+        let compact = bases.filter_map(|base| base["compactRevision"].as_i64());
+        let compact = compact.fold(hash.compact_revision, i64::max);
+        let (found, found_hash) = read(&sites, compact, work.tombstones);
         let mut names = keys.keys().chain(found.keys());
         let another = names.find(|name| keys.get(*name) != found.get(*name));
         assert_eq!(another.map(|name| name.escape_ascii().to_string()), None, "{revision}");
-        assert_eq!(found_hash, *hash, "{revision}");
+        if compact == hash.compact_revision {
+            assert_eq!(found_hash, *hash, "{revision}");
+        }
     }
     check_it_goes_on(&cluster, restored(&place.at(work.last())));
     let verdict = done(["archive", "verify", "--level=proven", place.archive().to_str().unwrap()]);
