@@ -1,10 +1,9 @@
 //! Journals of histories that have gone: what an archive was away for lies there, and nowhere else.
 
-use super::machine::Machine;
-use super::{
-    Driver, Error, First, Here, Histories, Notice, Order, Place, SharedReach, Signals, TICK, Told,
-    runtime, tail_of,
-};
+use super::start::{Here, Place, runtime, tail_of};
+use super::{Driver, TICK};
+use crate::capture::writing::Order;
+use crate::capture::{Error, First, Histories, Machine, Notice, SharedReach, Signals, Told};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{ArchiveId, TimelineId};
 use rekindle_archive::{Archive, Journal, Kept};
