@@ -1,9 +1,9 @@
 //! What the machine says in situations that have names.
 
 use rekindle_agent::capture::{Action, Event, From, Machine, Notice, Now, Said, Settings, Tail};
-use rekindle_archive::Witness;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment;
+use rekindle_archive::{Cut, Witness};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 use std::time::Duration;
 
@@ -355,7 +355,7 @@ fn a_snapshot_of_a_history_that_ended_becomes_no_base() {
 /// A watch that begins anew at or before what the journal has does not go on from it.
 #[test]
 fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
-    for (from, clears) in [(6, true), (7, false)] {
+    for (from, clears) in [(5, true), (6, false)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
@@ -937,4 +937,81 @@ fn what_waited_during_a_stall_has_no_certain_time() {
             _ => None,
         });
     assert_eq!(unseen.unwrap(), [(revision(6), revision(7))]);
+}
+
+/// A member that stood still for less than the flush interval was not even asked, and what had waited there got the time at
+/// which it came.
+#[test]
+fn a_member_that_stands_still_is_told_from_a_quiet_cluster() {
+    for answers in [true, false] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        for _ in 0..30 {
+            if scene.tick(Duration::from_millis(100)).contains(&Action::AskProgress) && answers {
+                scene.say(0, Said::Progress { revision: revision(5) });
+            }
+        }
+        scene.say(0, puts(6, &["a"]));
+        let cuts = cuts(scene.tick(Settings::default().flush_every));
+        assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unseen.is_empty(), answers);
+    }
+}
+
+fn cuts(actions: Vec<Action>) -> Vec<Cut> {
+    let cut = |action| if let Action::Keep(cut) = action { Some(cut) } else { None };
+    actions.into_iter().filter_map(cut).collect()
+}
+
+/// etcd was compacted at a transaction with a put and a delete. A new watch said the put alone, that went into the log, and the
+/// deleted key came back.
+#[test]
+fn the_revision_that_a_watch_begins_at_is_not_taken() {
+    let mut scene = Scene::new();
+    scene.tick(Duration::ZERO);
+    scene.say(0, began(witness(), 10));
+    scene.say(0, puts(10, &["what is left"]));
+    scene.say(0, puts(11, &["a"]));
+    let cuts = cuts(scene.tick(Settings::default().flush_every));
+    assert_eq!((cuts[0].first, cuts[0].last), (revision(11), revision(11)));
+}
+
+/// Told to end, it went on watching and made a segment of each revision. It never had them all written, failed after 20 s, and
+/// left thousands of pieces to the next run.
+#[test]
+fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
+    for has_snapshot in [false, true] {
+        let mut scene = a_minute_after_a_base();
+        if has_snapshot {
+            assert!(scene.hear(Event::BaseWanted).contains(&Action::TakeSnapshot));
+        }
+        scene.hear(Event::Written { archive: 0, last: revision(5) });
+        let mut told = scene.say(0, puts(6, &["a"]));
+        told.extend(scene.hear(Event::Stop));
+        told.extend(scene.say(0, Said::Progress { revision: revision(6) }));
+        (7..100).for_each(|number| told.extend(scene.say(0, puts(number, &["a"]))));
+        assert_eq!(told.contains(&Action::EndWatch), !has_snapshot);
+        assert_eq!(cuts(told).len(), 1);
+        let mut told = scene.hear(Event::Written { archive: 0, last: revision(6) });
+        if has_snapshot {
+            assert_eq!(cuts(scene.hear(Event::NoSnapshot)).len(), 1, "what came meanwhile");
+            told = scene.hear(Event::Written { archive: 0, last: revision(99) });
+        }
+        assert!(told.contains(&Action::End), "{told:?}");
+    }
+}
+
+/// Whoever takes over a log that it has seen come needs no base first.
+#[test]
+fn a_stand_by_that_has_seen_the_log_come_goes_on_at_once() {
+    for goes_on in [true, false] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+        scene.tick(Settings::default().flush_every);
+        scene.hear(opened(Some(7)));
+        let told = scene.hear(Event::Seen { archive: 0, goes_on });
+        assert_eq!(told.contains(&Action::Write { archive: 0, from: revision(8) }), goes_on);
+    }
 }

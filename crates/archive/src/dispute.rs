@@ -6,7 +6,7 @@ use crate::archive::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
 use rekindle_etcd::Revision;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// The reason of a timeline that began so. It is part of the format.
@@ -40,14 +40,13 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn disputes(&self, listing: &Listing) -> Result<Vec<Dispute>, Error> {
-        let bases = listing.bases.iter().map(|base| &base.header.facts);
-        let last: BTreeMap<_, _> = bases.map(|facts| (facts.timeline, facts.last)).collect();
+        let timelines: BTreeSet<_> =
+            listing.bases.iter().map(|it| it.header.facts.timeline).collect();
         let mut disputes = Vec::new();
-        for by in last.keys().copied().filter(|_| last.len() > 1) {
+        for by in timelines.iter().copied().filter(|_| timelines.len() > 1) {
             let file = self.timeline_file(by)?.filter(|file| file.reason == DISPUTES);
             let Some((timeline, fork)) = file.and_then(|file| file.parent()) else { continue };
-            // What lies before its last base was compared with that.
-            let first = last.get(&timeline).and_then(|base| fork.max(*base).later(1));
+            let first = fork.later(1).filter(|_| timelines.contains(&timeline));
             disputes.extend(first.map(|first| Dispute { timeline, first, by }));
         }
         Ok(disputes)

@@ -191,7 +191,12 @@ impl Archive {
         let bases = names::bases(entry.header.facts.timeline);
         let missed = self.missed_bases().into_iter().filter(|(name, _)| name.starts_with(&bases));
         let missed = missed.filter_map(|(name, _)| names::parse_base(&name));
-        let in_log = self.following(entry)?.furthest();
+        let mut in_log = self.following(entry)?.furthest().filter(|furthest| *furthest > last);
+        if in_log.is_some() {
+            // A capture may be writing. All that comes before what one listing has is in the next one.
+            let reached = self.following(entry)?.last();
+            in_log = in_log.filter(|furthest| *furthest > reached);
+        }
         Ok(missed.chain(in_log).filter(|revision| *revision > last).max())
     }
 

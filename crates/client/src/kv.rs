@@ -227,6 +227,17 @@ impl Client {
         Ok(self.range(few).await?.header)
     }
 
+    /// Whether the keyspace can still be read, and watched, as of a revision: it was not compacted beyond that.
+    ///
+    /// # Errors
+    /// Those of [`Client::range`], but for [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
+    pub async fn has_revision(&self, revision: i64) -> Result<bool, Error> {
+        match self.range(Range::new(Keys::from(LAST)).count_only().at_revision(revision)).await {
+            Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
     /// Writes a key. A write.
     ///
     /// # Errors

@@ -87,8 +87,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "another history keeps the journal of the one before",
         file: MACHINE,
-        right: "        self.actions.push_back(Action::EndWatch);\n        self.actions.push_back(Action::ClearJournal);\n        // Until",
-        wrong: "        self.actions.push_back(Action::EndWatch);\n        // Until",
+        right: "        self.end_watch(Duration::ZERO);\n        self.actions.push_back(Action::ClearJournal);\n        // Until",
+        wrong: "        self.end_watch(Duration::ZERO);\n        // Until",
         tests: FOLLOWED,
     },
     Bug {
@@ -244,5 +244,40 @@ pub const BUGS: &[Bug] = &[
         right: "self.own.is_empty() || self.own.contains(endpoint)",
         wrong: "true",
         tests: &["--test", "real_capture", "does_not_take_over"],
+    },
+    Bug {
+        name: "the revision that a watch begins at is taken, though its deletes may be gone",
+        file: MACHINE,
+        right: "self.tail.as_ref().map_or(from, Tail::revision).later(1);",
+        wrong: "self.tail.as_ref().map_or(Some(from), |it| it.revision().later(1));",
+        tests: &["--test", "real_capture", "half_a_transaction"],
+    },
+    Bug {
+        name: "a capture that is to end goes on watching",
+        file: MACHINE,
+        right: "if self.job.is_none() && !matches!(self.watch, Watch::Due { .. }) {",
+        wrong: "if false {",
+        tests: FOLLOWED,
+    },
+    Bug {
+        name: "a quiet watch is asked only once a flush interval",
+        file: MACHINE,
+        right: "*heard + QUIET.min(flush)",
+        wrong: "*heard + QUIET.max(flush)",
+        tests: FOLLOWED,
+    },
+    Bug {
+        name: "whoever takes over compares nothing of the log",
+        file: "crates/archive/src/write/mod.rs",
+        right: "if !followed || request.log.is_some() {",
+        wrong: "if !followed {",
+        tests: LOG,
+    },
+    Bug {
+        name: "a flush between two listings is taken for a loss",
+        file: "crates/archive/src/verified.rs",
+        right: "if in_log.is_some() {",
+        wrong: "if false {",
+        tests: LOG,
     },
 ];

@@ -1,5 +1,5 @@
 //! The whole story in one command: a cluster, its snapshot, an archive that follows it, a mistake, and
-//! three members of the moment before.
+//! three members of the second before.
 //!
 //! Every command that it shows is run as shown, and every line below one is of its output. What does
 //! not come out as it must ends the story with an error. No server outlives it.
@@ -22,13 +22,13 @@ use shell::Shell;
 
 pub const COMMAND: Command = Command {
     name: "quickstart",
-    summary: "Start an etcd, follow it, delete by mistake, restore the moment before, and compare",
+    summary: "Start an etcd, follow it, delete by mistake, restore the second before, and compare",
     help: "
 Usage: cargo xtask quickstart
 
 Builds rekindle, gets etcd 3.6 where it is not there yet (`cargo xtask tools etcd-3.6`), and runs
 the whole way on this machine, showing each command: load an etcd, save it to a file, follow it into an
-archive, delete a part of it by mistake, restore the moment before as three members, start them, and
+archive, delete a part of it by mistake, restore the second before as three members, start them, and
 compare HashKV. It works in a temporary folder and on free ports of 127.0.0.1; when it ends, nothing
 of it is left.",
     run,
@@ -75,14 +75,23 @@ struct Story {
     servers: Vec<Etcd>,
 }
 
+/// The second before the mistake.
+struct Before {
+    time: String,
+    /// Where the cluster was then.
+    revision: String,
+    /// Its HashKV there, as the source sees it.
+    hash: String,
+}
+
 impl Story {
     fn tell(mut self) -> Result<()> {
         let [source] = Site::find([SOURCE])?;
         self.load(&source)?;
         self.save()?;
-        let (revision, hash) = self.follow()?;
+        let Before { time, revision, hash } = self.follow()?;
         let members = Site::find(["a", "b", "c"])?;
-        self.restore(&revision, &members)?;
+        self.restore(&time, &members)?;
         self.compare(&revision, &hash, &members)?;
         drop(self.servers);
         println!("All of that is ended and gone. What next: {} save --help", self.rekindle);
@@ -129,8 +138,7 @@ impl Story {
         Ok(())
     }
 
-    /// Returns the last revision before the mistake, and its HashKV as the source sees it.
-    fn follow(&self) -> Result<(String, String)> {
+    fn follow(&self) -> Result<Before> {
         self.interrupt.check()?;
         println!("3. Follow it into an archive, and make a mistake.");
         let id = |output: &str| field(output, "id");
@@ -147,19 +155,21 @@ impl Story {
         let revision = self.shell.run_for("etcdctl get /shop/order/today -w fields", last)?;
         let at = format!("etcdctl endpoint hashkv --rev {revision}");
         let hash = self.shell.run_for(&at, all)?;
+        self.shell.run("sleep 1")?;
+        let time = self.shell.run_for("date -u +%FT%TZ", all)?;
         let gone = |output: &str| Ok(format!("{} orders gone", output.trim()));
         self.shell.run_for("etcdctl del --prefix /shop/order/", gone)?;
         shell::show(&format!("kill -INT {}", capturing.pid()));
         tell(&capturing.stop()?);
-        Ok((revision, hash))
+        Ok(Before { time, revision, hash })
     }
 
-    fn restore(&mut self, revision: &str, members: &[Site; 3]) -> Result<()> {
+    fn restore(&mut self, time: &str, members: &[Site; 3]) -> Result<()> {
         self.interrupt.check()?;
-        println!("4. Restore the moment before as three members from one read, and start them.");
+        println!("4. Restore the second before as three members from one read, and start them.");
         let cluster = etcd::initial_cluster(members);
         let restored = self.shell.run(&format!(
-            "rekindle restore archive --to-revision {revision} --members cluster --initial-cluster \
+            "rekindle restore archive --to-time {time} --members cluster --initial-cluster \
              {cluster}"
         ))?;
         tell(&format!("restored {}", field(&restored, "restored")?));

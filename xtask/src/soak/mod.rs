@@ -32,7 +32,7 @@ Usage: cargo xtask soak
        cargo xtask soak --agent
        cargo xtask soak --nights N
 
-Without an option: --worlds 100000, --capture 1000 and --minutes 10, one after the other.
+Without an option: --worlds 100000, --orders 1500, --capture 1000 and --minutes 10, one after the other.
 
 With --minutes: loads an etcd 3.5, 3.6 or 3.7 of 1 or 3 members with random changes, kills
 `rekindle save` and `rekindle restore` at random moments and checks that what they leave is absent or
@@ -66,6 +66,7 @@ const ETCDCTL: &str = "etcd-3.6";
 const SERVERS: &[&str] = &["etcd-3.5", "etcd-3.6", "etcd-3.7"];
 
 const SIMULATED: &[&str] = &["--release", "--test", "simulated"];
+const INTERLEAVED: &[&str] = &["--test", "interleaved", "--test", "histories"];
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut minutes, mut seed, mut orders, mut agent) = (None, None, None, false);
@@ -83,7 +84,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         }
     }
     if let Some(orders) = orders {
-        return tries(orders, &["--test", "interleaved", "--test", "histories"]);
+        return tries(orders, INTERLEAVED);
     }
     if let Some(worlds) = worlds {
         return tries(worlds, SIMULATED);
@@ -98,7 +99,9 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         return Nights { runs, members: 3, seed: seed.unwrap_or(0), at_once: 10 }.run();
     }
     if minutes.or(seed).is_none()
-        && (tries(100_000, SIMULATED)? != ExitCode::SUCCESS || captures(1000)? != ExitCode::SUCCESS)
+        && (tries(100_000, SIMULATED)? != ExitCode::SUCCESS
+            || tries(1500, INTERLEAVED)? != ExitCode::SUCCESS
+            || captures(1000)? != ExitCode::SUCCESS)
     {
         return Ok(ExitCode::FAILURE);
     }

@@ -234,7 +234,8 @@ impl Said {
 /// Where a watch is to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum From {
-    /// At the cluster's newest revision: of one that is to come, etcd does not tell its progress.
+    /// Before the cluster's newest revision, so that this comes whole; at it where etcd was compacted there. Not behind it: of
+    /// a revision that is to come, etcd does not tell its progress.
     Newest,
     /// At this revision.
     Revision(Revision),

@@ -21,8 +21,8 @@ use super::state::{Archive, Asked, Job, Watch};
 use super::tail::{Match, Recent, Tail};
 use super::times::{
     ANSWER_MAX, ASK_AT_LAST, ASK_FOR_SNAPSHOT, BLINK, FAREWELL, FIRST_WITNESS, FIRST_WORD, LAG_MAX,
-    LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, RETRY_MAX, RETRY_MIN, SILENCE_MAX,
-    SILENT, STALL, WITNESS_RETRY,
+    LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, QUIET, RETRY_MAX, RETRY_MIN,
+    SILENCE_MAX, SILENT, STALL, WITNESS_RETRY,
 };
 use rekindle_archive::format::segment::{Auth, LeaseGrant};
 use rekindle_archive::{Cutter, Error, Witness};
@@ -54,15 +54,13 @@ pub struct Machine {
     checking: bool,
     /// When the watch began, or was asked to.
     began: Duration,
-    /// It has said nothing yet, and the revision that it begins at may be compacted away.
+    /// It began with nothing known, and has said nothing yet.
     starting: bool,
     cutter: Option<Cutter>,
     /// The revision from which on nothing was passed over.
     run: Option<Revision>,
     /// Up to there the cluster was before anything was told of it.
     unseen: Option<Revision>,
-    /// When the last step was.
-    stepped: Duration,
     /// What comes before then may have waited on its way.
     late_until: Duration,
     /// When the first of what the cutter has came.
@@ -97,6 +95,8 @@ pub struct Machine {
     stopping: Option<Duration>,
     /// So many answers of the watch are waited for then; none before it could be asked.
     last_answers: Option<u32>,
+    /// What had come by then is in the journal.
+    was_over: bool,
     /// Nothing is followed: archives are given what the journal has.
     brings: bool,
     ended: bool,
@@ -125,7 +125,6 @@ impl Machine {
             cutter: None,
             run: None,
             unseen: None,
-            stepped: Duration::ZERO,
             late_until: Duration::ZERO,
             since: None,
             ahead: None,
@@ -144,6 +143,7 @@ impl Machine {
             next_witness: settings.witnesses_every.unwrap_or_default().min(FIRST_WITNESS),
             stopping: None,
             last_answers: None,
+            was_over: false,
             brings: false,
             ended: false,
             actions: VecDeque::new(),
@@ -258,6 +258,7 @@ impl Machine {
         self.hear(event, now)?;
         self.look_after_watch(now)?;
         self.cut_if_due(now)?;
+        self.wind_up(now)?;
         self.feed(now)?;
         self.look_after_bases(now);
         self.look_after_witnesses(now);
@@ -267,9 +268,7 @@ impl Machine {
 
     /// Where this host or the member stood still, the time at which a revision comes is not that at which it was written.
     fn notice_stall(&mut self, now: Now) {
-        let stepped = std::mem::replace(&mut self.stepped, now.passed);
-        let Watch::Open { asked, .. } = self.watch else { return };
-        if now.passed >= asked.unwrap_or(stepped) + STALL {
+        if matches!(self.watch, Watch::Open { heard, .. } if now.passed >= heard + STALL) {
             self.late_until = now.passed + STALL;
         }
     }
@@ -450,7 +449,8 @@ impl Machine {
         }
         self.witness = witness;
         if self.cutter.is_none() {
-            let next = self.tail.as_ref().map_or(Some(from), |tail| tail.revision().later(1));
+            // Where etcd was compacted at the revision that a watch begins at, its deletes may not come.
+            let next = self.tail.as_ref().map_or(from, Tail::revision).later(1);
             let first = self.start.filter(|_| self.tail.is_some()).map(|(first, _)| first);
             (self.cutter, self.run) = (next.map(Cutter::new), first.or(next));
         }
@@ -461,13 +461,14 @@ impl Machine {
         if self.tail.is_none() {
             // Nothing shows that it goes on from what any archive has, nor from what the journal has.
             let until = self.stored;
-            if until >= Some(from) {
+            if until > Some(from) {
                 self.actions.push_back(Action::ClearJournal);
                 self.stored = None;
             }
             self.distrust(until);
             self.kept = None;
         }
+        let from = from.later(self.starting.into()).unwrap_or(from);
         self.actions.push_back(Action::Tell(Notice::Following { from }));
         self.ahead = None;
         self.see(newest, now);
@@ -487,14 +488,12 @@ impl Machine {
                 Match::Other => return self.deny(revision, now),
                 Match::Gone => {
                     // Nothing shows that it is the same cluster: what comes next stands by itself.
-                    self.actions.push_back(Action::EndWatch);
+                    self.end_watch(Duration::ZERO);
                     self.begin_anew();
-                    self.watch = Watch::Due { at: Duration::ZERO };
-                    self.number += 1;
                     return Ok(());
                 }
             }
-            self.pass_over_first(revision, 1);
+            self.starting = false;
             let Some(cutter) = &mut self.cutter else { return Ok(()) };
             if revision < cutter.next() {
                 // It was said before.
@@ -517,20 +516,6 @@ impl Machine {
             self.look_up_leases(changes);
         }
         Ok(())
-    }
-
-    /// The revision that the watch begins at did not come: it was compacted away, or is the first of an
-    /// empty cluster.
-    fn pass_over_first(&mut self, revision: Revision, behind: u64) {
-        if !std::mem::take(&mut self.starting) {
-            return;
-        }
-        let first = self.cutter.as_ref().map(Cutter::next);
-        if first.and_then(|first| first.later(behind)) == Some(revision)
-            && let Some(next) = first.and_then(|first| first.later(1))
-        {
-            (self.cutter, self.run) = (Some(Cutter::new(next)), Some(next));
-        }
     }
 
     /// Asks the watch how far it has come, unless it is too early for that: whoever needs the answer asks again.
@@ -586,7 +571,7 @@ impl Machine {
         if let Some(members) = self.members.as_mut().filter(|it| it.revision.is_some()) {
             members.answers = members.answers.saturating_sub(1);
         }
-        self.pass_over_first(revision, 0);
+        self.starting = false;
         let head = self.head().unwrap_or_default();
         if self.checking {
             // The last revision that is known should have come first.
@@ -627,18 +612,14 @@ impl Machine {
     fn give_up(&mut self) {
         let revisions = self.behind();
         self.actions.push_back(Action::Tell(Notice::Behind { revisions }));
-        self.actions.push_back(Action::EndWatch);
+        self.end_watch(Duration::ZERO);
         self.begin_anew();
-        self.watch = Watch::Due { at: Duration::ZERO };
-        self.number += 1;
     }
 
     /// Revisions did not come that should have: they are asked for again.
     fn lose(&mut self, first: Revision) {
         self.actions.push_back(Action::Tell(Notice::Lost { first }));
-        self.actions.push_back(Action::EndWatch);
-        self.number += 1;
-        self.watch = Watch::Due { at: self.began + self.retry };
+        self.end_watch(self.began + self.retry);
         (self.retry, self.failed) = ((self.retry * 2).min(RETRY_MAX), true);
     }
 
@@ -657,7 +638,7 @@ impl Machine {
         self.cut(now)?;
         let until = self.stored;
         self.actions.push_back(Action::Tell(Notice::AnotherHistory { at }));
-        self.actions.push_back(Action::EndWatch);
+        self.end_watch(Duration::ZERO);
         self.actions.push_back(Action::ClearJournal);
         // Until there is a base nothing of it can be brought back.
         self.next_snapshot = self.next_snapshot.min(now.passed + SNAPSHOT_RETRY);
@@ -668,8 +649,6 @@ impl Machine {
         self.distrust(until);
         self.archives.iter_mut().for_each(|it| it.is_left = true);
         self.begin_anew();
-        self.watch = Watch::Due { at: Duration::ZERO };
-        self.number += 1;
         Ok(())
     }
 
@@ -744,9 +723,7 @@ impl Machine {
             Watch::Open { heard, asked } => {
                 let is_last = self.stopping.is_some()
                     && self.questions.back().is_none_or(|last| now.passed >= *last + ASK_AT_LAST);
-                // Of a new watch it is soon known whether it has anything to say.
-                let quiet = if self.starting { FIRST_WORD.min(flush) } else { flush };
-                let is_quiet = asked.is_none() && now.passed >= *heard + quiet;
+                let is_quiet = asked.is_none() && now.passed >= *heard + QUIET.min(flush);
                 // One that is busy is not asked otherwise.
                 let job = self.job.as_mut().filter(|job| job.revision.is_some() && job.answers > 0);
                 let job = job.filter(|job| now.passed >= job.asked + flush.min(ASK_FOR_SNAPSHOT));
@@ -779,9 +756,7 @@ impl Machine {
 
     /// Watches at another member: this one does not answer, or others contradict it.
     fn move_on(&mut self, now: Now) {
-        self.actions.push_back(Action::EndWatch);
-        self.number += 1;
-        self.watch = Watch::Due { at: now.passed };
+        self.end_watch(now.passed);
         self.failed = true;
     }
 
@@ -792,10 +767,33 @@ impl Machine {
         let due = self.since.map(|since| since + self.settings.flush_every + wait);
         let is_old = due.is_some_and(|due| now.passed >= due);
         let is_full = cutter.bytes() >= self.settings.flush_bytes;
-        match is_old || is_full || self.is_over(now) {
+        match is_old || is_full {
             true => self.cut(now),
             false => Ok(()),
         }
+    }
+
+    /// When all is to end, what has come is cut. A snapshot that is under way needs the watch a while longer; without one nothing
+    /// more is taken, or no archive would ever have everything of a busy cluster.
+    fn wind_up(&mut self, now: Now) -> Result<(), Error> {
+        if !self.is_over(now) {
+            return Ok(());
+        }
+        if self.job.is_none() && !matches!(self.watch, Watch::Due { .. }) {
+            self.end_watch(Duration::MAX);
+        }
+        let is_first = !std::mem::replace(&mut self.was_over, true);
+        match is_first || self.job.is_none() {
+            true => self.cut(now),
+            false => Ok(()),
+        }
+    }
+
+    /// The next one is due then; what is left of this one is not listened to.
+    fn end_watch(&mut self, at: Duration) {
+        self.actions.push_back(Action::EndWatch);
+        self.number += 1;
+        self.watch = Watch::Due { at };
     }
 
     /// All is to end, and what has happened until then has come.
@@ -875,7 +873,8 @@ impl Machine {
             let has_come = !waits || archive.end >= self.kept;
             !archive.busy && archive.making.is_none() && !has_backlog && has_come
         };
-        let is_whole = self.job.is_none() && self.archives.iter().all(has_all);
+        let is_whole =
+            self.job.is_none() && self.since.is_none() && self.archives.iter().all(has_all);
         if is_whole || now.passed >= stopping + FAREWELL {
             self.ended = true;
             self.actions.push_back(Action::EndWatch);

@@ -9,7 +9,7 @@ pub(super) const RETRY_MIN: Duration = Duration::from_millis(200);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(5);
 /// So many times the revisions that a watch may begin behind are more than a blink of a busy cluster.
 pub(super) const BLINK: i64 = 10;
-/// How long a member may leave a question for progress without an answer, beside the flush interval.
+/// How long a member may leave a question for progress without an answer.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// After so long without a word the cluster is not followed, unless it is asked less often.
 pub(super) const SILENT: Duration = Duration::from_secs(60);
@@ -18,7 +18,9 @@ pub(super) const LAG_MAX: Duration = Duration::from_secs(10);
 /// How long a watch that begins with what is known has time to say it before it is asked how far it has come: etcd before
 /// 3.4.25 and 3.5.8 answers at once, whatever it has still to say (its issue 15220).
 pub(super) const FIRST_WORD: Duration = Duration::from_secs(1);
-/// So long without a step or an answer is a stall, and for so long afterwards the watch may say what had waited.
+/// After so long without a word a watch is asked how far it has come: that tells a quiet cluster from a member that stands still.
+pub(super) const QUIET: Duration = Duration::from_secs(1);
+/// So long without a word is a stall, and for so long afterwards the watch may say what had waited.
 pub(super) const STALL: Duration = Duration::from_secs(2);
 /// How long an answer may take.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);

@@ -253,7 +253,10 @@ async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Wa
     let client = known.client();
     let newest = revision(agreed.revision);
     let from = match from {
-        From::Newest => newest,
+        From::Newest => match newest.get() - 1 {
+            before if before > 0 && client.has_revision(before).await? => revision(before),
+            _ => newest,
+        },
         From::Revision(revision) => revision,
     };
     if newest.get().saturating_sub(from.get()) > behind_max {

@@ -12,7 +12,7 @@ use rekindle_archive::{
 use std::fs::File;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// All archives come to a large merge at the same moment; there is memory for one.
 static LARGE_MERGE: Mutex<()> = Mutex::new(());
+/// So long one waits for that of another archive, whose store may hang.
+const LARGE_MERGE_WAIT: Duration = Duration::from_secs(60);
 
 /// What is to be written.
 pub(super) enum Order {
@@ -482,10 +484,23 @@ impl Background {
             let thread = std::thread::Builder::new().name("merge".to_owned());
             let thread = thread.spawn(move || {
                 give_way();
-                let _alone = theirs.is_large().then(|| LARGE_MERGE.lock());
+                let _alone = theirs.is_large().then(|| lock_within(&LARGE_MERGE, LARGE_MERGE_WAIT));
                 merger.merge(&theirs, now)
             });
             self.running = thread.ok().map(|thread| (merge, thread));
+        }
+    }
+}
+
+/// None where another keeps it for longer.
+fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> {
+    let until = Instant::now() + time;
+    loop {
+        match mutex.try_lock() {
+            Ok(guard) => return Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) if Instant::now() >= until => return None,
+            Err(TryLockError::WouldBlock) => std::thread::sleep(RETRY_MIN),
         }
     }
 }
@@ -538,6 +553,15 @@ mod tests {
         writing.serve(&archive, Some(Box::new(writer)), &ordered, &mut Trouble::none());
         let listed = archive.store().list("timelines").unwrap();
         assert!(listed.iter().any(|it| it.name.ends_with(".seg")), "it waited for a sign in vain");
+    }
+
+    /// An archive on a mount that hung amid a large merge kept all others from merging, for ever.
+    #[test]
+    fn a_merge_that_hangs_is_not_waited_for_without_end() {
+        let large = Mutex::new(());
+        let hanging = lock_within(&large, Duration::ZERO);
+        assert!(hanging.is_some());
+        assert!(lock_within(&large, Duration::from_millis(1)).is_none());
     }
 
     /// Merging once began anew whenever an archive was opened, and what was written before stayed as it was.

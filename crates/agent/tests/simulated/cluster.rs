@@ -50,8 +50,9 @@ impl Cluster {
     pub(crate) fn write(&mut self, count: i64, chance: &mut Chance) {
         for _ in 0..count {
             let (number, many) = (chance.number(), chance.once_in(4));
-            let delete = chance.once_in(5);
-            let change = |at: i64| match delete {
+            // So many of its changes are deletes.
+            let deletes = if chance.once_in(4) { 1 + chance.below(3) } else { 0 };
+            let change = |at: i64| match at < deletes {
                 true => format!("-{number}.{at}"),
                 false => format!("+{number}.{at}"),
             };
@@ -108,7 +109,7 @@ impl Cluster {
                 return self.fall(number, false);
             }
             let from = match watch.from {
-                From::Newest => revision(head),
+                From::Newest => revision((head - 1).max(compact).max(1)),
                 From::Revision(revision) => revision,
             };
             // There is no first revision.
@@ -123,11 +124,11 @@ impl Cluster {
         }
         if watch.begins && next == compact && next <= head {
             // Deletes at the very revision of a compaction are gone.
-            let is_gone = self.histories.last().unwrap()[(next - 2) as usize].starts_with('-');
-            if is_gone {
-                (watch.next, watch.begins) = (Some(next + 1), false);
-                return None;
-            }
+            let mut events = events(next, &self.histories.last().unwrap()[(next - 2) as usize]);
+            events.retain(|event| event.r#type == EventType::Put as i32);
+            (watch.next, watch.begins) = (Some(next + 1), false);
+            return (!events.is_empty())
+                .then_some((number, Said::Changes { events, witness, newest }));
         }
         if next > head {
             if !watch.asked && !lies(chance, 100) {

@@ -183,7 +183,10 @@ impl<'a> Verification<'a> {
             let living: Vec<_> = living.cloned().collect();
             // A heartbeat tells how far the log had come.
             let beat = living.iter().filter(|it| it.is_empty()).map(|it| (it.first, it.last)).max();
-            for (first, end) in ranges_of(&living).chain(beat) {
+            // A listing may have the later of two segments alone that were flushed meanwhile; the one before it has neither.
+            let settled = living.iter().filter(|it| self.listed.contains_key(&it.name));
+            let settled = settled.map(|it| it.first).max();
+            for (first, end) in ranges_of(&living).chain(beat).filter(|it| Some(it.0) <= settled) {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();

@@ -4,8 +4,8 @@
 //! what this host knows to be what the cluster has: what it has fed from its own journal, or can read itself.
 //! Of anything else it needs nothing: its records come in packs.
 
-use super::BaseRequest;
 use super::table::{Marks, Row};
+use super::{BaseRequest, Contradiction, ContradictionKind};
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::filter::KeyHash;
@@ -68,23 +68,32 @@ fn went_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> b
     request.origin.current && of_it.map(|range| range.last).max() > Some(to)
 }
 
+/// What a snapshot says of the log.
+pub(super) enum Verdict {
+    /// It has the same records, or there are none.
+    Same,
+    /// Nothing shows it: all was compacted, or cannot be read.
+    Unknown,
+    /// It has something else.
+    Differs(Contradiction),
+}
+
 impl Behind {
-    /// Whether a snapshot has the same records, if there are any; false where nothing shows it, or they cannot
-    /// be read, which is put down.
-    pub(super) fn agrees<S: ReadAt>(
+    /// Holds it against a snapshot. What cannot be read is put down.
+    pub(super) fn compare<S: ReadAt>(
         self,
         backend: &Backend<S>,
         unreadable: &mut Vec<Error>,
-    ) -> Result<bool, Error> {
+    ) -> Result<Verdict, Error> {
         let log = match self {
             Self::Known(log) => log,
-            Self::Nothing => return Ok(true),
-            Self::Unknown => return Ok(false),
+            Self::Nothing => return Ok(Verdict::Same),
+            Self::Unknown => return Ok(Verdict::Unknown),
         };
-        agrees(backend, log).or_else(|error| match error {
+        compare(backend, log).or_else(|error| match error {
             Error::Journal { .. } => {
                 unreadable.push(error);
-                Ok(false)
+                Ok(Verdict::Unknown)
             }
             error => Err(error),
         })
@@ -145,41 +154,44 @@ fn has_last_of<S: ReadAt>(
     comes_next(None)
 }
 
-/// Whether a snapshot has the same records in a range, as far as it was not compacted; false where all of it was.
-fn agrees<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<bool, Error> {
-    let before = Revision::new(range.first.get() - 1).unwrap_or_default();
+/// Compares a range of the log with a snapshot, which may lack what compaction could take. What is left of that alone does not
+/// show that both are of one history.
+fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, Error> {
     let compact = backend.facts()?.compaction.revision().unwrap_or_default();
-    let (floor, last) = (compact.max(before), range.last);
-    let Some(first) = floor.later(1).filter(|first| *first <= last) else { return Ok(false) };
-    let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(false) };
+    let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(Verdict::Unknown) };
+    let (start, last) = (RecordKey::first_of(range.first).to_bytes(), range.last);
     let marks = Marks::random()?;
     let mut rows = range.rows(marks);
-    let mut next = || loop {
+    // The next row that is the record, or that the snapshot has to have.
+    let mut next = |record: Option<RecordKey>| loop {
         match rows.next_row()? {
-            Some(row) if row.key.revision < first => {}
+            Some(row) if row.key.revision <= compact && record.is_none_or(|it| row.key < it) => {}
             row => break Ok::<_, Error>(row),
         }
     };
-    let start = RecordKey::first_of(first).to_bytes();
+    let differs = |record, kind| Verdict::Differs(Contradiction { record, kind });
     let mut scan = Scan::starting_at(backend.db(), &bucket, &start);
-    while let Some(leaf) = scan.next_leaf().map_err(rekindle_etcd::Error::from)? {
-        for pair in leaf.pairs() {
-            let Ok((key, kv)) = read_record(pair) else { return Ok(false) };
+    'range: while let Some(leaf) = scan.next_leaf().map_err(rekindle_etcd::Error::from)? {
+        for pair in leaf.pairs().filter(|pair| pair.key >= start.as_slice()) {
+            let Ok((key, kv)) = read_record(pair) else { return Ok(Verdict::Unknown) };
             if key.revision > last {
-                return Ok(next()?.is_none());
+                break 'range;
             }
-            if key.revision < first {
-                continue;
-            }
-            let (name, value) = (KeyHash::of(kv.key), marks.of(pair.value));
-            let own = Row { key, number: 0, name, value };
-            match next()? {
-                Some(row) if (Row { number: 0, ..row }) == own => {}
-                _ => return Ok(false),
-            }
+            let own =
+                Row { key, number: 0, name: KeyHash::of(kv.key), value: marks.of(pair.value) };
+            return Ok(match next(Some(key))? {
+                Some(row) if (Row { number: 0, ..row }) == own => continue,
+                Some(row) if row.key == key => differs(key, ContradictionKind::Changed),
+                Some(row) if row.key < key => differs(row.key, ContradictionKind::Missing),
+                _ => differs(key, ContradictionKind::Added),
+            });
         }
     }
-    Ok(next()?.is_none())
+    Ok(match next(None)? {
+        Some(row) => differs(row.key, ContradictionKind::Missing),
+        None if compact >= last => Verdict::Unknown,
+        None => Verdict::Same,
+    })
 }
 
 /// The log without what a prune may take before the base is there; or all of it, and false, where that is needed. None

@@ -28,7 +28,7 @@ use crate::plan::reuse::{Older, Route, To, routes};
 use crate::store::{Listed, StoreFaultKind};
 use crate::tail::{self, LogRange};
 use crate::{names, object};
-use behind::Behind;
+use behind::{Behind, Verdict};
 use join::{Bounds, Join, Known};
 use pack::{Packed, Packer, Shared};
 use rekindle_bolt::ReadAt;
@@ -233,10 +233,14 @@ pub fn prepare_base<'a, S: ReadAt>(
         let from = last.as_ref().map(|last| last.revision);
         let newest = timeline::newest_base(&listing, timeline);
         let of = (timeline, newest, from);
-        let (found, goes_on) = look_behind(request, backend, of, followed, &mut unreadable)?;
-        behind = found;
-        if !goes_on {
-            choice = Choice::leaves(timeline);
+        match look_behind(request, backend, of, followed, &mut unreadable)? {
+            Outlook::GoesOn(found) => behind = found,
+            Outlook::Leaves(found) => (behind, choice) = (found, Choice::leaves(timeline)),
+            Outlook::Contradicts(older, contradiction) if request.forks => {
+                (last, choice) = (None, Choice::forks(request, (older, timeline), contradiction));
+                comparison = Some(Comparison::Contradicted { older, contradiction });
+            }
+            Outlook::Contradicts(_, found) => return Err(Error::Contradiction(found)),
         }
     }
     let header = header(request, &etcd)?;
@@ -287,6 +291,15 @@ fn overtaken(archive: &Archive, timeline: TimelineId) -> Result<Error, Error> {
     Ok(Error::Overtaken { place: archive.store().place().to_owned(), host })
 }
 
+/// What becomes of a timeline with a snapshot, by the log behind its last base.
+enum Outlook {
+    GoesOn(Behind),
+    /// Nothing shows that the snapshot is of it.
+    Leaves(Behind),
+    /// What was followed behind the base of that revision is not what the snapshot has.
+    Contradicts(Revision, Contradiction),
+}
+
 /// What the log of a timeline has behind its last base, and whether the timeline goes on with the snapshot. `from`: the
 /// revision of the last base, where this host has digests of that; `newest`: the newest base that anybody has made.
 fn look_behind<S: ReadAt>(
@@ -295,19 +308,28 @@ fn look_behind<S: ReadAt>(
     (timeline, newest, from): (TimelineId, Option<&BaseEntry>, Option<Revision>),
     followed: bool,
     unreadable: &mut Vec<Error>,
-) -> Result<(Behind, bool), Error> {
+) -> Result<Outlook, Error> {
     let begin = from.or(newest.map(|newest| newest.header.facts.last)).unwrap_or_default();
     let range = (begin, backend.facts()?.revision());
     let (mut behind, mut goes_on, may_name) = behind::look(request, timeline, followed, range)?;
     if from.is_none() || !may_name {
         // Without digests of the last base, or where the base does not name it, nothing else compares the log.
         let found = std::mem::replace(&mut behind, Behind::Unknown);
-        goes_on &= followed || found.agrees(backend, unreadable)?;
+        // A save that found a difference could not tell a wrong log from a restore: it leaves that to capture.
+        if !followed || request.log.is_some() {
+            match found.compare(backend, unreadable)? {
+                Verdict::Same => {}
+                Verdict::Differs(found) if followed => {
+                    return Ok(Outlook::Contradicts(begin, found));
+                }
+                Verdict::Differs(_) | Verdict::Unknown => goes_on &= followed,
+            }
+        }
     }
     if let Some(newest) = newest.filter(|_| from.is_none()) {
         goes_on &= behind::goes_on_from(request.archive, newest, backend)?;
     }
-    Ok((behind, goes_on))
+    Ok(if goes_on { Outlook::GoesOn(behind) } else { Outlook::Leaves(behind) })
 }
 
 /// The base that this one goes on from, or how it comes that there is none.

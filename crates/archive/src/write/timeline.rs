@@ -27,9 +27,10 @@ impl Choice {
         // No log changes a record of the base before it.
         let is_of_log = found.kind != ContradictionKind::Changed || fork >= base;
         // No restore explains it where a watch went on all the time.
-        let reason = match is_of_log && request.followed && request.log.is_some() {
-            true => DISPUTES,
-            false => "what the cluster has contradicts its last base",
+        let (fork, reason) = match is_of_log && request.followed && request.log.is_some() {
+            // A delete that the log lacks shows at a record of the base, which was compared itself.
+            true => (fork.max(base), DISPUTES),
+            false => (fork, "what the cluster has contradicts its last base"),
         };
         Self::Begins(TimelineOrigin { parent: Some(parent), fork, reason })
     }

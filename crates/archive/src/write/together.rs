@@ -66,7 +66,8 @@ fn rested_until(
 ) -> Result<Option<Moment>, Error> {
     let last = segments.iter().filter(|it| !it.is_empty()).map(|it| it.last).max();
     let Some((last, next)) = last.zip(last.and_then(|last| last.later(1))) else { return Ok(None) };
-    let went_on = log.next.as_ref().map_or(Ok(None), |piece| piece.seen(next))?;
+    let piece = log.around(next, next).and_then(<[Kept]>::first).or(log.next.as_ref());
+    let went_on = piece.map_or(Ok(None), |piece| piece.seen(next))?;
     let until = tail::told_until(archive, segments, last);
     Ok(until.filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= TOGETHER)))
 }

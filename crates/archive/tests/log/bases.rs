@@ -234,6 +234,55 @@ fn whoever_takes_over_looks_at_the_log() {
     }
 }
 
+/// A log whose second revision the cluster has otherwise, that revision, and what the cluster has.
+fn a_log_with_a_lie() -> (Following, i64, Keyspace) {
+    let mut following = Following::new();
+    following.write(1);
+    following.keyspace.write(&[("/told wrongly", false)], 40);
+    let (wrong, mut cluster) = (following.keyspace.revision, following.keyspace.clone());
+    cluster.records.last_entry().unwrap().get_mut().1.push(b'!');
+    for keyspace in [&mut following.keyspace, &mut cluster] {
+        keyspace.write(&[("/later", false)], 40);
+    }
+    following.follow();
+    (following, wrong, cluster)
+}
+
+#[track_caller]
+fn check_is_disputed(archive: &Archive, first: i64) {
+    let disputes = archive.disputes(&archive.list().unwrap()).unwrap();
+    assert_eq!(disputes.iter().map(|it| it.first.get()).collect::<Vec<_>>(), [first]);
+}
+
+/// A stand-by had no digests of the last base, and its first base compared nothing: a wrong value was restored without a word.
+#[test]
+fn whoever_takes_over_finds_a_lie_in_the_log() {
+    for is_compacted in [false, true] {
+        let (following, wrong, mut cluster) = a_log_with_a_lie();
+        if is_compacted {
+            cluster.compact(cluster.revision);
+        }
+        let (archive, elsewhere) = (&following.saving.archive, a_spool());
+        let journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let view = journal.view(following.writer.timeline(), revision(following.end));
+        save_as(archive, &cluster, elsewhere.path(), (Some(&view), true)).unwrap();
+        check_is_disputed(archive, wrong);
+    }
+}
+
+/// All before the newest base passed for compared, though that was a save of a host that had compared nothing.
+#[test]
+fn a_save_of_another_host_hides_no_lie_in_the_log() {
+    let (mut following, wrong, mut cluster) = a_log_with_a_lie();
+    save_plainly(&following.saving.archive, &cluster, a_spool().path()).unwrap();
+    for keyspace in [&mut following.keyspace, &mut cluster] {
+        keyspace.write(&[("/last", false)], 40);
+    }
+    following.follow();
+    following.try_save(&cluster, Some(&following.view())).unwrap();
+    check_is_disputed(&following.saving.archive, wrong);
+}
+
 /// What cannot be read of the log is said, and the base needs none of it.
 #[test]
 fn a_damaged_log_ends_no_base() {
@@ -354,8 +403,11 @@ fn a_stand_by_goes_on_after_a_quiet_spell() {
             Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
         journal.add(&burst).unwrap();
         journal.add(&later).unwrap();
-        let view = journal.view(following.writer.timeline(), revision(first));
-        assert_eq!(following.saving.archive.has_seen(&view).unwrap(), want, "{went_on}");
+        // A base looks at the journal as far as the archive goes, a takeover at all of it.
+        for last in [first, first + 1] {
+            let view = journal.view(following.writer.timeline(), revision(last));
+            assert_eq!(following.saving.archive.has_seen(&view).unwrap(), want, "{went_on}");
+        }
     };
     check(10_000, 12_000, true);
     check(10_000, 5_000, false);

@@ -46,6 +46,20 @@ fn a_heartbeat_shows_that_the_last_segment_is_gone() {
     assert_eq!(had, Some(revision(following.end)));
 }
 
+/// `restore --latest` called an archive damaged whenever its capture flushed between two listings.
+#[test]
+fn what_was_flushed_since_a_point_was_chosen_is_not_missing() {
+    let mut following = Following::new();
+    following.write(3);
+    following.follow();
+    let chosen = revision(following.end);
+    following.write(3);
+    following.follow();
+    let archive = &following.saving.archive;
+    let base = archive.list().unwrap().bases.remove(0);
+    assert_eq!(archive.missing_behind(&base, chosen).unwrap(), None);
+}
+
 /// A damaged note of a prune hid the whole log, or let live again what it said was erased.
 #[test]
 fn a_damaged_mark_is_found() {

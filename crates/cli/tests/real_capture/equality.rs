@@ -1,7 +1,7 @@
 //! Whatever is done to a cluster while it is followed: a restore to any revision has every key as it was then, and the
 //! hash that the member said.
 //!
-//! `REKINDLE_REVISIONS=N` (as `cargo xtask soak --capture N` sets it) compares N of each version; there are few without it.
+//! `REKINDLE_REVISIONS=N` (as `cargo xtask soak --capture N` sets it) compares N of each version; 100 without it.
 
 use crate::harness::{KvHash, Place, done, hash, put};
 use crate::workload::{Done, Keyspace, Workload};
@@ -14,7 +14,7 @@ use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
 use std::collections::BTreeSet;
 
 /// Revisions that are compared without being told.
-const REVISIONS: usize = 30;
+const REVISIONS: usize = 100;
 /// Revisions that are there when it begins, and not compacted yet.
 const BEFORE: usize = 5;
 

@@ -1,6 +1,9 @@
 //! What was followed is what comes back.
 
-use crate::harness::{KvHash, Place, archived_hash, done, hash, revision_of, transaction};
+use crate::harness::{
+    KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
+};
+use rekindle_etcd::ClusterId;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::collections::BTreeMap;
@@ -87,4 +90,47 @@ fn hear_witnesses(version: Version) {
     let told: serde_json::Value = serde_json::from_str(&told).unwrap();
     assert!(told["witnesses"].as_u64().unwrap() >= 3, "{version}: {told}");
     assert_eq!(told["verdict"], "OK", "{version}: {told}");
+}
+
+/// etcd 3.4 drops the deletes of the revision that it is compacted at. A watch that began there said half a transaction, which
+/// went into the log, and the deleted key came back.
+#[test]
+fn half_a_transaction_does_not_come_into_the_log() {
+    let cluster = Cluster::start(Version::V3_4, Members(1));
+    let place = Place::new();
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing into");
+    let half = put(&cluster, "secret", "1") + 1;
+    capturing.stop();
+    transaction(&cluster, "del secret\nput other 1\n");
+    cluster.etcdctl(["compact", "--physical", &half.to_string()]);
+    // The first snapshot finds its name taken, so that revisions come between the watch and the base.
+    let id = cluster.etcdctl_json(["get", "other"])["header"]["cluster_id"].as_u64().unwrap();
+    let taken = place.path().join(format!("host/capture-{}.db.part", ClusterId(id)));
+    std::fs::create_dir(&taken).unwrap();
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("there is no snapshot");
+    let revisions = ["a", "b"].map(|key| put(&cluster, key, ""));
+    std::fs::remove_dir(taken).unwrap();
+    capturing.wait_for("base of revision");
+    capturing.stop();
+    for revision in revisions {
+        assert_eq!(archived_hash(&place.at(revision)), hash(&cluster, revision), "{revision}");
+    }
+}
+
+#[test]
+fn a_terminal_shows_how_far_it_is() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let place = Place::new();
+    let [archive, spool] =
+        [place.archive(), place.path().join("spool")].map(|it| it.display().to_string());
+    let endpoint = &cluster.client_urls()[0];
+    let words = ["capture", "--archive", &archive, "--spool", &spool, "--endpoints", endpoint];
+    let mut terminal = Terminal::run(&[&words[..], &["--flush-interval=1s"]].concat());
+    terminal.wait_for("writing into");
+    let revision = put(&cluster, "a", "1");
+    terminal.wait_for(&format!("at revision {revision}; {archive} has {revision} ("));
+    let (code, screen) = terminal.answer("\x03");
+    assert!(code == Some(0) && screen.contains("ended: at revision 2"), "{screen}");
 }

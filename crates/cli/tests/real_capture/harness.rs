@@ -261,8 +261,9 @@ impl Terminal {
     /// Runs `rekindle` there.
     pub fn run(words: &[&str]) -> Self {
         let quoted = words.iter().map(|word| format!(" '{word}'")).collect::<String>();
-        let line = format!("'{}'{quoted}", env!("CARGO_BIN_EXE_rekindle"));
+        let line = format!("exec '{}'{quoted}", env!("CARGO_BIN_EXE_rekindle"));
         let mut script = Command::new("script");
+        script.env("TERM", "xterm");
         script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
         let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let (keyboard, screen) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());

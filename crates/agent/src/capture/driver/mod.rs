@@ -254,10 +254,12 @@ impl Driver {
         Ok(())
     }
 
-    /// The last revision that every archive has, in a base and all before that.
+    /// The last revision that every archive has, in a base and all before that. One that another host writes into needs nothing
+    /// old of this one.
     fn settled(&self) -> Option<Revision> {
-        let settled = |(number, place): (usize, &Destination)| {
-            Some(place.status.base?.0.min(self.machine.written(number)?))
+        let settled = |(number, place): (usize, &Destination)| match place.status.stands_by {
+            true => self.machine.kept(),
+            false => Some(place.status.base?.0.min(self.machine.written(number)?)),
         };
         let all: Option<Vec<_>> = self.destinations.iter().enumerate().map(settled).collect();
         all?.into_iter().min()
