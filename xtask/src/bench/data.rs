@@ -125,7 +125,12 @@ impl<'a> Store<'a> {
 
     /// A server with the keys of a snapshot, which etcdutl has restored as they were.
     pub fn server(&self, snapshot: &Snapshot) -> Result<Server> {
-        let folder = self.folder()?;
+        self.server_in(&self.work, snapshot)
+    }
+
+    /// The same with its data below another folder.
+    pub fn server_in(&self, place: &Path, snapshot: &Snapshot) -> Result<Server> {
+        let folder = tempfile::tempdir_in(place)?;
         let (file, target) = (snapshot.path.display().to_string(), data_dir(&folder));
         let restore = [&self.programs.etcdutl, "snapshot", "restore", &file, "--data-dir", &target];
         checkout::run_quietly(&mut etcd::command(&restore))?;

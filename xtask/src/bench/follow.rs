@@ -16,13 +16,14 @@ use super::cost::COST;
 use super::data::{self, Server, Snapshot};
 use super::looked_at::LOOKED_AT;
 use super::measure;
-use super::series::Verdict;
+use super::series::{Series, Verdict};
 use crate::background::Background;
 use crate::{checkout, etcd};
 
 const BUSY: &str = "capture under load";
 const STALLED: &str = "capture that stood still";
 const LOSS: &str = "loss when etcd and capture are killed";
+const TAKEOVER: &str = "takeover by a stand-by";
 const LOG: &str = "log of a Kubernetes cluster";
 
 /// Nodes, and minutes in which these make some 1,000,000 updates.
@@ -51,6 +52,10 @@ const PUT_BYTES: i64 = 1000;
 
 /// Writes a second of a cluster that has other work, too.
 pub const STEADY_RATE: u64 = 2000;
+
+const TAKEOVER_RATE: u64 = 200;
+/// In flush intervals.
+const SILENCE_MAX: f64 = 3.0;
 
 const LOSS_SECONDS_MAX: f64 = 2.0;
 /// How long a capture may take, once it is there again, until the archive has what the cluster has.
@@ -109,6 +114,9 @@ impl Bench<'_> {
         }
         if self.wants(LOSS) {
             found(self.loss()?);
+        }
+        if self.wants(TAKEOVER) {
+            found(self.takeover()?);
         }
         if self.wants(LOOKED_AT) {
             found(self.looked_at()?);
@@ -313,16 +321,20 @@ impl Bench<'_> {
         let (mut worst, mut before) = (0, 0);
         for kill in 0..self.request.kills {
             self.runner.interrupt.check()?;
-            let mut follower = self.capture(&server, &archive, &["--flush-interval", "1s"])?;
+            let mut follower =
+                self.capture(&server, &archive, &["--flush-interval=1s", "-w=json"])?;
             follower.wait_for("writing into", self.runner.interrupt)?;
             self.wait_until_it_has("loss", self.revision(&server)?)?;
             let load = self.puts(&server, STEADY_RATE, 60)?;
             // Not always at the same place between two flushes.
             thread::sleep(Duration::from_millis(2000 + kill * 137 % 1000));
+            follower.signal("-KILL")?;
+            let acknowledged = acknowledged(&follower.said()?).context("nothing was written")?;
             drop((follower, load));
             server = self.store.killed(server)?;
             let (written, kept) = (self.revision(&server)?, self.newest_of("loss")?);
             ensure!(kept <= written, "the log ends at {kept}, and the cluster at {written}");
+            ensure!(kept >= acknowledged, "the log ends at {kept}; {acknowledged} was written");
             ensure!(kept >= before, "the log ended at {before} and now ends at {kept}");
             (worst, before) = (worst.max(written - kept), kept);
         }
@@ -339,9 +351,40 @@ impl Bench<'_> {
                 self.request.kills
             ),
             found: format!(
-                "at most {worst} revisions; none that the archive had is missing, and verify --level proven is content"
+                "at most {worst} revisions; none that capture called written is missing, and verify --level proven is content"
             ),
             verdicts: vec![verdict.to_string()],
+        })
+    }
+
+    /// Two captures kill each other in turn, under load.
+    fn takeover(&self) -> Result<Finding> {
+        eprintln!("{TAKEOVER}");
+        let (server, archive) = (self.store.empty_server()?, self.store.kept("takeover"));
+        self.init_anew(&archive)?;
+        let flags = ["--flush-interval=1s"];
+        let mut writer = self.capture(&server, &archive, &flags)?;
+        writer.wait_for("writing into", self.runner.interrupt)?;
+        let _load = self.puts(&server, TAKEOVER_RATE, 600)?;
+        let mut seconds = Vec::new();
+        for round in 0..self.runner.runs as u64 {
+            let host = beside(&archive, &format!("-{round}"));
+            let mut next = self.capture_from(&host, &server, &archive, &flags)?;
+            next.wait_for("standing by", self.runner.interrupt)?;
+            thread::sleep(Duration::from_millis(6000 + round * 370 % 1000));
+            drop(writer);
+            let killed = Instant::now();
+            next.wait_for("writing into", self.runner.interrupt)?;
+            seconds.push(killed.elapsed().as_secs_f64());
+            writer = next;
+        }
+        // The last sign may be of the moment of the kill, and the next one is due an interval later.
+        let longest = seconds.iter().copied().fold(0.0, f64::max) - 1.0;
+        let silence = |intervals: f64| format!("{intervals:.1} intervals after a sign was due");
+        Ok(Finding {
+            work: format!("{TAKEOVER}, {TAKEOVER_RATE} writes/s, a flush a second"),
+            found: format!("it writes {} after the writer was killed", Series::of(seconds)),
+            verdicts: vec![Verdict::amount(longest, SILENCE_MAX, silence).to_string()],
         })
     }
 
@@ -364,11 +407,22 @@ impl Bench<'_> {
 
     /// A capture of a server into an archive, with its spool beside that.
     pub fn capture(&self, server: &Server, archive: &Path, flags: &[&str]) -> Result<Background> {
+        self.capture_from(archive, server, archive, flags)
+    }
+
+    /// The same with its spool, and what it says, beside `host`.
+    fn capture_from(
+        &self,
+        host: &Path,
+        server: &Server,
+        archive: &Path,
+        flags: &[&str],
+    ) -> Result<Background> {
         let mut command: Command = etcd::command(&[&self.programs.rekindle, "capture"]);
         command.args(["--endpoints", &server.endpoint()]).arg("--archive").arg(archive);
-        command.arg("--spool").arg(beside(archive, "-spool"));
+        command.arg("--spool").arg(beside(host, "-spool"));
         command.args(["--witness-interval", "0s"]).args(flags);
-        Background::start(command, &beside(archive, ".log"))
+        Background::start(command, &beside(host, ".log"))
     }
 
     pub fn puts(&self, server: &Server, rate: u64, seconds: u64) -> Result<Background> {
@@ -423,6 +477,12 @@ impl Bench<'_> {
     }
 }
 
+/// The last revision that a capture has called written, in its lines of JSON.
+fn acknowledged(said: &str) -> Option<i64> {
+    let lines = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    lines.filter_map(|line| line["archives"][0]["written"].as_i64()).max()
+}
+
 /// How many seconds a command takes.
 fn seconds(words: &[&str]) -> Result<f64> {
     let began = Instant::now();
@@ -438,7 +498,7 @@ fn beside(archive: &Path, part: &str) -> PathBuf {
 }
 
 /// Removes an archive with its spool, if they are there.
-pub fn remove_archive(archive: &Path) -> Result<()> {
+fn remove_archive(archive: &Path) -> Result<()> {
     data::remove(archive)?;
     data::remove(&beside(archive, "-spool"))
 }

@@ -10,6 +10,7 @@ mod driver;
 mod events;
 mod machine;
 mod members;
+mod pace;
 mod roster;
 mod state;
 mod tail;

@@ -66,6 +66,7 @@ impl Stays for Capture<'_> {
         ] {
             words.push(format!("--{flag}={value}"));
         }
+        words.extend(capture.snapshot_bandwidth.map(|it| format!("--snapshot-bandwidth={it}")));
         words
     }
 
