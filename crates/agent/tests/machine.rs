@@ -1015,15 +1015,3 @@ fn a_stand_by_that_has_seen_the_log_come_goes_on_at_once() {
         assert_eq!(told.contains(&Action::Write { archive: 0, from: revision(8) }), goes_on);
     }
 }
-
-#[test]
-fn only_a_base_that_nothing_waits_for_may_take_its_time() {
-    assert!(bases_in_the_making(1).machine.is_in_a_hurry(), "the first one");
-    for is_stop in [true, false] {
-        let mut scene = a_minute_after_a_base();
-        assert!(scene.hear(Event::BaseWanted).contains(&Action::TakeSnapshot));
-        assert!(!scene.machine.is_in_a_hurry());
-        scene.hear(if is_stop { Event::Stop } else { Event::Missing { archive: 0 } });
-        assert!(scene.machine.is_in_a_hurry());
-    }
-}

@@ -2,7 +2,6 @@
 
 use super::events::Event;
 use super::members::Members;
-use super::pace::Pace;
 use super::{Report, Reports, Told};
 use crate::priority::give_way;
 use crate::snapshot::{NoMember, Received, Sinks, ask_all, next_batch, pick, receive};
@@ -22,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -40,7 +39,6 @@ pub(super) struct Place {
     pub now: fn() -> Moment,
     pub reports: Reports,
     pub runtime: Handle,
-    pub pace: Pace,
     /// True once all is to end.
     pub over: watch::Receiver<bool>,
 }
@@ -65,7 +63,6 @@ pub(super) struct Taken {
 /// The thread that takes snapshots. It ends with this, and uses the runtime until then.
 pub(super) struct Snapshots {
     orders: Option<Sender<()>>,
-    pub pace: Pace,
     over: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -73,13 +70,12 @@ pub(super) struct Snapshots {
 impl Snapshots {
     pub(super) fn start(place: Place, over: watch::Sender<bool>) -> io::Result<Self> {
         let (orders, ordered) = channel();
-        let pace = place.pace.clone();
         let thread = std::thread::Builder::new().name("snapshots".to_owned());
         let thread = thread.spawn(move || {
             give_way();
             place.serve(&ordered);
         })?;
-        Ok(Self { orders: Some(orders), pace, over, thread: Some(thread) })
+        Ok(Self { orders: Some(orders), over, thread: Some(thread) })
     }
 
     pub(super) fn take(&self) {
@@ -91,7 +87,6 @@ impl Snapshots {
 
 impl Drop for Snapshots {
     fn drop(&mut self) {
-        self.pace.set_hurry(true);
         self.over.send_replace(true);
         self.orders = None;
         if let Some(thread) = self.thread.take() {
@@ -166,12 +161,7 @@ impl Place {
         self.check_space(status.db_size)?;
         let mut stream = self.wait(member.snapshot())?;
         let sinks = Sinks { snapshot: &mut snapshot, upload: None };
-        let (began, mut last) = (Instant::now(), Instant::now());
-        let next = move || {
-            let size = self.pace.wait(began, last);
-            last = Instant::now();
-            self.wait(next_batch(&mut stream, size))
-        };
+        let next = move || self.wait(next_batch(&mut stream));
         let received = receive(next, self.now, sinks, &AtomicU64::new(0));
         let Received { crc, state, .. } = received.map_err(|fault| fault.to_string())?;
         snapshot.flush().map_err(|error| error.to_string())?;

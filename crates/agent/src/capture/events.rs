@@ -6,7 +6,6 @@ use rekindle_archive::{Cut, Witness};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{MemberId, Revision};
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// How it works.
@@ -23,8 +22,6 @@ pub struct Settings {
     pub behind_time: Duration,
     /// Snapshots are at least so long apart; sooner where one takes next to no time.
     pub snapshots_every: Duration,
-    /// Those that nothing waits for are read with so many bytes a second; none: as fast as they come.
-    pub snapshot_bandwidth: Option<NonZeroU64>,
     /// A base is made so often.
     pub bases_every: Duration,
     /// Members are asked for their HashKV so often; none: never.
@@ -40,7 +37,6 @@ impl Default for Settings {
             behind_max: 2000,
             behind_time: Duration::from_secs(2),
             snapshots_every: Duration::from_secs(60),
-            snapshot_bandwidth: None,
             bases_every: Duration::from_secs(60 * 60),
             witnesses_every: Some(Duration::from_secs(60 * 60)),
         }

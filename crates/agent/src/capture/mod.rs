@@ -10,7 +10,6 @@ mod driver;
 mod events;
 mod machine;
 mod members;
-mod pace;
 mod roster;
 mod state;
 mod tail;

@@ -236,8 +236,6 @@ pub struct Capture {
     pub bases: String,
     /// Zone of that cron.
     pub time_zone: Option<String>,
-    /// Most bytes a second with which the snapshot of a base is read, unless the log waits for it.
-    pub snapshot_bandwidth: Option<Bytes>,
     /// Ask members for their HashKV so often; 0 for never.
     #[serde(default = "seconds::<3600>")]
     pub witness_interval: Period,
@@ -253,7 +251,6 @@ impl Default for Capture {
             flush_interval: seconds::<5>(),
             bases: hourly(),
             time_zone: None,
-            snapshot_bandwidth: None,
             witness_interval: seconds::<3600>(),
             journal: journal(),
         }

@@ -66,7 +66,6 @@ impl Stays for Capture<'_> {
         ] {
             words.push(format!("--{flag}={value}"));
         }
-        words.extend(capture.snapshot_bandwidth.map(|it| format!("--snapshot-bandwidth={it}")));
         words
     }
 

@@ -6,4 +6,4 @@ mod receive;
 
 pub use choose::{Candidate, Choice, choose, complaints};
 pub use pick::{NoMember, Strangers, ask_all, ask_all_within, pick, strangers};
-pub use receive::{BATCH, ReceiveFault, Received, Sinks, next_batch, receive};
+pub use receive::{ReceiveFault, Received, Sinks, next_batch, receive};

@@ -17,7 +17,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 /// Bytes of blocks (of 32 KiB each, as etcd sends them) that are handed on together.
-pub const BATCH: usize = 2 << 20;
+const BATCH: usize = 2 << 20;
 /// Batches that may wait for a thread.
 const WAITING: usize = 4;
 
@@ -155,13 +155,13 @@ fn hand_out<E>(
     }
 }
 
-/// The next blocks, of about so many bytes; none at the end.
+/// The next blocks; none at the end.
 ///
 /// # Errors
 /// The member's, or of the way to it.
-pub async fn next_batch(stream: &mut SnapshotStream, size: usize) -> Result<Vec<Bytes>, Error> {
+pub async fn next_batch(stream: &mut SnapshotStream) -> Result<Vec<Bytes>, Error> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    while bytes < size {
+    while bytes < BATCH {
         let Some(chunk) = stream.next().await? else { break };
         bytes += chunk.blob.len();
         batch.push(chunk.blob);

@@ -175,7 +175,6 @@ fn settings(wild: bool) -> Settings {
         behind_max: 200,
         behind_time: Duration::from_secs(2),
         snapshots_every: Duration::from_secs(if wild { 1 } else { 20 }),
-        snapshot_bandwidth: None,
         bases_every: Duration::from_secs(if wild { 3 } else { 60 }),
         witnesses_every: Some(Duration::from_secs(2)),
     }

@@ -49,10 +49,6 @@ pub(crate) struct CaptureArgs {
     /// Make a base so often: a restore reads one, and what came since [default: 1h, at least 1m]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     base_interval: Option<Duration>,
-    /// Read the snapshot of a base with at most so many bytes a second, such as 20MiB, for up to 10 minutes: for an etcd that
-    /// has no core to spare. One that the log waits for is read at full speed.
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    snapshot_bandwidth: Option<NonZeroU64>,
     /// Ask members for their HashKV so often, to compare the archive with it later: each reads its whole database
     /// for that; 0: never [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -142,8 +138,7 @@ fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {
         at_least(args.base_interval, BASES_MIN, default.bases_every, "base-interval")?;
     let witnesses_every = args.witness_interval.or(default.witnesses_every);
     let witnesses_every = witnesses_every.filter(|every| !every.is_zero());
-    let snapshot_bandwidth = args.snapshot_bandwidth;
-    Ok(Settings { flush_every, snapshot_bandwidth, bases_every, witnesses_every, ..default })
+    Ok(Settings { flush_every, bases_every, witnesses_every, ..default })
 }
 
 impl From<Error> for Failure {

@@ -316,7 +316,7 @@ impl Attempt<'_> {
         let work = || {
             let mut stream = self.calls.wait(member.snapshot())?;
             let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
-            let next = move || self.calls.wait(next_batch(&mut stream, snapshot::BATCH));
+            let next = move || self.calls.wait(next_batch(&mut stream));
             match receive(next, now, sinks, &received) {
                 // The store's failure is none of the member's.
                 Err(ReceiveFault::Store(fault)) => Ok(Err(fault.into())),

@@ -1,14 +1,12 @@
 //! What was followed is what comes back.
 
 use crate::harness::{
-    DEADLINE, KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
+    KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
 };
 use rekindle_etcd::ClusterId;
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::{Version, poll_again};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::time::Instant;
 
 /// Changes of all sorts, and what the member says of the revisions that they make.
 pub fn work(cluster: &Cluster, round: i64, known: &mut BTreeMap<i64, KvHash>) {
@@ -94,33 +92,6 @@ fn hear_witnesses(version: Version) {
     assert_eq!(told["verdict"], "OK", "{version}: {told}");
 }
 
-/// Where a snapshot lies while it comes.
-fn spooled(place: &Place, cluster: &Cluster) -> PathBuf {
-    let id = cluster.etcdctl_json(["get", "any"])["header"]["cluster_id"].as_u64().unwrap();
-    place.path().join(format!("host/capture-{}.db.part", ClusterId(id)))
-}
-
-/// At a byte a second none would ever come, but for those that something waits for.
-#[test]
-fn a_slow_snapshot_delays_neither_the_log_nor_the_end() {
-    let cluster = Cluster::start(Version::LATEST, Members(1));
-    let place = Place::new();
-    let mut capturing = place.capture(&cluster, "host", &["--snapshot-bandwidth=1"]);
-    capturing.wait_for("writing into");
-    put(&cluster, "a", "before");
-    capturing.make_base();
-    let (snapshot, deadline) = (spooled(&place, &cluster), Instant::now() + DEADLINE);
-    while !snapshot.exists() {
-        assert!(poll_again(deadline), "no snapshot is under way");
-    }
-    let last = put(&cluster, "a", "meanwhile");
-    place.wait_until_it_has(last);
-    assert!(snapshot.exists(), "it was read at full speed");
-    let said = capturing.stop();
-    assert!(said.iter().any(|line| line.contains("equal to what was there")), "{said:#?}");
-    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
-}
-
 /// etcd 3.4 drops the deletes of the revision that it is compacted at. A watch that began there said half a transaction, which
 /// went into the log, and the deleted key came back.
 #[test]
@@ -134,7 +105,8 @@ fn half_a_transaction_does_not_come_into_the_log() {
     transaction(&cluster, "del secret\nput other 1\n");
     cluster.etcdctl(["compact", "--physical", &half.to_string()]);
     // The first snapshot finds its name taken, so that revisions come between the watch and the base.
-    let taken = spooled(&place, &cluster);
+    let id = cluster.etcdctl_json(["get", "other"])["header"]["cluster_id"].as_u64().unwrap();
+    let taken = place.path().join(format!("host/capture-{}.db.part", ClusterId(id)));
     std::fs::create_dir(&taken).unwrap();
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("there is no snapshot");

@@ -145,7 +145,6 @@ impl Driver {
                     self.act(action, tell)?;
                 }
             }
-            self.snapshots.pace.set_hurry(self.machine.is_in_a_hurry());
             self.look_after_aside(tell);
             self.look_after_first();
             if ended {

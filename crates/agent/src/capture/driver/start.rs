@@ -4,7 +4,6 @@ use super::left::{self, Aside, first_of};
 use super::{Channels, Destination, Driver, TICK};
 use crate::capture::bases::{self, Bases, Snapshots};
 use crate::capture::members::Members;
-use crate::capture::pace::Pace;
 use crate::capture::watcher::Watcher;
 use crate::capture::writing::Writing;
 use crate::capture::{
@@ -152,7 +151,6 @@ impl Here {
             now: self.now,
             reports: reports.clone(),
             runtime: runtime.handle().clone(),
-            pace: Pace::new(self.settings.snapshot_bandwidth),
             over,
         };
         let snapshots = Snapshots::start(place, is_over)?;

@@ -9,13 +9,6 @@ use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 
 impl Machine {
-    /// Whether something waits for a snapshot: the log of an archive, or the end of it all.
-    #[must_use]
-    pub fn is_in_a_hurry(&self) -> bool {
-        let waits = |it: &Archive| it.open && (it.wants_base || it.end.is_none());
-        self.stopping.is_some() || self.archives.iter().any(waits)
-    }
-
     pub(super) fn hear_auth(&mut self, auth: Auth, wants_base: bool, now: Now) {
         self.auth = Some(auth);
         if wants_base {
