@@ -5,6 +5,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment;
 use rekindle_archive::{Cut, Witness};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
+use std::cmp::Ordering;
 use std::time::Duration;
 
 fn revision(number: i64) -> Revision {
@@ -1013,5 +1014,44 @@ fn a_stand_by_that_has_seen_the_log_come_goes_on_at_once() {
         scene.hear(opened(Some(7)));
         let told = scene.hear(Event::Seen { archive: 0, goes_on });
         assert_eq!(told.contains(&Action::Write { archive: 0, from: revision(8) }), goes_on);
+    }
+}
+
+/// A member that applied late answered every question, and what the cluster had long agreed on got the time at which it came.
+#[test]
+fn what_the_cluster_agreed_on_long_ago_has_no_certain_time() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.hear(Event::Agreed { revision: revision(6) });
+    for _ in 0..3 {
+        scene.tick(Duration::from_secs(1));
+        scene.say(0, Said::Progress { revision: revision(5) });
+    }
+    (6..8).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+    let cuts = cuts(scene.tick(Settings::default().flush_every));
+    assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unseen, [(revision(6), revision(6))]);
+}
+
+/// A stand-by takes over after two and a half flush intervals without a sign, whenever the cluster writes.
+#[test]
+fn a_writer_shows_a_sign_within_one_and_a_half_flush_intervals() {
+    let (flush, step) = (Settings::default().flush_every, Duration::from_millis(100));
+    for writes_at in 0..60 {
+        let mut scene = a_minute_after_a_base();
+        scene.hear(Event::Written { archive: 0, last: revision(5) });
+        let silent = (0..100).take_while(|steps| {
+            let mut told = scene.tick(step);
+            told.extend(match steps.cmp(&writes_at) {
+                Ordering::Less => scene.say(0, Said::Progress { revision: revision(5) }),
+                Ordering::Equal => scene.say(0, puts(6, &["a"])),
+                Ordering::Greater => scene.say(0, Said::Progress { revision: revision(6) }),
+            });
+            let is_sign = |it: &Action| {
+                matches!(it, Action::Write { .. } | Action::Beat { .. } | Action::ShowLife { .. })
+            };
+            !told.iter().any(is_sign)
+        });
+        assert!(step * silent.count() as u32 <= flush * 3 / 2, "{writes_at}");
     }
 }

@@ -4,7 +4,8 @@
 //!
 //! So many of them TOGETHER in each transaction, which is one revision and one message to whoever watches.
 //!
-//! Prints JSON: `puts` that were answered, `perSecond`, `p50Ms`, `p99Ms`, `revision` of the last one. Where
+//! Prints JSON: `puts` that were answered, `perSecond`, `p50Ms`, `p99Ms`, `revision` of the last one, and
+//! `tenthsOfMs`: how many took each number of tenths of a millisecond. Where
 //! the server goes away it ends without it.
 
 use std::error::Error;
@@ -88,8 +89,12 @@ async fn puts() -> Result<(), Failure> {
         let at = (took.len() * percent / 100).min(took.len().saturating_sub(1));
         took.get(at).map_or(0.0, |took| took.as_secs_f64() * 1000.0)
     };
+    let tenths = |took: &Duration| took.as_micros() / 100;
+    let counts = took.chunk_by(|one, next| tenths(one) == tenths(next));
+    let counts: Vec<_> = counts.map(|same| [tenths(&same[0]), same.len() as u128]).collect();
     println!(
-        "{{\"puts\": {puts}, \"perSecond\": {per_second:.0}, \"p50Ms\": {:.3}, \"p99Ms\": {:.3}, \"revision\": {}}}",
+        "{{\"puts\": {puts}, \"perSecond\": {per_second:.0}, \"p50Ms\": {:.3}, \"p99Ms\": {:.3}, \"revision\": {}, \
+         \"tenthsOfMs\": {counts:?}}}",
         percentile(50),
         percentile(99),
         revision.load(Ordering::Relaxed)

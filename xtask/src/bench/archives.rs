@@ -121,7 +121,8 @@ impl Bench<'_> {
         let said = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
         let objects = String::from_utf8(said)?.trim().parse()?;
         let verdict = Verdict::amount(objects, MERGED_OBJECTS, |n| format!("{n:.0} objects"));
-        all.requests += &format!(" 5 GB of log that does not compress are merged into {verdict}.");
+        all.requests +=
+            &format!("\n\n5 GB of log that does not compress are merged into {verdict}.");
         let restore = maker.restore_log(names::RESTORE_MERGED, &kept, MERGED_UPDATES);
         all.outcomes.extend(self.measure([restore, maker.history(&kept)])?);
         data::remove(&kept.files)

@@ -1,7 +1,8 @@
 //! What a capture costs the etcd that it follows: how long puts take beside it, against a watch whose events are thrown away.
 //!
 //! On a shared machine the 99th percentile of one minute is several times that of the next. So there are two servers with the
-//! same keys, one with each follower, and the load goes to them in turn, for seconds. What is not measured is frozen meanwhile.
+//! same keys, one with each follower, and the load goes to them in turn, for seconds. What is not measured is frozen meanwhile;
+//! what the kernel still writes for it may fall into the watch's turn, where all is on one disk.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,22 +23,24 @@ pub const COST: &str = "cost of a capture to etcd";
 const TURN: u64 = 2;
 /// Turns of the tail for each run that is asked for.
 const TAIL_TURNS: usize = 20;
-/// How many times as long as beside the watch the slowest hundredth of puts may take.
-const TAIL_MAX: f64 = 1.05;
-const BASE_MAX: f64 = 1.25;
-/// Of a base that is read slowly.
-const BANDWIDTH: &str = "--snapshot-bandwidth=20MiB";
+/// What is measured, and how many times as long as beside the watch the slowest hundredth of puts may take then.
+const PHASES: [(&str, Option<f64>); 4] = [
+    ("the tail", Some(1.05)),
+    ("the first base", Some(1.25)),
+    ("a later base", Some(1.25)),
+    ("no capture, but a snapshot that is thrown away", None),
+];
 /// A capture takes snapshots a minute apart.
 const SNAPSHOTS_APART: Duration = Duration::from_secs(62);
 /// What is frozen first takes in what the watch has still to say, or it would find itself behind.
 const DRAINS: Duration = Duration::from_millis(100);
 /// No base takes more turns.
-const TURNS_MAX: usize = 400;
+const TURNS_MAX: usize = 100;
 /// A file system in memory.
 pub const MEMORY: &str = "/dev/shm";
 
-/// 99th percentiles in milliseconds, of one turn each: beside what is measured, and beside the watch alone.
-type Pair = (f64, f64);
+/// A turn beside what is measured, and one beside the watch alone.
+type Pair = [Load; 2];
 
 /// Two servers, of which the first is watched by what throws all away.
 struct Stage {
@@ -61,126 +64,106 @@ impl Bench<'_> {
             let watched = self.store.server_in(place, source)?;
             let followed = self.store.server_in(place, source)?;
             let stage = Stage { _watch: self.drain(&watched)?, watched, followed };
-            let [tail, base] = self.beside_capture(&stage)?;
-            let all = [
-                ("the tail", tail, Some(TAIL_MAX)),
-                (
-                    "a base with `--snapshot-bandwidth 20MiB`",
-                    self.beside_slow_base(&stage)?,
-                    Some(BASE_MAX),
-                ),
-                ("a base at full speed", base, Some(BASE_MAX)),
-                (
-                    "no capture, a snapshot that is thrown away",
-                    self.beside_snapshots(&stage)?,
-                    None,
-                ),
-            ];
+            let mut phases = [const { Vec::new() }; PHASES.len()];
+            for _ in 0..self.runner.runs {
+                phases.iter_mut().zip(self.round(&stage)?).for_each(|(all, more)| all.extend(more));
+            }
+            let found = PHASES.iter().zip(phases);
             findings.extend(
-                all.map(|(what, pairs, most)| finding(&format!("{name}: {what}"), &pairs, most)),
+                found.map(|((what, most), pairs)| {
+                    finding(&format!("{name}: {what}"), &pairs, *most)
+                }),
             );
         }
         Ok(findings)
     }
 
-    /// While it follows the tail, and while it makes bases after its first.
-    fn beside_capture(&self, stage: &Stage) -> Result<[Vec<Pair>; 2]> {
-        let capture = self.begin(stage, &[])?;
-        let mut snapshot = Instant::now();
-        let turns =
-            (0..TAIL_TURNS * self.runner.runs).map(|_| self.pair(stage, &stage.followed, &capture));
-        let (tail, mut bases) = (turns.collect::<Result<_>>()?, Vec::new());
-        for _ in 0..self.runner.runs {
-            thread::sleep(SNAPSHOTS_APART.saturating_sub(snapshot.elapsed()));
-            snapshot = Instant::now();
-            bases.extend(self.beside_base(stage, &capture)?);
-        }
-        Ok([tail, bases])
-    }
-
-    fn beside_slow_base(&self, stage: &Stage) -> Result<Vec<Pair>> {
-        let capture = self.begin(stage, &[BANDWIDTH])?;
-        thread::sleep(SNAPSHOTS_APART);
-        self.beside_base(stage, &capture)
-    }
-
-    /// A capture into a new archive, once that has its first base.
-    fn begin(&self, stage: &Stage, flags: &[&str]) -> Result<Background> {
+    /// A capture into a new archive, through all phases.
+    fn round(&self, stage: &Stage) -> Result<[Vec<Pair>; PHASES.len()]> {
         let archive = self.store.kept("cost");
         self.init_anew(&archive)?;
-        let mut capture = self.capture(&stage.followed, &archive, flags)?;
-        capture.wait_for("writing into", self.runner.interrupt)?;
         measure::settle()?;
-        Ok(capture)
+        let (began, capture) = (Instant::now(), self.capture(&stage.followed, &archive, &[])?);
+        let first_base = self.until_it_says(stage, &capture, "writing into")?;
+        measure::settle()?;
+        let tail = (0..TAIL_TURNS).map(|_| self.pair(stage, &stage.followed, &capture));
+        let tail = tail.collect::<Result<_>>()?;
+        thread::sleep(SNAPSHOTS_APART.saturating_sub(began.elapsed()));
+        capture.signal("-USR1")?;
+        let later_base = self.until_it_says(stage, &capture, "equal to what was there")?;
+        drop(capture);
+        measure::settle()?;
+        Ok([tail, first_base, later_base, self.beside_snapshot(stage)?])
     }
 
-    /// From the request for a base until it is there.
-    fn beside_base(&self, stage: &Stage, capture: &Background) -> Result<Vec<Pair>> {
-        let made = |capture: &Background| {
-            Ok::<_, anyhow::Error>(capture.said()?.matches("equal to what was there").count())
-        };
-        let (before, mut pairs) = (made(capture)?, Vec::new());
-        capture.signal("-USR1")?;
-        while made(capture)? == before {
+    fn until_it_says(&self, stage: &Stage, capture: &Background, text: &str) -> Result<Vec<Pair>> {
+        let mut pairs = Vec::new();
+        while !capture.said()?.contains(text) {
             ensure!(pairs.len() < TURNS_MAX, "no base was made:\n{}", capture.said()?);
             pairs.push(self.pair(stage, &stage.followed, capture)?);
         }
         Ok(pairs)
     }
 
-    /// What any snapshot at full speed costs, whoever reads it.
-    fn beside_snapshots(&self, stage: &Stage) -> Result<Vec<Pair>> {
-        let (words, log) =
-            ([&self.programs.drain, &stage.watched.endpoint()], self.store.kept("snapshot.log"));
+    /// What any snapshot costs, whoever reads it.
+    fn beside_snapshot(&self, stage: &Stage) -> Result<Vec<Pair>> {
+        let drain = etcd::command(&[&self.programs.drain, &stage.watched.endpoint()]);
+        let mut taking = Background::start(drain, &self.store.kept("snapshot.log"))?;
         let mut pairs = Vec::new();
-        for _ in 0..self.runner.runs {
-            let mut taking = Background::start(etcd::command(&words), &log)?;
-            while !taking.has_ended()? {
-                pairs.push(self.pair(stage, &stage.watched, &taking)?);
-            }
+        while !taking.has_ended()? {
+            pairs.push(self.pair(stage, &stage.watched, &taking)?);
         }
         Ok(pairs)
     }
 
     /// A turn of a server beside a program, and one of the watch alone.
     fn pair(&self, stage: &Stage, server: &Server, beside: &Background) -> Result<Pair> {
-        let ours = self.p99(server)?;
+        let ours = self.turn(server)?;
         thread::sleep(DRAINS);
         beside.signal("-STOP")?;
-        let watch = self.p99(&stage.watched)?;
+        let watch = self.turn(&stage.watched)?;
         beside.signal("-CONT")?;
-        Ok((ours, watch))
+        Ok([ours, watch])
     }
 
-    /// The 99th percentile of the puts of a turn, in milliseconds.
-    fn p99(&self, server: &Server) -> Result<f64> {
+    fn turn(&self, server: &Server) -> Result<Load> {
         let mut load = self.puts(server, STEADY_RATE, TURN)?;
         self.wait_until_over(&mut load)?;
-        Ok(Load::parse(&load.said()?)?.p99_ms)
+        Load::parse(&load.said()?)
     }
 }
 
 fn finding(what: &str, pairs: &[Pair], most: Option<f64>) -> Finding {
-    let side = |of: fn(&Pair) -> f64| {
-        let worst = pairs.iter().map(of).fold(0.0, f64::max);
-        format!("{:.1} ms (the worst {worst:.0})", median(pairs.iter().map(of).collect()))
-    };
-    let ratios: Vec<_> = pairs.iter().map(|(ours, watch)| ours / watch).collect();
-    let (ratio, (low, high)) = (median(ratios.clone()), confidence(ratios));
-    let against = format!("of the watch, {low:.2}–{high:.2} with 95 % confidence");
+    let [ours, watch] = [0, 1].map(|side| p99(pairs.iter().flat_map(|pair| &pair[side].took)));
+    let ratios: Vec<_> =
+        pairs.iter().map(|[ours, watch]| p99(&ours.took) / p99(&watch.took)).collect();
+    let typical = median(ratios.clone());
+    let spread = confidence(ratios).map(|(low, high)| format!(" (95 %: {low:.2}–{high:.2})"));
     Finding {
         work: format!("{COST}, {STEADY_RATE} writes/s, {what}"),
         found: format!(
-            "p99 of puts, median of {} turns of {TURN} s: {}; beside a watch that throws all away {}",
+            "p99 of all puts of {} turns {ours:.1} ms, beside a watch that throws all away {watch:.1} ms; in the median turn \
+             {typical:.2}x{}",
             pairs.len(),
-            side(|pair| pair.0),
-            side(|pair| pair.1)
+            spread.unwrap_or_default()
         ),
         verdicts: vec![match most {
-            Some(most) => Verdict::at_most(ratio, most, &against).to_string(),
-            None => format!("{ratio:.2}x {against}"),
+            Some(most) => Verdict::at_most(ours / watch, most, "of the watch").to_string(),
+            None => format!("{:.2}x of the watch", ours / watch),
         }],
     }
+}
+
+/// The 99th percentile in milliseconds, of counts by tenths of one.
+fn p99<'a>(took: impl IntoIterator<Item = &'a (u64, u64)>) -> f64 {
+    let mut took: Vec<_> = took.into_iter().copied().collect();
+    took.sort_unstable();
+    let (all, mut faster) = (took.iter().map(|(_, count)| count).sum::<u64>(), 0);
+    let found = took.iter().find(|(_, count)| {
+        faster += count;
+        faster * 100 >= all * 99
+    });
+    found.map_or(f64::NAN, |(tenths, _)| *tenths as f64 / 10.0)
 }
 
 pub fn median(mut all: Vec<f64>) -> f64 {
@@ -189,12 +172,12 @@ pub fn median(mut all: Vec<f64>) -> f64 {
 }
 
 /// Where the true median lies 95 times of 100: about √n places either side of the middle (the binomial's normal approximation).
-fn confidence(mut all: Vec<f64>) -> (f64, f64) {
+/// Fewer than six values do not tell.
+fn confidence(mut all: Vec<f64>) -> Option<(f64, f64)> {
     all.sort_by(f64::total_cmp);
     let count = all.len() as f64;
     let low = ((count / 2.0 - 0.98 * count.sqrt()) as usize).saturating_sub(1);
-    let at = |value: Option<&f64>| value.copied().unwrap_or(f64::NAN);
-    (at(all.get(low)), at(all.iter().rev().nth(low)))
+    (all.len() >= 6).then(|| (all[low], all[all.len() - 1 - low]))
 }
 
 #[cfg(test)]
@@ -203,7 +186,13 @@ mod tests {
 
     #[test]
     fn the_median_of_a_hundred_lies_between_the_40th_and_the_61st() {
-        assert_eq!(confidence((1..=100).rev().map(f64::from).collect()), (40.0, 61.0));
-        assert_eq!(confidence(vec![2.0, 1.0]), (1.0, 2.0));
+        assert_eq!(confidence((1..=100).rev().map(f64::from).collect()), Some((40.0, 61.0)));
+        assert_eq!(confidence(vec![2.0, 1.0]), None);
+    }
+
+    #[test]
+    fn one_slow_turn_of_many_counts_in_the_percentile() {
+        assert_eq!(p99(&[(900, 10), (12, 500), (15, 490)]), 1.5);
+        assert_eq!(p99(&[(900, 11), (12, 500), (15, 489)]), 90.0);
     }
 }

@@ -54,7 +54,7 @@ const PUT_BYTES: i64 = 1000;
 pub const STEADY_RATE: u64 = 2000;
 
 const TAKEOVER_RATE: u64 = 200;
-/// In flush intervals.
+/// Three flush intervals, in seconds.
 const SILENCE_MAX: f64 = 3.0;
 
 const LOSS_SECONDS_MAX: f64 = 2.0;
@@ -77,10 +77,11 @@ enum Meanwhile {
 }
 
 /// What came of a load.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Load {
     per_second: f64,
-    pub p99_ms: f64,
+    /// How many puts took each number of tenths of a millisecond.
+    pub took: Vec<(u64, u64)>,
     revision: i64,
 }
 
@@ -90,7 +91,8 @@ impl Load {
             serde_json::from_str(said.trim()).with_context(|| format!("puts said: {said}"))?;
         let number = |name: &str| said[name].as_f64().with_context(|| format!("{name} of puts"));
         let revision = said["revision"].as_i64().context("revision of puts")?;
-        Ok(Self { per_second: number("perSecond")?, p99_ms: number("p99Ms")?, revision })
+        let took = serde_json::from_value(said["tenthsOfMs"].clone())?;
+        Ok(Self { per_second: number("perSecond")?, took, revision })
     }
 }
 
@@ -374,16 +376,18 @@ impl Bench<'_> {
             thread::sleep(Duration::from_millis(6000 + round * 370 % 1000));
             drop(writer);
             let killed = Instant::now();
-            next.wait_for("writing into", self.runner.interrupt)?;
+            self.wait_until_it_has("takeover", self.revision(&server)?)?;
             seconds.push(killed.elapsed().as_secs_f64());
             writer = next;
         }
-        // The last sign may be of the moment of the kill, and the next one is due an interval later.
-        let longest = seconds.iter().copied().fold(0.0, f64::max) - 1.0;
-        let silence = |intervals: f64| format!("{intervals:.1} intervals after a sign was due");
+        let longest = seconds.iter().copied().fold(0.0, f64::max);
+        let silence = |seconds: f64| format!("{seconds:.1} s at most");
         Ok(Finding {
             work: format!("{TAKEOVER}, {TAKEOVER_RATE} writes/s, a flush a second"),
-            found: format!("it writes {} after the writer was killed", Series::of(seconds)),
+            found: format!(
+                "{} after the writer was killed the archive has what it had not written",
+                Series::of(seconds)
+            ),
             verdicts: vec![Verdict::amount(longest, SILENCE_MAX, silence).to_string()],
         })
     }

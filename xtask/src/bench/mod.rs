@@ -55,7 +55,7 @@ not count, and prints medians with the least and the most, and what that says ag
 
 The data is written by a real etcd once and kept in $REKINDLE_BENCH, else
 $XDG_CACHE_HOME/rekindle/bench, else ~/.cache/rekindle/bench; outputs go there too. It takes some 10
-GB there, up to 30 GB while it runs, and about an hour and a half. Nothing else should run meanwhile.",
+GB there, up to 30 GB while it runs, and about two hours. Nothing else should run meanwhile.",
     run,
 };
 
@@ -290,6 +290,7 @@ impl Bench<'_> {
             "## How far from the limits, and why".to_owned(),
             report::limits(&table.outcomes),
             "## A cluster that is followed".to_owned(),
+            FOLLOWED.to_owned(),
             follow::table(&table.followed),
             "## An archive with a base a minute, of a Kubernetes cluster's load".to_owned(),
             MINUTES.to_owned(),
@@ -314,6 +315,13 @@ struct Table {
     minutes: Vec<Minutes>,
     levels: String,
 }
+
+/// How the table of a followed cluster is read.
+const FOLLOWED: &str = "\
+etcd, the load and capture share the cores. Where a watch that throws all away falls behind, etcd cannot tell anybody of so many \
+transactions. What capture costs etcd is measured on two servers with the keys above, which get the load in turns of 2 s; a \
+snapshot that is thrown away shows how much of a base's cost is etcd's own. etcdbrctl 0.44 is not run here: it was recorded to \
+lose 20 s or 10 MiB by default, and to take 412 MB at 13,000 writes/s.";
 
 /// What the table of minutes is of.
 const MINUTES: &str = "\

@@ -280,4 +280,11 @@ pub const BUGS: &[Bug] = &[
         wrong: "if false {",
         tests: LOG,
     },
+    Bug {
+        name: "a snapshot is held against a base of a later one",
+        file: "crates/archive/src/write/mod.rs",
+        right: "if facts.ended >= request.origin.state && facts.last > revision {",
+        wrong: "if false {",
+        tests: LOG,
+    },
 ];

@@ -506,7 +506,10 @@ impl Machine {
             }
             let records: Vec<_> = changes.iter().filter_map(change_of).collect();
             cutter.add(&records, now.wall)?;
-            if Some(revision) <= self.unseen || now.passed < self.late_until {
+            // A member whose disk stalls still answers, with its old revision.
+            let is_late =
+                self.agreed.is_some_and(|(it, at)| revision <= it && now.passed >= at + STALL);
+            if Some(revision) <= self.unseen || now.passed < self.late_until || is_late {
                 cutter.last_was_there();
             }
             self.since.get_or_insert(now.passed);
@@ -851,6 +854,10 @@ impl Machine {
                 let next = end.later(1).unwrap_or(end);
                 let cut = Cutter::new(next).with_auth(self.auth).cut(self.witness, fresh.wall)?;
                 self.actions.push_back(Action::Beat { archive: number, cut });
+            } else if now.passed >= archive.told + self.settings.flush_every * 3 / 2 {
+                // What came just before a heartbeat was due waits for its own flush: no stand-by is to take that for silence.
+                (archive.busy, archive.grows) = (true, false);
+                self.actions.push_back(Action::ShowLife { archive: number });
             }
         }
         Ok(())

@@ -128,7 +128,7 @@ pub enum Told {
 }
 
 /// How far it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The last revision that has come.
     pub head: Option<Revision>,
@@ -142,6 +142,18 @@ pub struct Status {
     pub is_silent: bool,
     /// How far each archive is.
     pub archives: Vec<ArchiveStatus>,
+}
+
+impl Status {
+    /// The last revision that every archive has, in a base and all before that. One that another host writes into needs nothing
+    /// old of this one.
+    pub(super) fn settled(&self) -> Option<Revision> {
+        let settled = |archive: &ArchiveStatus| match archive.stands_by {
+            true => self.head,
+            false => Some(archive.base?.0.min(archive.written?)),
+        };
+        self.archives.iter().map(settled).min().flatten()
+    }
 }
 
 /// How far an archive is.
@@ -159,4 +171,27 @@ pub struct ArchiveStatus {
     pub base: Option<(Revision, Moment)>,
     /// The revision of the last base that this capture made, if that found it equal to the cluster.
     pub proven: Option<Revision>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A stand-by never forgot anything: its journal kept secrets unencrypted for as long as it ran.
+    #[test]
+    fn an_archive_that_another_host_writes_into_needs_nothing_old() {
+        let at = |number| Revision::new(number).unwrap();
+        let away = ArchiveStatus::default();
+        let of_another = ArchiveStatus { stands_by: true, ..away.clone() };
+        let own =
+            ArchiveStatus { base: Some((at(5), Moment(0))), written: Some(at(7)), ..away.clone() };
+        let check = |archives: &[&ArchiveStatus], want: Option<i64>| {
+            let archives = archives.iter().copied().cloned().collect();
+            let status = Status { head: Some(at(9)), archives, ..Status::default() };
+            assert_eq!(status.settled(), want.map(at));
+        };
+        check(&[&of_another], Some(9));
+        check(&[&of_another, &own], Some(5));
+        check(&[&own, &away], None);
+    }
 }

@@ -16,8 +16,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Whoever writes nothing for so many flush intervals has lost his turn.
-const SILENT_FLUSHES: u32 = 3;
+/// A stand-by looks twice a flush interval. Whoever shows no sign at so many looks in a row has lost the turn: within three
+/// intervals of the last sign.
+const SILENT_LOOKS: u32 = 5;
 /// How long is waited after a failure, at first and at most.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -246,7 +247,7 @@ impl Writing {
     ) -> Result<Option<()>, Error> {
         let mut seen = archive.activity(end.timeline)?;
         let (mut silent, mut told) = (0, false);
-        while silent < SILENT_FLUSHES {
+        while silent < SILENT_LOOKS {
             let Some(claim) = seen.claim.as_ref().filter(|claim| claim.writer != self.writer)
             else {
                 break;
@@ -255,7 +256,7 @@ impl Writing {
                 let host = claim.host.clone();
                 self.tell(Told::StandingBy { archive: self.number, host });
             }
-            if self.wait_out(orders, self.flush_every).is_err() {
+            if self.wait_out(orders, self.flush_every / 2).is_err() {
                 return Ok(None);
             }
             let now = archive.activity_since(&seen)?;
@@ -274,7 +275,8 @@ impl Writing {
     ) -> Left {
         let mut merging = Background::new(self.now);
         let mut signs = writer.as_ref().map(|writer| writer.signs());
-        let life = writer.as_ref().and_then(|it| Life::start(it.signs(), self.flush_every).ok());
+        let life =
+            writer.as_ref().and_then(|it| Life::start(it.signs(), self.flush_every / 2).ok());
         loop {
             let Ok(order) = orders.recv() else { return Left::Over };
             let Some((writer, signs)) = writer.as_mut().zip(signs.as_mut()) else {

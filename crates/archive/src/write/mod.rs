@@ -223,7 +223,7 @@ pub fn prepare_base<'a, S: ReadAt>(
     if let (true, Choice::GoesOn(timeline)) = (request.first, &choice) {
         return Err(overtaken(request.archive, *timeline)?);
     }
-    let (mut last, mut comparison) = last_base(request, &listing, &choice)?;
+    let (mut last, mut comparison) = last_base(request, &listing, &choice, etcd.revision())?;
     let (mut behind, mut is_apart) = (Behind::Nothing, false);
     let mut followed = request.followed;
     if let Choice::GoesOn(timeline) = choice {
@@ -257,7 +257,7 @@ pub fn prepare_base<'a, S: ReadAt>(
             (Err(error @ Error::Journal { .. }), Some((_, timeline))) if !is_apart => {
                 unreadable.push(error);
                 (behind, is_apart) = (Behind::Unknown, true);
-                match LastBase::find(request, &listing, timeline)? {
+                match LastBase::find(request, &listing, timeline, etcd.revision())? {
                     Ok(found) => last = Some(found),
                     Err(reason) => comparison = Some(Comparison::Unknown { reason }),
                 }
@@ -332,18 +332,19 @@ fn look_behind<S: ReadAt>(
     Ok(if goes_on { Outlook::GoesOn(behind) } else { Outlook::Leaves(behind) })
 }
 
-/// The base that this one goes on from, or how it comes that there is none.
+/// The base that one of this revision goes on from, or how it comes that there is none.
 fn last_base(
     request: &BaseRequest<'_>,
     listing: &Listing,
     choice: &Choice,
+    revision: Revision,
 ) -> Result<(Option<LastBase>, Option<Comparison>), Error> {
     Ok(match choice {
         Choice::GoesOn(_) if request.full => {
             let reason = "that was asked for".to_owned();
             (None, Some(Comparison::Unknown { reason }))
         }
-        Choice::GoesOn(timeline) => match LastBase::find(request, listing, *timeline)? {
+        Choice::GoesOn(timeline) => match LastBase::find(request, listing, *timeline, revision)? {
             Ok(last) => (Some(last), None),
             Err(reason) => (None, Some(Comparison::Unknown { reason })),
         },
@@ -408,12 +409,13 @@ struct LastBase {
 }
 
 impl LastBase {
-    /// Finds it, or says why there is none to go on from: its table may be gone or damaged, it may be
+    /// Finds it for a snapshot of `revision`, or says why there is none to go on from: its table may be gone or damaged, it may be
     /// of another timeline, or objects of it may be gone.
     fn find(
         request: &BaseRequest<'_>,
         listing: &Listing,
         timeline: TimelineId,
+        revision: Revision,
     ) -> Result<Result<Self, String>, Error> {
         let Some(path) = table_path(request) else {
             return Ok(Err("there is no spool".to_owned()));
@@ -431,6 +433,10 @@ impl LastBase {
         let facts = &entry.header.facts;
         if facts.timeline != timeline {
             return Ok(Err("the last base of this host is of another history".to_owned()));
+        }
+        // A save beside a capture may have taken a later snapshot, and been done first.
+        if facts.ended >= request.origin.state && facts.last > revision {
+            return Ok(Err("the last base of this host is of a later snapshot".to_owned()));
         }
         // Whoever only saves need not be able to read it.
         if request.archive.was_found_damaged(&entry.name) {

@@ -5,7 +5,8 @@ use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
 use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdict};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Comparison, Cut, Cutter, Identity, Journal, Level, Protection, Sealing, Store, Witness,
+    Archive, BaseRequest, Comparison, Cut, Cutter, Identity, Journal, Level, Origin, Progress,
+    Protection, Sealing, Store, Witness, prepare_base,
 };
 use rekindle_etcd::{ClusterId, RaftTerm};
 
@@ -281,6 +282,27 @@ fn a_save_of_another_host_hides_no_lie_in_the_log() {
     following.follow();
     following.try_save(&cluster, Some(&following.view())).unwrap();
     check_is_disputed(&following.saving.archive, wrong);
+}
+
+/// A save on the host of a capture took a later snapshot and was done first: the capture's base blamed a healthy member.
+#[test]
+fn a_base_that_a_later_one_has_overtaken_contradicts_nothing() {
+    let mut following = Following::new();
+    following.write(2);
+    let (earlier, state) = (following.keyspace.clone(), now());
+    following.write(2);
+    following.follow();
+    let (archive, tables) = (&following.saving.archive, following.saving.spool.path());
+    save_plainly(archive, &following.keyspace, tables).unwrap();
+    let (member, etcd) = (witness().member, "3.6.16".to_owned());
+    let origin = Origin { cluster: CLUSTER, member, etcd, state, current: true };
+    let progress = Progress { walked: &0.into(), stop: &false.into() };
+    let (view, at) = (following.view(), now());
+    let clock = move || at;
+    let plain = BaseRequest::new(archive, &origin, &clock, progress);
+    let request = BaseRequest { tables: Some(tables), log: Some(&view), forks: false, ..plain };
+    let base = prepare_base(&request, &earlier.backend()).unwrap().publish(now()).unwrap();
+    assert_eq!(base.facts.timeline, following.writer.timeline());
 }
 
 /// What cannot be read of the log is said, and the base needs none of it.

@@ -197,7 +197,7 @@ impl Driver {
             Action::Keep(cut) => {
                 let was_full = self.journal.is_in_memory();
                 self.journal.add(&cut)?;
-                if let Some(settled) = self.settled() {
+                if let Some(settled) = self.status().settled() {
                     self.journal.forget_old(settled, (self.now)())?;
                 }
                 if self.journal.is_in_memory() && !was_full {
@@ -252,17 +252,6 @@ impl Driver {
             Action::End => {}
         }
         Ok(())
-    }
-
-    /// The last revision that every archive has, in a base and all before that. One that another host writes into needs nothing
-    /// old of this one.
-    fn settled(&self) -> Option<Revision> {
-        let settled = |(number, place): (usize, &Destination)| match place.status.stands_by {
-            true => self.machine.kept(),
-            false => Some(place.status.base?.0.min(self.machine.written(number)?)),
-        };
-        let all: Option<Vec<_>> = self.destinations.iter().enumerate().map(settled).collect();
-        all?.into_iter().min()
     }
 
     fn make_base(
