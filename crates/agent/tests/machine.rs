@@ -1055,3 +1055,12 @@ fn a_writer_shows_a_sign_within_one_and_a_half_flush_intervals() {
         assert!(step * silent.count() as u32 <= flush * 3 / 2, "{writes_at}");
     }
 }
+
+/// A frozen member was left without a word, while the archive stood still.
+#[test]
+fn a_member_that_falls_silent_is_named() {
+    let mut scene = a_minute_after_a_base();
+    assert!(scene.tick(Duration::from_secs(1)).contains(&Action::AskProgress));
+    let told = scene.tick(Duration::from_secs(10));
+    assert!(tells(&told, &Notice::Silent { member: witness().member }), "{told:?}");
+}

@@ -529,18 +529,21 @@ pub(crate) fn known_at(
             && Some(it.last) > revision(&known)
     };
     let mut followed: Vec<_> = log.iter().filter(is_followed).cloned().collect();
-    followed.sort_by_key(|segment| (segment.first, segment.last));
-    let end = followed.iter().map(|segment| segment.last).max();
-    let better = match newest_at(archive, &followed, moment) {
-        Err(error) if error.is_damage() => return Ok(known),
-        better => better?,
-    };
-    match revision(&better) > revision(&known) {
-        // Behind the last of them all is as it was.
-        true if revision(&better) == end => Ok(AtMoment { perhaps: known.perhaps, ..better }),
-        true => Ok(better),
-        false => Ok(known),
+    followed.sort_by_key(|segment| (segment.epoch, segment.first, segment.last));
+    let mut best = known;
+    // Each writer by itself: one whose member stood still tells late what the next one saw come.
+    for turn in followed.chunk_by(|one, next| one.epoch == next.epoch) {
+        let found = match newest_at(archive, turn, moment) {
+            Err(error) if error.is_damage() => continue,
+            found => found?,
+        };
+        if revision(&found) > revision(&best) {
+            // Behind the last of them all is as it was.
+            let is_at_end = revision(&found) == turn.iter().map(|segment| segment.last).max();
+            best = if is_at_end { AtMoment::of(found.seen, known.perhaps) } else { found };
+        }
     }
+    Ok(best)
 }
 
 /// What some segments, in their order, know of where the cluster was at a moment.

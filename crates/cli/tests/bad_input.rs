@@ -305,6 +305,18 @@ fn a_capture_that_makes_no_sense_is_refused() {
     }
 }
 
+/// The journal would have lain in plain text in an encrypted archive, and gone wherever that is copied.
+#[test]
+fn a_spool_within_the_archive_is_refused() {
+    let archive = tempfile::tempdir().unwrap();
+    fs::write(archive.path().join("archive.json"), "{}").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+    command.args(["capture", "--archive", ".", "--spool", "spool"]).current_dir(&archive);
+    let output = command.env_clear().output().unwrap();
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && told.contains("is not encrypted"), "{told}");
+}
+
 /// Each once wrote a plain file, or said to do what could not be done.
 #[test]
 fn names_that_cannot_mean_an_archive_are_told_apart() {

@@ -287,4 +287,11 @@ pub const BUGS: &[Bug] = &[
         wrong: "if false {",
         tests: LOG,
     },
+    Bug {
+        name: "times of a replaced writer hide those of the next one",
+        file: "crates/archive/src/tail.rs",
+        right: "followed.chunk_by(|one, next| one.epoch == next.epoch)",
+        wrong: "followed.chunk_by(|_, _| true)",
+        tests: LOG,
+    },
 ];

@@ -1,5 +1,6 @@
 //! What the machine is told, and what it says is to be done.
 
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::Auth;
 use rekindle_archive::{Cut, Witness};
@@ -331,6 +332,18 @@ pub enum Notice {
     Following {
         /// From this revision on.
         from: Revision,
+    },
+    /// The base that was just made has left the timeline that was written into.
+    Timeline {
+        /// The archive's number.
+        archive: usize,
+        /// The one that it begins.
+        timeline: TimelineId,
+    },
+    /// The member that is watched does not answer: another one is.
+    Silent {
+        /// Which one.
+        member: MemberId,
     },
     /// The watch was behind by so many revisions and was given up: the rest comes from a snapshot.
     Behind {

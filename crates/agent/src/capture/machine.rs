@@ -468,7 +468,7 @@ impl Machine {
             self.distrust(until);
             self.kept = None;
         }
-        let from = from.later(self.starting.into()).unwrap_or(from);
+        let from = self.cutter.as_ref().map_or(from, Cutter::next);
         self.actions.push_back(Action::Tell(Notice::Following { from }));
         self.ahead = None;
         self.see(newest, now);
@@ -721,6 +721,8 @@ impl Machine {
             }
             Watch::Opening { since } if now.passed >= *since + SILENCE_MAX * 3 => self.move_on(now),
             Watch::Open { asked: Some(asked), .. } if now.passed >= *asked + SILENCE_MAX => {
+                self.actions
+                    .push_back(Action::Tell(Notice::Silent { member: self.witness.member }));
                 self.move_on(now);
             }
             Watch::Open { heard, asked } => {

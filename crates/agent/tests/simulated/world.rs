@@ -655,7 +655,7 @@ impl World {
 
     fn note(&mut self, notice: &Notice) {
         match notice {
-            Notice::Following { .. } => {}
+            Notice::Following { .. } | Notice::Silent { .. } | Notice::Timeline { .. } => {}
             Notice::Behind { .. } => self.seen.count("behind"),
             Notice::Lagging { .. } => self.seen.count("lagging"),
             Notice::Lost { .. } => self.seen.count("lost"),

@@ -1,11 +1,12 @@
 //! Whose turn it is to write the log, and what is written in it.
 
 use crate::following::{Following, a_place, save, save_first, segments};
-use crate::keyspaces::{CLUSTER, HOST, cut, revision, witness};
+use crate::keyspaces::{CLUSTER, HOST, cut, cut_at, revision, witness};
 use crate::keyspaces::{Keyspace, a_spool, advance, now, now_is, verdict};
 use object_store::memory::InMemory;
 use rekindle_archive::StoreFaultKind;
 use rekindle_archive::format::ObjectId;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::LeaseGrant;
 use rekindle_archive::{
     Archive, Change, Cutter, Error, Merging, Policy, PruneRequest, Store, plan_prune, read_base,
@@ -278,4 +279,46 @@ fn claims_of_long_ago_go() {
     assert_eq!(listed.filter(|it| it.name.contains("/writers/")).count(), 16);
     following.write(1);
     following.follow();
+}
+
+/// A writer whose member had stood still wrote one late segment without times, after a stand-by had written the same revisions
+/// with them. A restore by time went back to before the stall.
+#[test]
+fn a_late_segment_of_a_replaced_writer_hides_no_times() {
+    let mut following = Following::new();
+    let (first, began) = (following.end + 1, now().0);
+    following.write(6);
+    let keyspace = &following.keyspace;
+    let mut late = Cutter::new(revision(first));
+    for number in first..first + 6 {
+        let records = keyspace.records.range((number, 0, false)..(number + 1, 0, false));
+        let changes: Vec<_> = records
+            .map(|(&(.., is_delete), (key, value))| {
+                let kv = KeyValue {
+                    key: key.as_bytes(),
+                    value,
+                    mod_revision: number,
+                    ..KeyValue::default()
+                };
+                Change { kv, is_delete }
+            })
+            .collect();
+        late.add(&changes, Moment(began + 60_000)).unwrap();
+        late.last_was_there();
+    }
+    following.writer.append(&late.cut(witness(), now()).unwrap(), now()).unwrap();
+    let archive = &following.saving.archive;
+    let mut next =
+        archive.claim(following.writer.timeline(), ObjectId([9; 16]), "next", now()).unwrap();
+    for from in [first, first + 2, first + 4] {
+        let seen =
+            cut_at(keyspace, from, from + 1, |number| Moment(began + (number - first) * 1000));
+        next.append(&seen, now()).unwrap();
+    }
+    let base = archive.list().unwrap().bases.remove(0);
+    let found = archive.following(&base).unwrap().at(Moment(began + 4500)).unwrap();
+    assert_eq!(
+        (found.seen.map(|it| it.revision), found.perhaps),
+        (Some(revision(first + 4)), None)
+    );
 }

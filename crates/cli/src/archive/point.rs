@@ -4,6 +4,7 @@ use super::succession::settle;
 use super::{now, shown};
 use crate::args::{MomentArgs, PointArgs};
 use crate::failure::{Code, Failure};
+use crate::output::grouped;
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{Disambiguation, TimeZone};
 use jiff::{Timestamp, civil};
@@ -80,7 +81,9 @@ impl Point {
             let name = text.rsplit('/').next().unwrap_or(text);
             return Ok(Self::Object(name.to_owned()));
         }
-        if let Some(revision) = text.parse().ok().and_then(Revision::new) {
+        // Revisions are shown with commas.
+        let shown = text.replace(',', "").parse().ok().filter(|it: &i64| grouped(*it) == text);
+        if let Some(revision) = text.parse().ok().or(shown).and_then(Revision::new) {
             return Ok(Self::Revision(revision));
         }
         if let Ok(time) = text.parse::<Timestamp>() {
@@ -577,6 +580,14 @@ mod tests {
         let names = |text: &str| Point::parse(text, Moment(0)).unwrap().names_history();
         assert!(names(&format!("0123456789abcdef:{timeline}")) && names(&timeline.to_string()));
         assert!(!names("0123456789abcdef") && !names("latest"));
+    }
+
+    /// What `archive list` had printed was refused.
+    #[test]
+    fn a_revision_is_taken_as_it_is_shown() {
+        let parsed = |text| Point::parse(text, Moment(0)).ok();
+        assert_eq!(parsed("1,004,711"), Revision::new(1_004_711).map(Point::Revision));
+        assert_eq!(parsed("47,11"), None);
     }
 
     /// A zone by its name was passed over, and this host's taken.

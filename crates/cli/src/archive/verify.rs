@@ -144,6 +144,7 @@ fn finding_row(found: &Finding) -> Vec<String> {
     let revisions =
         found.revisions.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"));
     let takes = match found.takes.len() {
+        0 if found.object.ends_with("/log") => "the log from there on".to_owned(),
         0 => "nothing".to_owned(),
         1 => "1 restore point".to_owned(),
         count => format!("{} restore points", grouped(count)),

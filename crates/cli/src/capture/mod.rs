@@ -17,6 +17,7 @@ use reaching::{Found, Reaching};
 use rekindle_agent::capture::{Capture, Error, Settings, Signals};
 use signal_hook::consts::SIGUSR1;
 use std::num::NonZeroU64;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -76,6 +77,10 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     let settings = settings(args)?;
     let spool = Spool::new(args.spool.directory(), "capture")?;
     let places = reaching::places(&args.archives, &args.store)?;
+    if let Some(place) = places.iter().find(|place| holds(place, spool.directory())) {
+        let what = format!("the spool lies within {place}, and its journal is not encrypted");
+        return Err(Failure::usage(what).remedy("name a directory of this host alone: --spool"));
+    }
     let FollowKeys { signing_key, fingerprints } = args.keys.clone();
     let said = reaching::said(&fingerprints, &places, &args.store)?;
     let (store, spool_at) = (args.store.clone(), spool.directory().to_owned());
@@ -116,6 +121,13 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
             ))
         }
     }
+}
+
+/// Whether an archive is a directory that has this one below it.
+fn holds(place: &str, directory: &Path) -> bool {
+    let place = Path::new(place);
+    place.join("archive.json").exists()
+        && std::path::absolute(place).is_ok_and(|it| directory.starts_with(it))
 }
 
 fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {

@@ -63,7 +63,9 @@ impl Words {
             Line::Note { failed: true, text, .. } | Line::Base { revision: None, text, .. } => {
                 self.fail(text);
             }
-            Line::Gap { text, .. } | Line::AnotherHistory { text } => {
+            Line::Gap { text, .. }
+            | Line::AnotherHistory { text }
+            | Line::Base { contradicts: true, text, .. } => {
                 self.print(&format!("warning: {text}"));
             }
             Line::Note { text, .. } | Line::Base { text, .. } | Line::Members { text, .. } => {
@@ -256,6 +258,12 @@ impl Words {
                 let text = format!("following from revision {} on", grouped(from.get()));
                 Line::Note { failed: false, archive: None, text }
             }
+            Notice::Silent { member } => {
+                let text = format!(
+                    "member {member} does not answer: the watch begins anew, at another one where there is one"
+                );
+                Line::Note { failed: true, archive: None, text }
+            }
             Notice::Behind { revisions } => {
                 let text = format!(
                     "{} revisions behind: the watch was ended to spare etcd, and the rest comes from a \
@@ -284,6 +292,13 @@ impl Words {
                     grouped(at.get())
                 ),
             },
+            Notice::Timeline { archive, timeline } => {
+                let place = self.place(*archive).to_owned();
+                let text = format!(
+                    "timeline {timeline} begins in {place} with that base: nothing showed that it goes on from what was there"
+                );
+                Line::Note { failed: false, archive: Some(place), text }
+            }
             Notice::Gap { archive, first, last } => {
                 let (archive, first, last) =
                     (self.place(*archive).to_owned(), first.get(), last.get());

@@ -132,6 +132,7 @@ fn what_is_missing_within_a_revision_is_found_by_the_next_base() {
         },
         _ => false,
     });
+    scene.wait_for(|told| matches!(told, Told::Notice(Notice::Timeline { .. })));
     let (cluster, place, _) = scene.end();
     let latest = place.at("latest");
     let last = cluster.etcdctl_json(["get", "a"])["header"]["revision"].as_i64().unwrap();

@@ -3,7 +3,7 @@
 use super::{Destination, Driver};
 use crate::capture::bases::Taken;
 use crate::capture::writing::Order;
-use crate::capture::{Error, Event, Report, Said, Told, witness};
+use crate::capture::{Error, Event, Notice, Report, Said, Told, witness};
 use rekindle_archive::{Archive, BaseWritten, LogEnd};
 use rekindle_etcd::Revision;
 
@@ -147,6 +147,9 @@ impl Driver {
                     let _ = place.orders.send(Order::OpenAgain);
                 }
                 tell(Told::Base { archive, written });
+                if let Some(timeline) = timeline.filter(|_| moved && place.timeline.is_some()) {
+                    tell(Told::Notice(Notice::Timeline { archive, timeline }));
+                }
             }
             Err(rekindle_archive::Error::Overtaken { host, .. }) => {
                 // Another one has begun there meanwhile: it is waited for its turn.
