@@ -277,8 +277,10 @@ impl Bench<'_> {
         let sections = [
             "# Benchmarks".to_owned(),
             format!(
-                "Made by `cargo xtask bench --write`; median (least–most) of {} runs of each, in turn, \
-                 after one that does not count. Times are of whole processes.",
+                "Made by `cargo xtask {}`; median (least–most) of {} runs of each, in turn, \
+                 after one that does not count. Times are of whole processes. The dashboard's \
+                 pages are measured by `cargo xtask pages`.",
+                std::env::args().skip(1).collect::<Vec<_>>().join(" "),
                 self.request.runs
             ),
             setting.iter().map(|line| format!("- {line}\n")).collect::<String>(),
