@@ -67,8 +67,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// Objects and blocks of megabytes come and go on several threads. The C library gives such memory back to the system
-/// each time and gets it anew, empty, which took a good part of the time of `archive verify` (BENCHMARKS.md). musl's has
-/// one lock for all, too.
+/// each time and gets it anew, empty, which took a good part of the time of `archive verify`. musl's has one lock for
+/// all, too. The price: what was freed counts as ours for another second.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
