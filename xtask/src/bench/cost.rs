@@ -23,12 +23,15 @@ pub const COST: &str = "cost of a capture to etcd";
 const TURN: u64 = 2;
 /// Turns of the tail for each run that is asked for.
 const TAIL_TURNS: usize = 20;
+/// Likewise, of witnesses.
+const HASHES: usize = 3;
 /// What is measured, and how many times as long as beside the watch the slowest hundredth of puts may take then.
-const PHASES: [(&str, Option<f64>); 4] = [
+const PHASES: [(&str, Option<f64>); 5] = [
     ("the tail", Some(1.05)),
     ("the first base", Some(1.25)),
     ("a later base", Some(1.25)),
     ("no capture, but a snapshot that is thrown away", None),
+    ("no capture, but the HashKV that a witness asks for", None),
 ];
 /// A capture takes snapshots a minute apart.
 const SNAPSHOTS_APART: Duration = Duration::from_secs(62);
@@ -93,7 +96,7 @@ impl Bench<'_> {
         let later_base = self.until_it_says(stage, &capture, "equal to what was there")?;
         drop(capture);
         measure::settle()?;
-        Ok([tail, first_base, later_base, self.beside_snapshot(stage)?])
+        Ok([tail, first_base, later_base, self.beside_snapshot(stage)?, self.beside_hash(stage)?])
     }
 
     fn until_it_says(&self, stage: &Stage, capture: &Background, text: &str) -> Result<Vec<Pair>> {
@@ -114,6 +117,21 @@ impl Bench<'_> {
             pairs.push(self.pair(stage, &stage.watched, &taking)?);
         }
         Ok(pairs)
+    }
+
+    /// What a witness costs the member that is asked. That work is etcd's and cannot be frozen, so it is waited for.
+    fn beside_hash(&self, stage: &Stage) -> Result<Vec<Pair>> {
+        let endpoint = stage.watched.endpoint();
+        let ask = [&self.programs.etcdctl, "endpoint", "hashkv", "--endpoints", &endpoint];
+        let pair = |_| {
+            let mut asking = Background::start(etcd::command(&ask), &self.store.kept("hash.log"))?;
+            let ours = self.turn(&stage.watched)?;
+            self.wait_until_over(&mut asking)?;
+            let said = asking.said()?;
+            ensure!(!said.contains("Error"), "no HashKV was had:\n{said}");
+            Ok([ours, self.turn(&stage.watched)?])
+        };
+        (0..HASHES).map(pair).collect()
     }
 
     /// A turn of a server beside a program, and one of the watch alone.
@@ -137,20 +155,27 @@ fn finding(what: &str, pairs: &[Pair], most: Option<f64>) -> Finding {
     let [ours, watch] = [0, 1].map(|side| p99(pairs.iter().flat_map(|pair| &pair[side].took)));
     let ratios: Vec<_> =
         pairs.iter().map(|[ours, watch]| p99(&ours.took) / p99(&watch.took)).collect();
-    let typical = median(ratios.clone());
+    let (overall, typical) = (ours / watch, median(ratios.clone()));
     let spread = confidence(ratios).map(|(low, high)| format!(" (95 %: {low:.2}–{high:.2})"));
     Finding {
         work: format!("{COST}, {STEADY_RATE} writes/s, {what}"),
         found: format!(
-            "p99 of all puts of {} turns {ours:.1} ms, beside a watch that throws all away {watch:.1} ms; in the median turn \
-             {typical:.2}x{}",
+            "p99 of all puts of {} turns {ours:.1} ms, beside a watch that throws all away {watch:.1} ms: {overall:.2}x; in the \
+             median turn {typical:.2}x{}",
             pairs.len(),
             spread.unwrap_or_default()
         ),
-        verdicts: vec![match most {
-            Some(most) => Verdict::at_most(ours / watch, most, "of the watch").to_string(),
-            None => format!("{:.2}x of the watch", ours / watch),
-        }],
+        verdicts: vec![verdict(overall, typical, most)],
+    }
+}
+
+/// By the worse of both ratios: the median turn hides a rare stall of ours, and one stall in the watch's turns hides whatever we
+/// cost from the percentile of all puts.
+fn verdict(overall: f64, typical: f64, most: Option<f64>) -> String {
+    let worse = overall.max(typical);
+    match most {
+        Some(most) => Verdict::at_most(worse, most, "of the watch").to_string(),
+        None => format!("{worse:.2}x of the watch"),
     }
 }
 
@@ -188,6 +213,13 @@ mod tests {
     fn the_median_of_a_hundred_lies_between_the_40th_and_the_61st() {
         assert_eq!(confidence((1..=100).rev().map(f64::from).collect()), Some((40.0, 61.0)));
         assert_eq!(confidence(vec![2.0, 1.0]), None);
+    }
+
+    #[test]
+    fn a_stall_beside_the_watch_reaches_no_target() {
+        assert!(verdict(0.24, 2.56, Some(1.25)).ends_with("**not reached**"));
+        assert!(verdict(2.56, 1.0, Some(1.25)).ends_with("**not reached**"));
+        assert!(verdict(1.2, 1.1, Some(1.25)).ends_with(": reached"));
     }
 
     #[test]

@@ -321,9 +321,9 @@ struct Table {
 /// How the table of a followed cluster is read.
 const FOLLOWED: &str = "\
 etcd, the load and capture share the cores. Where a watch that throws all away falls behind, etcd cannot tell anybody of so many \
-transactions. What capture costs etcd is measured on two servers with the keys above, which get the load in turns of 2 s; a \
-snapshot that is thrown away shows how much of a base's cost is etcd's own. etcdbrctl 0.44 is not run here: it was recorded to \
-lose 20 s or 10 MiB by default, and to take 412 MB at 13,000 writes/s.";
+transactions. What capture costs etcd is measured on two servers with the keys above, which get the load in turns of 2 s, and is \
+judged by the worse of its two ratios; a snapshot that is thrown away shows how much of a base's cost is etcd's own. \
+etcdbrctl 0.44 is not run here: it was recorded to lose 20 s or 10 MiB by default, and to take 412 MB at 13,000 writes/s.";
 
 /// What the table of minutes is of.
 const MINUTES: &str = "\
