@@ -317,6 +317,22 @@ fn a_spool_within_the_archive_is_refused() {
     assert!(output.status.code() == Some(2) && told.contains("is not encrypted"), "{told}");
 }
 
+/// Paths were compared as they were spelt.
+#[test]
+fn a_spool_within_the_archive_is_refused_behind_a_link_too() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("archive")).unwrap();
+    fs::write(folder.path().join("archive/archive.json"), "{}").unwrap();
+    std::os::unix::fs::symlink("archive", folder.path().join("link")).unwrap();
+    for (archive, spool) in [("archive", "link/spool"), ("link", "archive/spool")] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+        command.args(["capture", "--archive", archive, "--spool", spool]).current_dir(&folder);
+        let output = command.env_clear().output().unwrap();
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && told.contains("is not encrypted"), "{told}");
+    }
+}
+
 /// Each once wrote a plain file, or said to do what could not be done.
 #[test]
 fn names_that_cannot_mean_an_archive_are_told_apart() {

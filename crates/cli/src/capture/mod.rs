@@ -126,8 +126,10 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
 /// Whether an archive is a directory that has this one below it.
 fn holds(place: &str, directory: &Path) -> bool {
     let place = Path::new(place);
+    // The spool may not be there yet, and either may be named through a link.
+    let nearest = directory.ancestors().find_map(|it| it.canonicalize().ok());
     place.join("archive.json").exists()
-        && std::path::absolute(place).is_ok_and(|it| directory.starts_with(it))
+        && nearest.zip(place.canonicalize().ok()).is_some_and(|(it, place)| it.starts_with(place))
 }
 
 fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {
