@@ -244,14 +244,22 @@ pub enum Undo {
 /// # Errors
 /// Those of [`roll_back`].
 pub fn plan_roll_back(disk: &dyn Disk, place: &Place) -> Result<Undo, Error> {
-    if let Some(journal) = Journal::read(disk, &place.journal())? {
-        check_idle(disk, place, &journal)?;
-        if !is_finished(disk, &journal)? {
+    let journal = Journal::read(disk, &place.journal())?;
+    if let Some(journal) = &journal {
+        check_idle(disk, place, journal)?;
+        if !is_finished(disk, journal)? {
             return Ok(Undo::Interrupted);
         }
     }
     let (before, time) = place.newest_before(disk)?.ok_or_else(|| {
-        let reason = "no earlier directory was set aside beside it";
+        // etcd may have run on what is in place, so that is not taken away for nothing.
+        let reason = match journal {
+            None => "no earlier directory was set aside beside it",
+            Some(_) => {
+                "the interrupted restore has put its directory in place, and there was no earlier one; \
+                 restore --resume ends it"
+            }
+        };
         Error::NothingTo { verb: "roll back", target: place.data_dir.clone(), reason }
     })?;
     check_unlocked(disk, &place.database_in(&place.swapped))?;

@@ -12,6 +12,7 @@ use rekindle_etcd::restore::{BumpRequest, LeaseFate, Plan, Request, SourceFacts,
 use rekindle_etcd::wal::{Chain, SegmentReader};
 use rekindle_etcd::{Backend, InitialCluster, KeyCount, KeyValue, RecordKey, Revision, snap};
 use rekindle_testkit::sim_disk::SimDisk;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -374,6 +375,27 @@ fn a_finished_restore_can_be_rolled_back_and_that_too() {
         assert!(matches!(roll_back(&scene.disk, &scene.place, T3), Err(Error::NothingTo { .. })));
         assert!(scene.is_old());
     }
+}
+
+/// A first restore was killed with only its journal left. The next restore said "--rollback", that said "nothing to roll
+/// back", and the journal stayed.
+#[test]
+fn a_rollback_that_leaves_a_restore_unfinished_names_the_way_out() {
+    let refusals = Cell::new(0);
+    let check = |scene: &Scene, what: &str, _, _| {
+        let scene = scene.on(scene.disk.after_kill());
+        let ended = roll_back(&scene.disk, &scene.place, T2);
+        if check_target(&scene.disk, &scene.place).is_err() {
+            let told = ended.expect_err(what).to_string();
+            assert!(told.contains("restore --resume"), "{what}: {told}");
+            assert_eq!(resume(&scene.disk, &scene.place).unwrap(), Ended::Completed, "{what}");
+            assert!(scene.is_new() && check_target(&scene.disk, &scene.place).is_ok(), "{what}");
+            refusals.set(refusals.get() + 1);
+        }
+    };
+    let scene = Scene::new(SimDisk::new(), None, &[]);
+    every_operation("a first restore", &scene, check, SimDisk::cut_power_at);
+    assert!(refusals.get() > 0, "no kill left only the journal");
 }
 
 #[test]

@@ -192,7 +192,12 @@ impl Round {
             let journal = self.folder.path().join(format!("{member}.restore.json"));
             if fs::read_to_string(journal).is_ok_and(|text| text.contains("\"swapping\"")) {
                 let way = self.chance.one_of(&["--resume", "--rollback"]);
-                self.rekindle(&["restore", way, "--data-dir", &member, "--yes"])?;
+                let end = |way| self.rekindle(&["restore", way, "--data-dir", &member, "--yes"]);
+                match end(way) {
+                    // A first restore that lacks only its last step has nothing to bring back, and says what ends it.
+                    Err(told) if told.to_string().contains("--resume ends it") => end("--resume")?,
+                    ended => ended?,
+                };
             }
         }
         Ok(())
