@@ -69,8 +69,13 @@ impl Background {
     }
 
     /// Interrupts it, which makes it write what has come; what it said last.
-    pub fn stop(mut self) -> Result<String> {
+    pub fn stop(self) -> Result<String> {
         self.signal("-INT")?;
+        self.finish()
+    }
+
+    /// Waits for its end, which must be a good one; what it said last.
+    pub fn finish(mut self) -> Result<String> {
         let status = self.child.wait()?;
         let said = fs::read_to_string(&self.log)?;
         ensure!(status.success(), "{} ended ({status}):\n{said}", self.name);

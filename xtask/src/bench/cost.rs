@@ -25,6 +25,8 @@ const TURN: u64 = 2;
 const TAIL_TURNS: usize = 20;
 /// Likewise, of witnesses.
 const HASHES: usize = 3;
+/// etcdctl gives up after 5 s, which a large db under load may take.
+const PATIENT: &str = "--command-timeout=120s";
 /// What is measured, and how many times as long as beside the watch the slowest hundredth of puts may take then.
 const PHASES: [(&str, Option<f64>); 5] = [
     ("the tail", Some(1.05)),
@@ -116,19 +118,19 @@ impl Bench<'_> {
         while !taking.has_ended()? {
             pairs.push(self.pair(stage, &stage.watched, &taking)?);
         }
+        taking.finish()?;
         Ok(pairs)
     }
 
     /// What a witness costs the member that is asked. That work is etcd's and cannot be frozen, so it is waited for.
     fn beside_hash(&self, stage: &Stage) -> Result<Vec<Pair>> {
         let endpoint = stage.watched.endpoint();
-        let ask = [&self.programs.etcdctl, "endpoint", "hashkv", "--endpoints", &endpoint];
+        let ask = [&self.programs.etcdctl, "endpoint", "hashkv", "--endpoints", &endpoint, PATIENT];
         let pair = |_| {
             let mut asking = Background::start(etcd::command(&ask), &self.store.kept("hash.log"))?;
             let ours = self.turn(&stage.watched)?;
             self.wait_until_over(&mut asking)?;
-            let said = asking.said()?;
-            ensure!(!said.contains("Error"), "no HashKV was had:\n{said}");
+            asking.finish()?;
             Ok([ours, self.turn(&stage.watched)?])
         };
         (0..HASHES).map(pair).collect()

@@ -653,6 +653,11 @@ fn the_newest_that_is_left_is_not_taken_for_the_newest() {
     assert_eq!(refused.status.code(), Some(3), "{told}");
     assert!(told.contains(&format!(":{} is the newest that is left", last - 2)), "{told}");
     done(["hashkv", &place.at(last - 2)]);
+    let verified = rekindle(["archive", "verify", archive.to_str().unwrap()]).output().unwrap();
+    let table = String::from_utf8(verified.stdout).unwrap();
+    assert_eq!(verified.status.code(), Some(3), "{table}");
+    let lost = table.lines().find(|row| row.contains(&format!("{0}-{0}", last - 1)));
+    assert!(lost.is_some_and(|row| row.contains("the log from there on")), "{table}");
     std::fs::rename(place.path().join("lost"), &segment).unwrap();
 
     // Where it is damaged, that shows when it is read, and what is still there is said.
