@@ -192,15 +192,25 @@ impl Round {
             let journal = self.folder.path().join(format!("{member}.restore.json"));
             if fs::read_to_string(journal).is_ok_and(|text| text.contains("\"swapping\"")) {
                 let way = self.chance.one_of(&["--resume", "--rollback"]);
+                let is_first = !self.has_set_aside(site)?;
                 let end = |way| self.rekindle(&["restore", way, "--data-dir", &member, "--yes"]);
                 match end(way) {
                     // A first restore that lacks only its last step has nothing to bring back, and says what ends it.
-                    Err(told) if told.to_string().contains("--resume ends it") => end("--resume")?,
+                    Err(told) if is_first && told.to_string().contains("--resume ends it") => {
+                        end("--resume")?
+                    }
                     ended => ended?,
                 };
             }
         }
         Ok(())
+    }
+
+    /// Whether a restore has left an earlier directory of this member, which a rollback must bring back.
+    fn has_set_aside(&self, site: &Site) -> Result<bool> {
+        let before = format!("{}.before-", site.name);
+        let mut entries = fs::read_dir(self.folder.path().join("restored"))?.flatten();
+        Ok(entries.any(|it| it.file_name().to_string_lossy().starts_with(&before)))
     }
 
     /// Runs rekindle and kills it within about as much time as it takes. True: it was killed; what
