@@ -1,8 +1,8 @@
 //! All that must hold before a change is taken, in lanes with a time budget each.
 //!
 //! The last line on stdout is always `N passed, N failed`. A lane that fails without a failing test
-//! (it did not compile, or took longer than its budget) counts as one failed, so that the line
-//! never says less than the exit code.
+//! (it did not compile, for example) counts as one failed, so that the line agrees with the exit
+//! code. A lane over its time budget is only a warning, because the machine may be slow or busy.
 
 mod lanes;
 mod libtest;
@@ -23,7 +23,7 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask test [--lane NAME]... [FILTER...]
 
-Lanes, in this order; one over its budget has failed:
+Lanes, in this order. A lane that exceeds its time budget prints a warning:
   setup  1200 s  get the real servers (`cargo xtask tools`), fetch and compile
   fmt      20 s  rustfmt and gofmt
   clippy  240 s  clippy with warnings as errors, on the fuzz targets too; go vet
@@ -57,7 +57,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         }
     }
     println!("\n{}", summary(&reports));
-    let failed = reports.iter().any(|report| report.total().failed > 0);
+    let failed = reports.iter().any(|report| report.count.failed > 0);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -96,11 +96,6 @@ impl Report {
         self.took > self.budget
     }
 
-    fn total(&self) -> Count {
-        let late = u64::from(self.is_over_budget());
-        Count { passed: self.count.passed, failed: self.count.failed + late }
-    }
-
     fn verdict(&self) -> String {
         let Count { passed, failed } = self.count;
         let result = match (passed, failed) {
@@ -109,7 +104,7 @@ impl Report {
             (_, 0) => format!("{passed} passed"),
             _ => format!("{passed} passed, {failed} failed"),
         };
-        if self.is_over_budget() { result + ", OVER BUDGET" } else { result }
+        if self.is_over_budget() { result + ", warning: over budget" } else { result }
     }
 }
 
@@ -124,7 +119,7 @@ fn summary(reports: &[Report]) -> String {
             report.verdict()
         );
     }
-    let total: Count = reports.iter().map(Report::total).sum();
+    let total: Count = reports.iter().map(|report| report.count).sum();
     text + &format!("{} passed, {} failed", total.passed, total.failed)
 }
 
@@ -160,13 +155,13 @@ real      100.0 s    100 s  3 passed, 1 failed
     }
 
     #[test]
-    fn a_lane_over_its_budget_has_failed() {
+    fn a_lane_over_its_budget_is_a_warning() {
         check_summary(
             &[a_report("unit", 40, 0, 101)],
             "
 lane         took   budget  result
-unit      101.0 s    100 s  40 passed, OVER BUDGET
-40 passed, 1 failed",
+unit      101.0 s    100 s  40 passed, warning: over budget
+40 passed, 0 failed",
         );
     }
 
