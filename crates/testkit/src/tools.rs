@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 pub enum Version {
     /// 3.4: the oldest that is still met; Debian's package, without etcdutl.
     V3_4,
+    /// 3.5.16: an old patch release whose database keeps promoted members as learners.
+    /// Not part of [`Version::ALL`].
+    V3_5_16,
     /// 3.5.
     V3_5,
     /// 3.6.
@@ -23,7 +26,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// Every version, oldest first.
+    /// The newest patch release of every minor version, oldest first.
     pub const ALL: [Self; 4] = [Self::V3_4, Self::V3_5, Self::V3_6, Self::V3_7];
 
     /// The newest version: for tests that do not depend on one.
@@ -33,6 +36,7 @@ impl Version {
     pub fn tool_name(self) -> &'static str {
         match self {
             Self::V3_4 => "etcd-3.4",
+            Self::V3_5_16 => "etcd-3.5-old",
             Self::V3_5 => "etcd-3.5",
             Self::V3_6 => "etcd-3.6",
             Self::V3_7 => "etcd-3.7",

@@ -8,6 +8,7 @@ use crate::tools::{self, Pin, VERSIONS};
 /// etcd 3.4 is not among them: its module is the fallback, and another patch release.
 const MODULES: &[(&str, &str, &[&str])] = &[
     ("etcd-3.5", "etcd-3.5", ETCD),
+    ("etcd-3.5-old", "etcd-3.5-old", ETCD),
     ("etcd-3.6", "etcd-3.6", ETCD),
     ("etcd-3.7", "etcd-3.7", ETCD),
     ("bbolt", "bbolt", &["go.etcd.io/bbolt"]),
@@ -124,7 +125,8 @@ mod tests {
         let digest = if oracle == "changed" { "0" } else { &digest };
         let npm = "{\n  \"dependencies\": { \"azurite\": \"3.37.0\" }\n}";
         let versions = format!(
-            "etcd-3.5 3.6.16\netcd-3.6 3.6.16\netcd-3.7 3.6.16\nbbolt 1.5.0\noracle {digest}\n\
+            "etcd-3.5 3.6.16\netcd-3.5-old 3.6.16\netcd-3.6 3.6.16\netcd-3.7 3.6.16\n\
+             bbolt 1.5.0\noracle {digest}\n\
              minio 1.0.0\nfake-gcs-server 1.0.0\nazurite 3.37.0\npromtool 1.0.0\n"
         );
         let minio = go_mod(&["github.com/minio/minio"], "1.0.0");
@@ -133,6 +135,7 @@ mod tests {
         let files = [
             (VERSIONS, versions.as_str()),
             ("tools/go/etcd-3.5/go.mod", &etcd),
+            ("tools/go/etcd-3.5-old/go.mod", &etcd),
             ("tools/go/etcd-3.6/go.mod", &etcd),
             ("tools/go/etcd-3.7/go.mod", &etcd),
             ("tools/go/bbolt/go.mod", &bolt),
@@ -159,7 +162,12 @@ mod tests {
                 "tools/go/oracle/go.mod:1: pin: does not have `go.etcd.io/bbolt v1.5.0`",
             ],
         );
-        check_versions("1.5.0", "3.6.15", "package main", &["etcd-3.5/", "etcd-3.6/", "etcd-3.7/"]);
+        check_versions(
+            "1.5.0",
+            "3.6.15",
+            "package main",
+            &["etcd-3.5/", "etcd-3.5-old/", "etcd-3.6/", "etcd-3.7/"],
+        );
         check_versions("1.5.0", "3.6.16", "changed", &["run `cargo xtask tools --pin`"]);
     }
 

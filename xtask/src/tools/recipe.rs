@@ -60,6 +60,7 @@ const RECIPES: &[Recipe] = &[
         },
     },
     Recipe { name: "etcd-3.5", binaries: ETCD, for_tests: true, source: Source::Go(ETCD_V3) },
+    Recipe { name: "etcd-3.5-old", binaries: ETCD, for_tests: true, source: Source::Go(ETCD_V3) },
     Recipe { name: "etcd-3.6", binaries: ETCD, for_tests: true, source: Source::Go(ETCD_V3) },
     Recipe { name: "etcd-3.7", binaries: ETCD, for_tests: true, source: Source::Go(ETCD_V3) },
     Recipe {
