@@ -1,5 +1,5 @@
 //! How long it takes to look at a cluster, to replace a member and to bring all back: real etcds on this machine, 1 GB in
-//! them. `cargo xtask recovery-times` builds and runs it, and prints the table of docs/recovery.md.
+//! them. `cargo xtask recovery-times` builds and runs it, and prints the table of docs/recovery-times.md.
 
 use bytes::Bytes;
 use rekindle_client::{Client, Config, Op, Put, Txn};

@@ -23,6 +23,12 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().take_while(is_for_shell).filter(|word| *word != "...").collect()
 }
 
+/// The `rekindle` commands in a page's code blocks, including blocks that are indented in a list.
+fn commands(text: &str) -> impl Iterator<Item = &str> {
+    let blocks = text.split("```").skip(1).step_by(2);
+    blocks.flat_map(str::lines).map(str::trim_start).filter(|line| line.starts_with("rekindle "))
+}
+
 #[test]
 fn every_command_of_the_documentation_is_one() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -31,7 +37,7 @@ fn every_command_of_the_documentation_is_one() {
     let (mut count, mut wrong) = (0, Vec::new());
     for page in all {
         let text = fs::read_to_string(&page).unwrap().replace("\\\n", " ");
-        for line in text.lines().filter(|line| line.starts_with("rekindle ")) {
+        for line in commands(&text) {
             count += 1;
             if let Err(error) = Args::try_parse_from(words(line)) {
                 wrong.push(format!("{}: {line}\n{error}", page.display()));

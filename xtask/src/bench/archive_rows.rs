@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use super::rows::{Input, Job, Maker, Row, Who, line, row};
 use super::series::Target;
 
-pub const FIRST: &str = "first base";
-pub const SECOND: &str = "second base, 1 % of keys changed";
-pub const RESTORE: &str = "restore of a base";
-pub const RESTORE_SEALED: &str = "restore of a base, encrypted";
-pub const RESTORE_S3: &str = "restore of a base, from MinIO";
+pub const FIRST: &str = "first base backup";
+pub const SECOND: &str = "second base backup, 1 % of keys changed";
+pub const RESTORE: &str = "restore of a base backup";
+pub const RESTORE_SEALED: &str = "restore of a base backup, encrypted";
+pub const RESTORE_S3: &str = "restore of a base backup, from MinIO";
 pub const PROVE: &str = "archive verify --level proven";
 pub const PROVE_SEALED: &str = "archive verify --level proven, encrypted";
 pub const RESTORE_LOG: &str = "restore of 300,000 updates of 1 KB from the log";
@@ -19,7 +19,7 @@ pub const RESTORE_LOG_IN_MEMORY: &str =
 pub const RESTORE_LONG_LOG: &str = "restore of 3,000,000 updates of 1 KB from the log";
 pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
 pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
-pub const LIST: &str = "archive list of 10,000 bases";
+pub const LIST: &str = "archive list of 10,000 base backups";
 
 /// Bases of which a listing is measured.
 pub const BASES: u64 = 10_000;
@@ -91,9 +91,9 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::TimesReference(1.8)],
             memory_max: Some(MEMORY_MAX),
-            note: "The snapshot is spooled and checked as by a save to a file, walked once for \
-                   HashKV and its records, each digested and compressed, and read once more to be compared \
-                   with what came, on the two cores that the server has, too.",
+            note: "The snapshot is staged and checked as for a save. One pass computes HashKV and hashes and \
+                   compresses each key version. A second read compares it with the received data. The server uses the \
+                   same cores.",
             ..row(FIRST, self.beside_draining(ours, endpoint))
         }
     }
@@ -108,15 +108,14 @@ impl Maker<'_> {
                 Target::TimesReference(1.3),
                 Target::Percent { of: "size", part: "newBytes", most: 3.0 },
             ],
-            note: "Nearly nothing is compressed and written; all of the snapshot is still spooled, \
-                   checked, and walked to be compared, record by record.",
+            note: "Little is compressed or written, but the whole snapshot is still staged, checked and compared.",
             ..row(SECOND, self.beside_draining(ours, endpoint))
         }
     }
 
     fn beside_draining(&self, ours: Job, endpoint: &str) -> Vec<Job> {
         let drained = line(&self.programs.drain, &[endpoint]);
-        let mut jobs = vec![ours, self.hot(Who::Reference("stream drained"), vec![drained])];
+        let mut jobs = vec![ours, self.hot(Who::Reference("receiving the stream"), vec![drained])];
         for job in &mut jobs {
             job.input = Input::None;
         }
@@ -128,8 +127,8 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::FasterThanPeer(4.5)],
             memory_max: Some(MEMORY_MAX),
-            note: "Every byte is compared with a BLAKE3 digest and decompressed, while the db is \
-                   written; etcdutl digests the snapshot, copies it and edits the copy.",
+            note: "Rekindle checks BLAKE3 digests and decompresses while it writes the database. etcdutl hashes the \
+                   snapshot, copies it and edits the copy.",
             ..row(RESTORE, [self.restoring(Who::Us, kept)].into_iter().chain(peer).collect())
         }
     }
@@ -139,7 +138,7 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::TimesReference(1.35)],
             memory_max: Some(MEMORY_MAX),
-            note: "ChaCha20-Poly1305 comes on top, over every byte.",
+            note: "Every byte is also decrypted with ChaCha20-Poly1305.",
             ..row(RESTORE_SEALED, vec![self.restoring(Who::Us, sealed), not_sealed])
         }
     }
@@ -151,9 +150,8 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::Revisions { count: updates, least: 500_000.0 }],
             memory_max: Some(MEMORY_MAX),
-            note: "Segments are read, compared with their digests and decompressed, and their records \
-                   written as they are. etcdbrctl 0.44 was measured with 7,500 revisions a second and 793 MB \
-                   on the same work; it is not run here.",
+            note: "Segments are read, checked against their digests and decompressed. Key versions are written \
+                   unchanged.",
             ..row(name, vec![self.restoring(Who::Us, kept), disk])
         }
     }
@@ -176,7 +174,7 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::Seconds(1.0)],
             memory_max: Some(MEMORY_MAX),
-            note: "The index of each segment is read, and the blocks that may hold the key.",
+            note: "Only each segment's index and the blocks that may contain the key are read.",
             ..row(HISTORY_MERGED, vec![job])
         }
     }
@@ -187,7 +185,7 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::FasterThanPeer(2.5)],
             memory_max: Some(MEMORY_MAX),
-            note: "MinIO has the same two cores, and etcdutl its file at hand.",
+            note: "MinIO shares the cores, while etcdutl reads a local file.",
             ..row(RESTORE_S3, [self.restoring(Who::Us, kept)].into_iter().chain(peer).collect())
         }
     }
@@ -213,8 +211,7 @@ impl Maker<'_> {
         };
         Row {
             targets: vec![Target::Rate { bytes, least }],
-            note: "All objects are read, digested and decompressed, and HashKV is computed of the \
-                   records.",
+            note: "All objects are read, hashed and decompressed, and HashKV is computed.",
             ..row(name, vec![job])
         }
     }
@@ -226,7 +223,7 @@ impl Maker<'_> {
         job.input = Input::InPageCache(place.into());
         Row {
             targets: vec![Target::Seconds(2.0)],
-            note: "Each base is opened for its header.",
+            note: "The header of each base backup is read.",
             ..row(LIST, vec![job])
         }
     }

@@ -36,8 +36,8 @@ const REQUESTS_PER_GB: f64 = 400.0;
 #[derive(Default)]
 pub struct Archives {
     pub outcomes: Vec<Outcome>,
-    /// How many requests a restore makes, as a line.
-    pub requests: String,
+    /// Counts of requests and objects, as rows of [`super::report::SIZES`].
+    pub requests: Vec<Vec<String>>,
 }
 
 impl Bench<'_> {
@@ -99,7 +99,7 @@ impl Bench<'_> {
         }
         if let Some((minio, kept, bytes)) = stored {
             let row = maker.restore_s3(&kept);
-            all.requests = self.count(&minio, &row, bytes)?;
+            all.requests.push(self.count(&minio, &row, bytes)?);
             all.outcomes.extend(self.measure([row])?);
         }
         Ok(())
@@ -121,8 +121,9 @@ impl Bench<'_> {
         let said = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
         let objects = String::from_utf8(said)?.trim().parse()?;
         let verdict = Verdict::amount(objects, MERGED_OBJECTS, |n| format!("{n:.0} objects"));
-        all.requests +=
-            &format!("\n\n5 GB of log that does not compress are merged into {verdict}.");
+        eprintln!("  {verdict}");
+        let measure = "objects after merging 5 GB of incompressible change log";
+        all.requests.push(vec![measure.to_owned(), objects.to_string()]);
         let restore = maker.restore_log(names::RESTORE_MERGED, &kept, MERGED_UPDATES);
         all.outcomes.extend(self.measure([restore, maker.history(&kept)])?);
         data::remove(&kept.files)
@@ -173,14 +174,16 @@ impl Bench<'_> {
     }
 
     /// The requests that a restore makes.
-    fn count(&self, minio: &Minio, restore: &Row, bytes: u64) -> Result<String> {
+    fn count(&self, minio: &Minio, restore: &Row, bytes: u64) -> Result<Vec<String>> {
         let before = minio.requests_at_rest()?;
         self.runner.once(restore)?;
         let requests = (minio.requests_at_rest()? - before) as f64;
         let gigabytes = bytes as f64 / 1e9;
         let verdict = Verdict::amount(requests / gigabytes, REQUESTS_PER_GB, |n| format!("{n:.0}"));
-        Ok(format!(
-            "A restore of {gigabytes:.2} GB of records from MinIO makes {requests} requests; a GB {verdict}."
-        ))
+        eprintln!("  requests per GB: {verdict}");
+        Ok(vec![
+            format!("requests to restore {gigabytes:.2} GB of key versions from MinIO"),
+            format!("{requests} ({:.0} per GB)", requests / gigabytes),
+        ])
     }
 }

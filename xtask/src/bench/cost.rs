@@ -11,13 +11,32 @@ use anyhow::{Context, Result, ensure};
 
 use super::Bench;
 use super::data::{Server, Snapshot};
-use super::follow::{Finding, Load, STEADY_RATE};
+use super::follow::{Load, STEADY_RATE};
 use super::measure;
+use super::report::{Finding, Section};
 use super::series::Verdict;
 use crate::background::Background;
 use crate::etcd;
 
 pub const COST: &str = "cost of a capture to etcd";
+
+pub const LATENCY: Section = Section {
+    title: "Effect of continuous backup on write latency",
+    method: "Two single-member servers hold the database described above. A load of 2,000 writes/s alternates between \
+             them in turns of 2 s. The baseline server has only a watch that discards its events. The figures are the \
+             99th percentile (p99) of put latency. Use the worse of the two ratios: the median hides a rare stall, and \
+             one stall of the baseline hides the cost in the overall p99. Data in memory stands in for a dedicated \
+             disk. The rows without capture show etcd's own share of the cost.",
+    columns: &[
+        "etcd's data",
+        "During",
+        "Turns",
+        "p99",
+        "Baseline p99",
+        "Ratio",
+        "Median ratio per turn (95 % interval)",
+    ],
+};
 
 /// Seconds of one turn: at this load, what makes one flush.
 const TURN: u64 = 2;
@@ -29,11 +48,11 @@ const HASHES: usize = 3;
 const PATIENT: &str = "--command-timeout=120s";
 /// What is measured, and how many times as long as beside the watch the slowest hundredth of puts may take then.
 const PHASES: [(&str, Option<f64>); 5] = [
-    ("the tail", Some(1.05)),
-    ("the first base", Some(1.25)),
-    ("a later base", Some(1.25)),
-    ("no capture, but a snapshot that is thrown away", None),
-    ("no capture, but the HashKV that a witness asks for", None),
+    ("capture", Some(1.05)),
+    ("the first base backup", Some(1.25)),
+    ("a later base backup", Some(1.25)),
+    ("a discarded snapshot, without capture", None),
+    ("a HashKV request, without capture", None),
 ];
 /// A capture takes snapshots a minute apart.
 const SNAPSHOTS_APART: Duration = Duration::from_secs(62);
@@ -59,10 +78,7 @@ impl Bench<'_> {
         let memory = tempfile::tempdir_in(MEMORY).context("cannot make a folder in memory")?;
         let disk = self.store.kept("servers");
         std::fs::create_dir(&disk)?;
-        let places = [
-            ("etcd in memory, as on a disk of its own", memory.path()),
-            ("all on one disk", &disk),
-        ];
+        let places = [("in memory", memory.path()), ("on the shared disk", &disk)];
         let mut findings = Vec::new();
         for (name, place) in places {
             eprintln!("{COST}, {name}");
@@ -74,11 +90,7 @@ impl Bench<'_> {
                 phases.iter_mut().zip(self.round(&stage)?).for_each(|(all, more)| all.extend(more));
             }
             let found = PHASES.iter().zip(phases);
-            findings.extend(
-                found.map(|((what, most), pairs)| {
-                    finding(&format!("{name}: {what}"), &pairs, *most)
-                }),
-            );
+            findings.extend(found.map(|((what, most), pairs)| finding(name, what, &pairs, *most)));
         }
         Ok(findings)
     }
@@ -153,20 +165,23 @@ impl Bench<'_> {
     }
 }
 
-fn finding(what: &str, pairs: &[Pair], most: Option<f64>) -> Finding {
+fn finding(place: &str, what: &str, pairs: &[Pair], most: Option<f64>) -> Finding {
     let [ours, watch] = [0, 1].map(|side| p99(pairs.iter().flat_map(|pair| &pair[side].took)));
     let ratios: Vec<_> =
         pairs.iter().map(|[ours, watch]| p99(&ours.took) / p99(&watch.took)).collect();
     let (overall, typical) = (ours / watch, median(ratios.clone()));
-    let spread = confidence(ratios).map(|(low, high)| format!(" (95 %: {low:.2}–{high:.2})"));
+    let spread = confidence(ratios).map(|(low, high)| format!(" ({low:.2}–{high:.2})"));
     Finding {
-        work: format!("{COST}, {STEADY_RATE} writes/s, {what}"),
-        found: format!(
-            "p99 of all puts of {} turns {ours:.1} ms, beside a watch that throws all away {watch:.1} ms: {overall:.2}x; in the \
-             median turn {typical:.2}x{}",
-            pairs.len(),
-            spread.unwrap_or_default()
-        ),
+        section: &LATENCY,
+        cells: vec![
+            place.to_owned(),
+            what.to_owned(),
+            pairs.len().to_string(),
+            format!("{ours:.1} ms"),
+            format!("{watch:.1} ms"),
+            format!("{overall:.2}x"),
+            format!("{typical:.2}x{}", spread.unwrap_or_default()),
+        ],
         verdicts: vec![verdict(overall, typical, most)],
     }
 }

@@ -16,14 +16,15 @@ use super::cost::COST;
 use super::data::{self, Server, Snapshot};
 use super::looked_at::LOOKED_AT;
 use super::measure;
+use super::report::{self, Finding, Section};
 use super::series::{Series, Verdict};
 use crate::background::Background;
 use crate::{checkout, etcd};
 
 const BUSY: &str = "capture under load";
-const STALLED: &str = "capture that stood still";
-const LOSS: &str = "loss when etcd and capture are killed";
-const TAKEOVER: &str = "takeover by a stand-by";
+const STALLED: &str = "catch-up after a stall";
+const LOSS: &str = "data loss when etcd and capture are killed";
+const TAKEOVER: &str = "takeover by a standby";
 const LOG: &str = "log of a Kubernetes cluster";
 
 /// Nodes, and minutes in which these make some 1,000,000 updates.
@@ -61,13 +62,52 @@ const LOSS_SECONDS_MAX: f64 = 2.0;
 /// How long a capture may take, once it is there again, until the archive has what the cluster has.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
 
-/// Something that was measured, and what is to be said of it.
-#[derive(Clone, Debug)]
-pub struct Finding {
-    pub work: String,
-    pub found: String,
-    pub verdicts: Vec<String>,
-}
+pub const UNDER_LOAD: Section = Section {
+    title: "Continuous backup under load",
+    method: "etcd, the load and `capture` share the cores. Values are 1 KB, and each run lasts 30 s. The limit is a \
+             watch that discards its events. If that watch falls behind, etcd cannot deliver that transaction rate to \
+             any client, and `capture` abandons its watch and takes a snapshot.",
+    columns: &[
+        "Load",
+        "Achieved",
+        "Watches abandoned",
+        "CPU",
+        "Memory",
+        "Limit: lag of a discarding watch",
+    ],
+};
+
+pub const CATCH_UP: Section = Section {
+    title: "Catching up after a stall",
+    method: "`capture` is frozen for 75 s under 4,000 writes/s and then resumed. Rekindle's time runs until the next \
+             base backup is complete; the CPU time per core is in brackets. The peer is `etcdctl snapshot save`, and \
+             the ratio is its time divided by Rekindle's. The limit is to receive, hash and write a snapshot, and to \
+             write and sync the missed changes.",
+    columns: &[
+        "Work",
+        "Revisions behind",
+        "Detected after",
+        "Rekindle",
+        "Peer",
+        "Ratio",
+        "`rekindle save`",
+        "Limit",
+    ],
+};
+
+pub const OTHER: Section = Section {
+    title: "Data loss, takeover and lag",
+    method: "These runs use a flush interval of 1 s. The kill test also checks that no revision reported as written is \
+             missing, and that `archive verify --level proven` passes.",
+    columns: &["Work", "Result"],
+};
+
+pub const LOG_SIZE: Section = Section {
+    title: "Change log size",
+    method: "The load is `crates/client/examples/kubernetes`. The peer is the same changes as gzipped JSON, which is \
+             etcdbrctl's format. The ratio is the peer's size divided by the merged size.",
+    columns: &["Work", "Key versions", "Flushed every 5 s", "Merged", "JSON", "Peer", "Ratio"],
+};
 
 /// What a cluster does once a capture goes on that stood still.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -101,7 +141,7 @@ impl Bench<'_> {
     pub fn following(&self, source: &Snapshot) -> Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut found = |finding: Finding| {
-            eprint!("{}", table(std::slice::from_ref(&finding)));
+            eprintln!("{}  {}", report::table_row(&finding.cells), finding.verdicts.join("; "));
             findings.push(finding);
         };
         for (rate, together) in BUSY_LOADS.into_iter().filter(|_| self.wants(BUSY)) {
@@ -168,15 +208,16 @@ impl Bench<'_> {
             format!("{read:.0} objects for 5 GB of records")
         });
         Ok(Finding {
-            work: format!("{LOG} of {LOG_NODES} nodes, {updates} updates"),
-            found: format!(
-                "{} of records are {} as flushed every 5 s, {} merged in {objects} objects; as JSON {}, which gzip makes {}",
+            section: &LOG_SIZE,
+            cells: vec![
+                format!("{LOG_NODES} nodes, {updates} updates"),
                 megabytes(records),
                 megabytes(number("flushedBytes")?),
-                megabytes(number("logBytes")?),
+                format!("{} (objects: {objects})", megabytes(number("logBytes")?)),
                 megabytes(number("jsonBytes")?),
-                megabytes(gzipped)
-            ),
+                megabytes(gzipped),
+                format!("{:.2}x", gzipped / number("logBytes")?),
+            ],
             verdicts: vec![size.to_string(), read.to_string()],
         })
     }
@@ -200,18 +241,21 @@ impl Bench<'_> {
         };
         let behind = self.drained_behind(rate, together)?;
         let cores = Verdict::amount(used.cores, CORES_MAX, |cores| format!("{cores:.2} cores"));
-        let mebibytes = |bytes: f64| format!("{:.0} MiB", bytes / f64::from(1 << 20));
-        let memory = Verdict::amount(used.memory as f64, MEMORY_MAX as f64, mebibytes);
+        let memory = Verdict::amount(used.memory as f64, MEMORY_MAX as f64, report::mebibytes);
         let each = match together {
             1 => String::new(),
-            _ => format!(", {together} in a transaction"),
+            _ => format!(", {together} per transaction"),
         };
         Ok(Finding {
-            work: format!("{BUSY}, {rate} writes/s of 1 KB{each}, for {BUSY_SECONDS} s"),
-            found: format!(
-                "{:.0} writes/s were answered; a watch that throws all away is {behind} revisions behind at the end",
-                load.per_second
-            ),
+            section: &UNDER_LOAD,
+            cells: vec![
+                format!("{rate} writes/s{each}"),
+                format!("{:.0} writes/s", load.per_second),
+                given_up.to_string(),
+                format!("{:.2} cores", used.cores),
+                report::mebibytes(used.memory as f64),
+                format!("{behind} revisions"),
+            ],
             verdicts: [kept_up, cores, memory].map(|verdict| verdict.to_string()).into(),
         })
     }
@@ -272,20 +316,24 @@ impl Bench<'_> {
             [0, 1, 2].map(|tool| f64::midpoint(earlier[tool], later[tool]));
         let least = received + self.write(behind * PUT_BYTES)?;
         let goes_on = match meanwhile {
-            Meanwhile::Writes => "and goes on",
-            Meanwhile::Rests => "and goes on after these",
+            Meanwhile::Writes => "writes continue",
+            Meanwhile::Rests => "writes have stopped",
         };
         Ok(Finding {
-            work: format!("{STALLED} for a minute and more under {STALL_RATE} writes/s, {goes_on}"),
-            found: format!(
-                "{behind} revisions behind, which it knows after {noticed:.1} s; a base after {resumed:.1} s, with work for all \
-                 cores for {work:.1} s; etcdctl snapshot save takes {saved_by_peer:.1} s, our own {saved:.1} s; to receive, digest \
-                 and write a snapshot, and to write and sync what was missed, {least:.1} s"
-            ),
+            section: &CATCH_UP,
+            cells: vec![
+                goes_on.to_owned(),
+                behind.to_string(),
+                format!("{noticed:.1} s"),
+                format!("{resumed:.1} s ({work:.1} s)"),
+                format!("{saved_by_peer:.1} s"),
+                format!("{:.2}x", saved_by_peer / resumed),
+                format!("{saved:.1} s"),
+                format!("{least:.1} s; {:.2}x", resumed / least),
+            ],
             verdicts: vec![
                 Verdict::at_most(resumed / saved_by_peer, RESUMED_MAX, "of etcdctl's").to_string(),
                 Verdict::at_most(resumed / saved, RESUMED_MAX, "of our own save").to_string(),
-                format!("{:.2}x of the least", resumed / least),
             ],
         })
     }
@@ -348,13 +396,11 @@ impl Bench<'_> {
             format!("{seconds:.2} s of writes")
         });
         Ok(Finding {
-            work: format!(
-                "{LOSS} ({} times), {STEADY_RATE} writes/s, a flush a second",
-                self.request.kills
-            ),
-            found: format!(
-                "at most {worst} revisions; none that capture called written is missing, and verify --level proven is content"
-            ),
+            section: &OTHER,
+            cells: vec![
+                format!("{LOSS}, {} kills, {STEADY_RATE} writes/s", self.request.kills),
+                format!("at most {worst} revisions ({seconds:.2} s of writes)"),
+            ],
             verdicts: vec![verdict.to_string()],
         })
     }
@@ -383,11 +429,11 @@ impl Bench<'_> {
         let longest = seconds.iter().copied().fold(0.0, f64::max);
         let silence = |seconds: f64| format!("{seconds:.1} s at most");
         Ok(Finding {
-            work: format!("{TAKEOVER}, {TAKEOVER_RATE} writes/s, a flush a second"),
-            found: format!(
-                "{} after the writer was killed the archive has what it had not written",
-                Series::of(seconds)
-            ),
+            section: &OTHER,
+            cells: vec![
+                format!("{TAKEOVER}, {TAKEOVER_RATE} writes/s"),
+                format!("{} from the kill until the archive has caught up", Series::of(seconds)),
+            ],
             verdicts: vec![Verdict::amount(longest, SILENCE_MAX, silence).to_string()],
         })
     }
@@ -505,13 +551,4 @@ fn beside(archive: &Path, part: &str) -> PathBuf {
 fn remove_archive(archive: &Path) -> Result<()> {
     data::remove(archive)?;
     data::remove(&beside(archive, "-spool"))
-}
-
-/// All of them, a line each.
-pub fn table(findings: &[Finding]) -> String {
-    let mut text = "| work | found | reached? |\n|---|---|---|\n".to_owned();
-    for Finding { work, found, verdicts } in findings {
-        text += &format!("| {work} | {found} | {} |\n", verdicts.join("; "));
-    }
-    text
 }

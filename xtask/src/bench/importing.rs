@@ -9,8 +9,8 @@ use super::runner::Outcome;
 use super::series::Target;
 use crate::{checkout, etcd};
 
-const RESTORE: &str = "restore of a backup of etcdbrctl with 300,000 changes";
-const LONG: &str = "restore of a backup of etcdbrctl with 3,000,000 changes";
+const RESTORE: &str = "restore of an etcdbrctl backup with 300,000 changes";
+const LONG: &str = "restore of an etcdbrctl backup with 3,000,000 changes";
 
 /// GB of the snapshot before the changes.
 const FULL: f64 = 0.027;
@@ -37,7 +37,7 @@ impl Bench<'_> {
             let mut job = maker.hot(Who::Us, vec![line(&self.programs.rekindle, &words)]);
             job.input = Input::InPageCache(place.clone());
             let (targets, memory_max) = (vec![Target::Seconds(seconds)], Some(MEMORY_MAX));
-            let note = "Inflating gzip and reading JSON are the limit: one core does both.";
+            let note = "Decompressing gzip and parsing JSON share one core and bound the time.";
             outcomes.extend(self.measure([Row {
                 targets,
                 memory_max,

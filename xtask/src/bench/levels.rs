@@ -1,14 +1,22 @@
 //! What zstd's levels make of records: of a Kubernetes cluster's, and of those that are measured on.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use super::Bench;
 use super::data;
+use super::report::Section;
 use super::rows::Programs;
 use crate::{checkout, etcd};
 
 /// The name of this part.
 pub const NAME: &str = "zstd's levels";
+
+pub const SECTION: Section = Section {
+    title: "Compression",
+    method: "Key versions are compressed in the archive's blocks at each zstd level. `dense` is the setting for merged \
+             segments: level 3 with blocks of 8 MiB.",
+    columns: &["Data", "Level", "Compression", "Decompression", "Ratio", "Stored bytes"],
+};
 
 const LEVELS: [&str; 5] = ["-1", "1", "3", "9", "dense"];
 
@@ -17,10 +25,10 @@ const NODES: &str = "300";
 const MINUTES: u64 = 10;
 
 impl Bench<'_> {
-    /// A line for each level and load; none where they are not wanted.
-    pub fn levels(&self) -> Result<String> {
+    /// A row for each level and load, or none if this part was not requested.
+    pub fn levels(&self) -> Result<Vec<Vec<String>>> {
         if !self.wants(NAME) {
-            return Ok(String::new());
+            return Ok(Vec::new());
         }
         eprintln!("{NAME}");
         let records = self.store.kept("levels.records");
@@ -34,12 +42,20 @@ impl Bench<'_> {
         let smallest = self.request.sizes.iter().copied().fold(f64::INFINITY, f64::min);
         let synthetic = self.store.plain(smallest)?.path.display().to_string();
         let synthetic = lines(self.programs, &synthetic, &LEVELS)?;
-        Ok(format!("{}{}", list("Kubernetes", &kubernetes), list("random values", &synthetic)))
+        let kubernetes = kubernetes.lines().map(|line| cells("Kubernetes", line));
+        kubernetes.chain(synthetic.lines().map(|line| cells("random values", line))).collect()
     }
 }
 
-fn list(load: &str, lines: &str) -> String {
-    lines.lines().map(|line| format!("- {load}, {line}\n")).collect()
+/// Converts a line of `crates/archive/examples/levels.rs` into a row.
+fn cells(load: &str, line: &str) -> Result<Vec<String>> {
+    let words = line.split([' ', ':']);
+    let figures = words.filter(|word| LEVELS.contains(word) || word.parse::<f64>().is_ok());
+    let [level, packs, unpacks, ratio, bytes] = figures.collect::<Vec<_>>()[..] else {
+        bail!("expected a level and four figures in: {line}");
+    };
+    let [packs, unpacks] = [packs, unpacks].map(|rate| format!("{rate} MB/s"));
+    Ok(vec![load.into(), level.into(), packs, unpacks, format!("{ratio}x"), bytes.into()])
 }
 
 /// Bytes of the records in a file, in blocks of packs at level 1.
@@ -53,4 +69,17 @@ fn lines(programs: &Programs, file: &str, levels: &[&str]) -> Result<String> {
     let words = [&[programs.levels.as_str(), file], levels].concat();
     let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
     String::from_utf8(said).context("not UTF-8")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_becomes_a_row() {
+        let line = "level dense: 263 MB/s, opened at 2782 MB/s, 14.19 times smaller, 3767725 bytes";
+        let row = ["x", "dense", "263 MB/s", "2782 MB/s", "14.19x", "3767725"];
+        assert_eq!(cells("x", line).unwrap(), row);
+        assert!(cells("x", "level 1").is_err());
+    }
 }

@@ -9,13 +9,14 @@ use anyhow::{Context, Result, anyhow};
 use super::Bench;
 use super::cost::median;
 use super::data::{self, Server};
-use super::follow::{Finding, STEADY_RATE};
+use super::follow::{OTHER, STEADY_RATE};
+use super::report::Finding;
 use super::series::Verdict;
 use crate::background::Background;
 use crate::etcd;
 use crate::pages::rate;
 
-pub const LOOKED_AT: &str = "dashboard that is looked at";
+pub const LOOKED_AT: &str = "dashboard under load";
 
 /// What the archive may be further behind the cluster while many look at the dashboard: nothing but what changes from one time
 /// to the other.
@@ -65,12 +66,11 @@ impl Bench<'_> {
         data::remove(&state)?;
         let [alone, looked_at] = lags.map(median);
         Ok(Finding {
-            work: format!(
-                "{LOOKED_AT} 200 times a second, beside a capture of {STEADY_RATE} writes/s"
-            ),
-            found: format!(
-                "the archive is {looked_at:.2} s behind the cluster, on average; {alone:.2} s while nobody looks"
-            ),
+            section: &OTHER,
+            cells: vec![
+                format!("{LOOKED_AT}, 200 requests/s, capture at {STEADY_RATE} writes/s"),
+                format!("average archive lag {looked_at:.2} s; {alone:.2} s without requests"),
+            ],
             verdicts: vec![
                 Verdict::at_most(looked_at / alone, LOOKED_AT_MAX, "of that").to_string(),
             ],

@@ -9,9 +9,9 @@ use super::runner::Outcome;
 use super::series::Target;
 use crate::{checkout, etcd};
 
-const KEYS: &str = "keys of a prefix, of an archive with 300,000 updates behind its base";
-const GET: &str = "get of a key, of an archive with 300,000 updates behind its base";
-const HISTORY: &str = "history of a key, of an archive with 300,000 updates behind its base";
+const KEYS: &str = "keys with a prefix, archive with 300,000 updates";
+const GET: &str = "get of a key, archive with 300,000 updates";
+const HISTORY: &str = "history of a key, archive with 300,000 updates";
 const DIFF: &str = "diff of two points with 10,000 updates between them";
 const TREE: &str = "keys --tree of a snapshot";
 const COMPARE: &str = "diff of two snapshots";
@@ -64,19 +64,19 @@ impl Maker<'_> {
         let key = "/bench/000004711";
         let mut rows = [
             Row {
-                note: "All records are read, for no index knows what a key begins with.",
+                note: "All key versions are read, because there is no index by prefix.",
                 ..self.looks(KEYS, 1.0, &["keys", place, "/bench/0000047"])
             },
             Row {
-                note: "Only blocks are read that may hold the key.",
+                note: "Only blocks that may contain the key are read.",
                 ..self.looks(GET, 1.0, &["get", place, key])
             },
             Row {
-                note: "The same, in all packs and segments of the history.",
+                note: "As for `get`, across all packs and segments of the timeline.",
                 ..self.looks(HISTORY, 1.0, &["history", place, key, "-w", "simple"])
             },
             Row {
-                note: "Only the log between them is read.",
+                note: "Only the change log between the two points is read.",
                 ..self.looks(DIFF, 2.0, &["diff", &before, &after])
             },
         ];
@@ -89,7 +89,7 @@ impl Maker<'_> {
     fn tree(&self) -> Row {
         let file = self.snapshot.path.display().to_string();
         Row {
-            note: "One walk over all records, and a digest of each key.",
+            note: "One pass over all key versions, with a hash of each key.",
             ..self.looks(TREE, 3.0, &["keys", &file, "--tree"])
         }
     }
@@ -98,8 +98,8 @@ impl Maker<'_> {
         let [one, other] = [self.snapshot, other].map(|it| it.path.display().to_string());
         Row {
             memory_max: Some(COMPARED + COMPARED_PER_KEY * self.snapshot.keys),
-            note: "Both are read twice: once for digests, and once more for what those keys are called that \
-                   differ, a quarter of them.",
+            note: "Both are read twice: first for hashes, then for the names of the keys that differ (a quarter of \
+                   them).",
             ..self.looks(COMPARE, 10.0, &["diff", &one, &other])
         }
     }

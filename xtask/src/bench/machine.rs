@@ -11,7 +11,7 @@ use crate::checkout;
 /// Above this load, something else runs, and figures mean little.
 const QUIET_LOAD_MAX: f64 = 0.7;
 
-/// The machine, the versions and the day, a line each.
+/// The machine and the versions, a line each.
 pub fn describe(etcd: &str) -> Result<Vec<String>> {
     let cores = thread::available_parallelism().map_or(0, usize::from);
     let processor = field("/proc/cpuinfo", "model name")?;
@@ -19,11 +19,13 @@ pub fn describe(etcd: &str) -> Result<Vec<String>> {
     let kibibytes: f64 = kibibytes.trim_end_matches("kB").trim().parse()?;
     let kernel = read("/proc/sys/kernel/osrelease")?;
     Ok(vec![
-        format!("{cores} cores of {processor}, {:.0} GiB of memory", kibibytes / 1_048_576.0),
-        format!("Linux {}", kernel.trim()),
-        format!("rekindle {}", commit()?),
-        etcd.to_owned(),
-        said_by(Command::new("date").args(["-u", "+%Y-%m-%d"]))?,
+        format!(
+            "Machine: {cores} cores of {processor}, {:.0} GiB of memory",
+            kibibytes / 1_048_576.0
+        ),
+        format!("Kernel: Linux {}", kernel.trim()),
+        format!("Rekindle: commit {}", commit()?),
+        format!("Peer: {etcd}"),
     ])
 }
 

@@ -15,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 use super::Bench;
 use super::data::{self, Server};
 use super::levels;
+use super::report::{Section, table_row};
 use super::series::{Series, Verdict};
 use crate::{checkout, etcd};
 
@@ -23,6 +24,24 @@ const TIMES_SMALLER: f64 = 15.0;
 /// Of more nodes than these, not every snapshot is compressed: that would take most of the time.
 const NODES_GZIPPED: u64 = 100;
 const GZIPPED_EACH: u64 = 10;
+
+pub const SECTION: Section = Section {
+    title: "Archive size with a base backup every minute",
+    method: "The load is `crates/client/examples/kubernetes`, with a compaction every 5 minutes. Simulated minutes run \
+             without waiting. The peer is one gzipped snapshot per base backup, and the ratio is its size divided by \
+             the archive's. Above 100 nodes, every tenth snapshot is compressed and the sum is scaled. The limit is \
+             every key version stored once, in the archive's blocks at zstd level 1.",
+    columns: &[
+        "Work",
+        "Last snapshot",
+        "First base backup",
+        "Archive",
+        "Peer",
+        "Ratio",
+        "Limit",
+        "Time per save",
+    ],
+};
 
 /// What came of some minutes.
 #[derive(Clone, Debug)]
@@ -92,7 +111,8 @@ impl Bench<'_> {
         for path in [archive, spool, records] {
             data::remove(Path::new(&path))?;
         }
-        eprint!("{}", table(std::slice::from_ref(&minutes)));
+        let verdict = Verdict::at_least(minutes.ratio(), TIMES_SMALLER, "smaller than gzip");
+        eprintln!("{}  {verdict}", table_row(&minutes.cells()));
         Ok(minutes)
     }
 
@@ -153,38 +173,32 @@ fn bytes_in(folder: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// All of them, a line each.
-pub fn table(all: &[Minutes]) -> String {
-    let mut text = String::from(
-        "| nodes, bases | the last snapshot | archive: first base, all | as many snapshots, gzipped \
-         | the floor: each record once | a save | reached? |\n|---|---|---|---|---|---|---|\n",
-    );
-    for minutes in all {
-        let (gzipped, bytes) = minutes.gzipped;
-        let all_gzipped = bytes as f64 / gzipped as f64 * minutes.minutes as f64;
-        let of = match gzipped == minutes.minutes {
-            true => String::new(),
-            false => format!(" (by {gzipped} of them)"),
-        };
-        let verdict = Verdict::at_least(
-            all_gzipped / minutes.archive_bytes as f64,
-            TIMES_SMALLER,
-            "smaller than gzipped snapshots",
-        );
-        let above = minutes.archive_bytes as f64 / minutes.floor_bytes as f64;
-        text += &format!(
-            "| {}, {} | {} | {}, {} | {}{of} | {}: the archive has {above:.2}x of it | {} | {verdict} |\n",
-            minutes.nodes,
-            minutes.minutes,
-            megabytes(minutes.snapshot_bytes as f64),
-            megabytes(minutes.first_bytes as f64),
-            megabytes(minutes.archive_bytes as f64),
-            megabytes(all_gzipped),
-            megabytes(minutes.floor_bytes as f64),
-            minutes.saves,
-        );
+impl Minutes {
+    /// Bytes of one gzipped snapshot per minute, scaled from those that were compressed.
+    fn gzipped_bytes(&self) -> f64 {
+        let (count, bytes) = self.gzipped;
+        bytes as f64 / count as f64 * self.minutes as f64
     }
-    text
+
+    /// How many times smaller the archive is than the gzipped snapshots.
+    fn ratio(&self) -> f64 {
+        self.gzipped_bytes() / self.archive_bytes as f64
+    }
+
+    /// The row of [`SECTION`].
+    pub fn cells(&self) -> Vec<String> {
+        let above = self.archive_bytes as f64 / self.floor_bytes as f64;
+        vec![
+            format!("{} nodes, {} base backups", self.nodes, self.minutes),
+            megabytes(self.snapshot_bytes as f64),
+            megabytes(self.first_bytes as f64),
+            megabytes(self.archive_bytes as f64),
+            megabytes(self.gzipped_bytes()),
+            format!("{:.2}x", self.ratio()),
+            format!("{}; {above:.2}x", megabytes(self.floor_bytes as f64)),
+            self.saves.to_string(),
+        ]
+    }
 }
 
 fn megabytes(bytes: f64) -> String {
@@ -207,9 +221,8 @@ mod tests {
             floor_bytes: 80_000_000,
             saves: Series::of(vec![1.0]),
         };
-        let row = "| 1000, 60 | 200.0 MB | 20.0 MB, 100.0 MB | 1800.0 MB (by 6 of them) \
-                   | 80.0 MB: the archive has 1.25x of it | 1.00 s \
-                   | 18.00x smaller than gzipped snapshots (≥ 15x): reached |";
-        assert_eq!(table(&[minutes]).lines().nth(2), Some(row));
+        let row = "| 1000 nodes, 60 base backups | 200.0 MB | 20.0 MB | 100.0 MB | 1800.0 MB | 18.00x \
+                   | 80.0 MB; 1.25x | 1.00 s |\n";
+        assert_eq!(table_row(&minutes.cells()), row);
     }
 }

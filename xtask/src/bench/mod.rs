@@ -20,6 +20,7 @@ mod report;
 mod rows;
 mod runner;
 mod series;
+mod targets;
 
 use std::fs;
 use std::process::ExitCode;
@@ -31,8 +32,8 @@ use crate::etcd::Site;
 use crate::interrupt::Interrupt;
 use crate::{Command, checkout, tools};
 use data::{Snapshot, Store};
-use follow::Finding;
 use minutes::Minutes;
+use report::Finding;
 use rows::{Maker, Programs, Row};
 use runner::{Outcome, Runner};
 
@@ -44,14 +45,15 @@ Usage: cargo xtask bench [--sizes GB,...] [--nodes N,...] [--minutes N] [--runs 
                          [--kills N] [--only PART]... [--write]
 
 Runs rekindle and etcd's own etcdutl and etcdctl in turn, N times each (5) after one run that does
-not count, and prints medians with the least and the most, and what that says against each target.
+not count, and prints medians with the least and the most. Comparisons with the targets go to
+standard error.
   --sizes   db sizes in GB (0.1,0.4,1.6,6): at each, what a GB costs us. The peer is met at 1.6, or
             at the largest where that is not among them.
   --nodes   sizes of the Kubernetes clusters (100,1000,5000) of which an archive gets a base a minute
   --minutes of which so many pass (60), without waiting
   --kills   so often a capture is killed together with its etcd (100)
   --only    rows whose name contains this
-  --write   write all of it to BENCHMARKS.md
+  --write   write all of it to docs/benchmarks.md
 
 The data is written by a real etcd once and kept in $REKINDLE_BENCH, else
 $XDG_CACHE_HOME/rekindle/bench, else ~/.cache/rekindle/bench; outputs go there too. It takes some 10
@@ -65,7 +67,7 @@ const PEER: &str = "etcd-3.6";
 /// The size at which the peer is met.
 const TABLE_SIZE: f64 = 1.6;
 
-const BENCHMARKS: &str = "BENCHMARKS.md";
+const BENCHMARKS: &str = "docs/benchmarks.md";
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq)]
@@ -274,35 +276,32 @@ impl Bench<'_> {
         let work = |outcome: &Outcome| outcome.row.name.split_once(": ").map(|(_, w)| w.to_owned());
         points.sort_by_key(|(_, outcome)| work(outcome));
         let gigabytes = table.source.bytes as f64 / 1e9;
-        let sections = [
-            "# Benchmarks".to_owned(),
-            format!(
-                "Made by `cargo xtask {}`; median (least–most) of {} runs of each, in turn, \
-                 after one that does not count. Times are of whole processes. The dashboard's \
-                 pages are measured by `cargo xtask pages`.",
-                std::env::args().skip(1).collect::<Vec<_>>().join(" "),
-                self.request.runs
-            ),
-            setting.iter().map(|line| format!("- {line}\n")).collect::<String>(),
-            format!("## {} keys of 2 KB, a db of {gigabytes:.2} GB", table.source.keys),
-            report::against_the_peer(&table.outcomes),
-            report::memory(&table.outcomes),
-            report::size(table.restored, table.source.bytes),
-            table.requests.clone(),
-            "## How far from the limits, and why".to_owned(),
-            report::limits(&table.outcomes),
-            "## A cluster that is followed".to_owned(),
-            FOLLOWED.to_owned(),
-            follow::table(&table.followed),
-            "## An archive with a base a minute, of a Kubernetes cluster's load".to_owned(),
-            MINUTES.to_owned(),
-            minutes::table(&table.minutes),
-            "## What zstd's levels make of records".to_owned(),
-            table.levels.clone(),
-            "## What a GB costs".to_owned(),
-            report::linear(points),
+        let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
+        let run = [
+            format!("Command: `cargo xtask {command}`"),
+            format!("Timed runs: {}", self.request.runs),
+            format!("Database: {} keys of 2 KB, {gigabytes:.2} GB", table.source.keys),
         ];
-        sections.map(|section| section.trim_end().to_owned() + "\n").join("\n")
+        let size = report::restored_size(table.restored, table.source.bytes);
+        let mut sections = vec![
+            report::METHOD.to_owned(),
+            run.iter().chain(setting).map(|line| format!("- {line}\n")).collect(),
+        ];
+        sections.extend(report::times(&table.outcomes));
+        sections.extend([
+            report::memory(&table.outcomes),
+            report::SIZES.render([size].into_iter().chain(table.requests.clone())),
+            report::explanations(&table.outcomes),
+            report::scaling(points),
+        ]);
+        sections.extend(report::findings(&table.followed));
+        sections.extend([
+            minutes::SECTION.render(table.minutes.iter().map(Minutes::cells)),
+            levels::SECTION.render(table.levels.clone()),
+            report::RECORDED.to_owned(),
+        ]);
+        sections.retain(|section| !section.is_empty());
+        sections.iter().map(|section| section.trim_end()).collect::<Vec<_>>().join("\n\n") + "\n"
     }
 }
 
@@ -312,24 +311,11 @@ struct Table {
     /// Bytes of the db that a restore makes.
     restored: u64,
     outcomes: Vec<Outcome>,
-    requests: String,
+    requests: Vec<Vec<String>>,
     followed: Vec<Finding>,
     minutes: Vec<Minutes>,
-    levels: String,
+    levels: Vec<Vec<String>>,
 }
-
-/// How the table of a followed cluster is read.
-const FOLLOWED: &str = "\
-etcd, the load and capture share the cores. Where a watch that throws all away falls behind, etcd cannot tell anybody of so many \
-transactions. What capture costs etcd is measured on two servers with the keys above, which get the load in turns of 2 s, and is \
-judged by the worse of its two ratios; a snapshot that is thrown away shows how much of a base's cost is etcd's own. \
-etcdbrctl 0.44 is not run here: it was recorded to lose 20 s or 10 MiB by default, and to take 412 MB at 13,000 writes/s.";
-
-/// What the table of minutes is of.
-const MINUTES: &str = "\
-The load is that of `crates/client/examples/kubernetes`, with a compaction every 5 minutes, a minute at \
-a time without waiting. The floor is every record ever written, once, in the archive's own blocks at \
-zstd's level 1. Of larger clusters each tenth snapshot was gzipped, and the sum scaled.";
 
 /// The size at which the peer is met.
 fn table_size(sizes: &[f64]) -> f64 {

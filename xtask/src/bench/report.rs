@@ -1,158 +1,231 @@
-//! What was measured, as the tables of BENCHMARKS.md. Nothing is measured here.
+//! Formats the results as the tables of docs/benchmarks.md. Nothing is measured here.
 
 use serde_json::Value;
 
 use super::rows::Who;
 use super::runner::Outcome;
-use super::series::{Series, Target, Verdict};
+use super::series::{Series, Target};
 
-/// The rows of the large table, each against the peer and its target.
-pub fn against_the_peer(outcomes: &[Outcome]) -> String {
-    let mut text = String::from(
-        "| work | rekindle | etcd's own tool | held against | reached? |\n|---|---|---|---|---|\n",
-    );
-    for outcome in outcomes {
-        let shown = |series: Option<&Series>| series.map_or_else(String::new, ToString::to_string);
-        let held = reference(outcome)
-            .map_or_else(String::new, |(name, series)| format!("{name}: {series}"));
-        text += &format!(
-            "| {} | {} | {} | {held} | {} |\n",
-            outcome.row.name,
-            shown(outcome.time(|who| who == Who::Us)),
-            shown(outcome.time(|who| who == Who::Peer)),
-            verdicts(outcome).iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-        );
+/// One table of the page, with its heading and the method behind its figures.
+#[derive(Debug, PartialEq)]
+pub struct Section {
+    pub title: &'static str,
+    pub method: &'static str,
+    pub columns: &'static [&'static str],
+}
+
+impl Section {
+    /// The section as Markdown. A section without rows is omitted.
+    pub fn render(&self, rows: impl IntoIterator<Item = Vec<String>>) -> String {
+        let rows: String = rows.into_iter().map(|row| table_row(&row)).collect();
+        if rows.is_empty() { rows } else { self.head() + &rows }
     }
-    text
+
+    /// Everything before the first row.
+    pub fn head(&self) -> String {
+        let (title, method, columns) = (self.title, self.method, self.columns.join(" | "));
+        let rule = "|---".repeat(self.columns.len());
+        format!("## {title}\n\n{method}\n\n| {columns} |\n{rule}|\n")
+    }
+}
+
+/// One row of a section whose measurement is not a timed command.
+#[derive(Clone, Debug)]
+pub struct Finding {
+    pub section: &'static Section,
+    pub cells: Vec<String>,
+    /// Comparisons with the targets. They are printed to the terminal, not written to the page.
+    pub verdicts: Vec<String>,
+}
+
+/// The introduction of the page. The command and the machine follow it as a list.
+pub const METHOD: &str = "\
+# Benchmarks
+
+`cargo xtask bench --write` generates this page. Recovery of whole clusters is measured in [Recovery times](recovery-times.md), \
+and the dashboard's pages by `cargo xtask pages`.
+
+## Method
+
+Times cover whole processes. Each is the median of the timed runs, with the minimum and maximum in brackets. \
+Rekindle and the tools it is compared with run in turn, after one warm-up run.";
+
+pub const COMPARED: Section = Section {
+    title: "Compared with etcd's tools",
+    method: "The peer is `etcdutl`, or `etcdctl` for a save. The ratio is the peer's time divided by Rekindle's, so higher is \
+             better. The limit is the part of the work that cannot be avoided, or a simpler form of the same work, measured on \
+             its own. The factor after it is Rekindle's time divided by the limit. Rows that start with \"minimum\" time a \
+             test program that does only the unavoidable steps.",
+    columns: &["Work", "Rekindle", "Peer", "Ratio", "Limit"],
+};
+
+pub const ALONE: Section = Section {
+    title: "Other commands",
+    method: "These commands were measured without a peer.",
+    columns: &["Work", "Rekindle"],
+};
+
+pub const MEMORY: Section = Section {
+    title: "Memory",
+    method: "Peak anonymous memory (`RssAnon`), measured in a separate run.",
+    columns: &["Work", "Rekindle", "Peer"],
+};
+
+pub const SIZES: Section = Section {
+    title: "Sizes and requests",
+    method: "These figures come from the same runs as the times.",
+    columns: &["Measure", "Result"],
+};
+
+pub const EXPLAINED: Section = Section {
+    title: "Where the time goes",
+    method: "Busy cores are averaged over the run and include the server. The figure for the limit is in brackets. If all \
+             cores are busy, only less work can reduce the time.",
+    columns: &["Work", "Busy cores", "Explanation"],
+};
+
+pub const SCALING: Section = Section {
+    title: "Scaling with database size",
+    method: "This is a separate series of runs. The peer runs once at each size.",
+    columns: &["Work", "Database", "Rekindle", "Per GB", "Memory", "Peer"],
+};
+
+/// Figures of a tool that this benchmark cannot run.
+pub const RECORDED: &str = "\
+## etcdbrctl
+
+This benchmark does not run etcdbrctl. These figures were recorded separately with version 0.44.
+
+| Work | etcdbrctl |
+|---|---|
+| restore of 300,000 updates of 1 KB | 7,500 revisions/s, 793 MB of memory |
+| backup at 13,000 writes/s | 412 MB of memory |
+| maximum data loss with default settings | 20 s or 10 MiB of writes |
+";
+
+/// The times: first the rows that have a peer or a limit, then the others.
+pub fn times(outcomes: &[Outcome]) -> [String; 2] {
+    let (mut compared, mut alone) = (Vec::new(), Vec::new());
+    for outcome in outcomes {
+        let Some(ours) = outcome.time(|who| who == Who::Us) else { continue };
+        let mut row = vec![outcome.row.name.clone(), with_rates(outcome, ours)];
+        let (peer, limit) = (outcome.time(|who| who == Who::Peer), outcome.reference());
+        if peer.is_none() && limit.is_none() {
+            alone.push(row);
+            continue;
+        }
+        let ratio = peer.map(|peer| format!("{:.2}x", peer.median() / ours.median()));
+        let limit = limit.map(|(name, limit)| {
+            format!("{name}: {limit}; {:.2}x", ours.median() / limit.median())
+        });
+        row.extend([peer.map(ToString::to_string), ratio, limit].map(Option::unwrap_or_default));
+        compared.push(row);
+    }
+    [COMPARED.render(compared), ALONE.render(alone)]
+}
+
+/// Rekindle's time, followed by the throughput or the share where the row defines one.
+fn with_rates(outcome: &Outcome, ours: &Series) -> String {
+    let rate = |target: &Target| match *target {
+        Target::Rate { bytes, .. } => {
+            Some(format!("; {:.2} GB/s", bytes as f64 / 1e9 / ours.median()))
+        }
+        Target::Revisions { count, .. } => {
+            Some(format!("; {:.0},000 revisions/s", count as f64 / ours.median() / 1000.0))
+        }
+        Target::Percent { of, part, .. } => {
+            Some(format!("; `{part}` is {:.2} % of `{of}`", percent(outcome, part, of)?))
+        }
+        _ => None,
+    };
+    ours.to_string() + &outcome.row.targets.iter().filter_map(rate).collect::<String>()
+}
+
+/// One number of Rekindle's JSON output as a percentage of another.
+pub fn percent(outcome: &Outcome, part: &str, of: &str) -> Option<f64> {
+    let output: Value = serde_json::from_str(&outcome.said).ok()?;
+    Some(100.0 * output[part].as_f64()? / output[of].as_f64()?)
 }
 
 /// Peaks of anonymous memory.
 pub fn memory(outcomes: &[Outcome]) -> String {
-    let mut text = String::from(
-        "| anonymous memory, peak | rekindle | etcd's own tool | reached? |\n|---|---|---|---|\n",
-    );
-    for outcome in outcomes {
-        let (Some(most), Some(ours)) = (outcome.row.memory_max, outcome.memory(Who::Us)) else {
-            continue;
-        };
-        let peers =
-            outcome.memory(Who::Peer).map_or_else(String::new, |peak| mebibytes(peak as f64));
-        let verdict = Verdict::amount(ours as f64, most as f64, mebibytes);
-        let name = &outcome.row.name;
-        text += &format!("| {name} | {} | {peers} | {verdict} |\n", mebibytes(ours as f64));
-    }
-    text
+    MEMORY.render(outcomes.iter().filter_map(|outcome| {
+        let ours = mebibytes(outcome.memory(Who::Us)? as f64);
+        Some(vec![outcome.row.name.clone(), ours, peak(outcome, Who::Peer)])
+    }))
 }
 
-/// The size of a restored db beside its source's, as a line.
-pub fn size(restored: u64, source: u64) -> String {
+/// The size of a restored database compared with its source, as a row of [`SIZES`].
+pub fn restored_size(restored: u64, source: u64) -> Vec<String> {
     let share = 100.0 * restored as f64 / source as f64;
-    let verdict = Verdict::amount(share, 60.0, |share| format!("{share:.0} %"));
     let [restored, source] = [restored, source].map(|bytes| bytes as f64 / 1e9);
-    format!("A restored db has {restored:.2} GB where its source has {source:.2} GB, {verdict}.")
+    let result = format!("{restored:.2} GB from {source:.2} GB ({share:.0} %)");
+    vec!["size of a restored database".to_owned(), result]
 }
 
-/// One work at several sizes: what a GB costs, and the memory.
-pub fn linear(outcomes: &[(f64, Outcome)]) -> String {
-    let mut text = String::from(
-        "| work, GB of the source | rekindle | a GB | memory | etcd's own tool, once |\n\
-         |---|---|---|---|---|\n",
-    );
-    for (gigabytes, outcome) in outcomes {
-        let Some(ours) = outcome.time(|who| who == Who::Us) else { continue };
-        let peer =
-            outcome.time(|who| who == Who::Peer).map_or_else(String::new, ToString::to_string);
-        let memory =
-            outcome.memory(Who::Us).map_or_else(String::new, |peak| mebibytes(peak as f64));
-        let (_, work) = outcome.row.name.split_once(": ").unwrap_or(("", &outcome.row.name));
-        let each = ours.median() / gigabytes;
-        text += &format!("| {work}, {gigabytes:.2} | {ours} | {each:.2} s | {memory} | {peer} |\n");
-    }
-    text
+/// What bounds each row's time. An explanation that repeats the previous one is not written again.
+pub fn explanations(outcomes: &[Outcome]) -> String {
+    let mut previous = "";
+    EXPLAINED.render(outcomes.iter().map(|outcome| {
+        let note = outcome.row.note;
+        let is_repeated = std::mem::replace(&mut previous, note) == note;
+        let note = if is_repeated { "As above." } else { note };
+        vec![outcome.row.name.clone(), busy_cores(outcome).unwrap_or_default(), note.to_owned()]
+    }))
 }
 
-/// How far each is from its limit, what the limit alone would be beside the peer, and why.
-pub fn limits(outcomes: &[Outcome]) -> String {
-    let mut text = String::new();
-    for outcome in outcomes {
-        let row = &outcome.row;
-        text += &match (reference(outcome), outcome.time(|who| who == Who::Us)) {
-            (Some((name, series)), Some(ours)) => {
-                let times = ours.median() / series.median();
-                let peer = outcome
-                    .time(|who| who == Who::Peer)
-                    .map(|peer| format!(" (the peer: {:.2}x)", peer.median() / series.median()));
-                let peer = peer.unwrap_or_default();
-                let cores = cores(outcome, name);
-                format!("- **{}**: {times:.2}x of {name}{peer}, {cores}. {}\n", row.name, row.note)
-            }
-            _ => format!("- **{}**: {}\n", row.name, row.note),
-        };
-    }
-    text
-}
-
-/// How many cores are busy meanwhile, and with the reference. Where that is all that there are, only less work takes less time.
-fn cores(outcome: &Outcome, name: &'static str) -> String {
+/// Busy cores during Rekindle's run and during the limit's, for rows that have a limit.
+fn busy_cores(outcome: &Outcome) -> Option<String> {
     let busy = |wanted: Who| {
         let at = outcome.row.jobs.iter().position(|job| job.who == wanted)?;
         outcome.cores.get(at).copied()
     };
-    let [ours, theirs] = [busy(Who::Us), busy(Who::Reference(name))].map(Option::unwrap_or_default);
-    format!("with {ours:.1} cores busy, and {theirs:.1} with that alone")
+    let (name, _) = outcome.reference()?;
+    Some(format!("{:.1} ({:.1})", busy(Who::Us)?, busy(Who::Reference(name))?))
 }
 
-fn reference(outcome: &Outcome) -> Option<(&'static str, &Series)> {
-    let names = outcome.row.jobs.iter().zip(&outcome.times);
-    names.into_iter().find_map(|(job, series)| match job.who {
-        Who::Reference(name) => Some((name, series)),
-        _ => None,
-    })
+/// The same work at several database sizes, in GB.
+pub fn scaling(outcomes: &[(f64, Outcome)]) -> String {
+    SCALING.render(outcomes.iter().filter_map(|(gigabytes, outcome)| {
+        let ours = outcome.time(|who| who == Who::Us)?;
+        let (_, work) = outcome.row.name.split_once(": ").unwrap_or(("", &outcome.row.name));
+        Some(vec![
+            work.to_owned(),
+            format!("{gigabytes:.2} GB"),
+            ours.to_string(),
+            format!("{:.2} s", ours.median() / gigabytes),
+            peak(outcome, Who::Us),
+            outcome.time(|who| who == Who::Peer).map_or_else(String::new, ToString::to_string),
+        ])
+    }))
 }
 
-/// A verdict on each target of a row.
-pub fn verdicts(outcome: &Outcome) -> Vec<Verdict> {
-    let Some(ours) = outcome.time(|who| who == Who::Us) else { return Vec::new() };
-    let peer = outcome.time(|who| who == Who::Peer);
-    let verdict = |target: &Target| match *target {
-        Target::FasterThanPeer(times) => {
-            Some(Verdict::at_least(peer?.median() / ours.median(), times, "as fast"))
-        }
-        Target::TimesReference(times) => {
-            let (name, series) = reference(outcome)?;
-            let ratio = ours.median() / series.median();
-            Some(Verdict::at_most(ratio, times, &format!("of {name}")))
-        }
-        Target::Seconds(most) => {
-            Some(Verdict::amount(ours.median(), most, |seconds| format!("{seconds:.2} s")))
-        }
-        Target::Rate { bytes, least } => {
-            Some(Verdict::rate(bytes as f64 / 1e9 / ours.median(), least))
-        }
-        Target::Revisions { count, least } => {
-            Some(Verdict::each_second(count as f64 / ours.median(), least))
-        }
-        Target::Percent { of, part, most } => {
-            let said: Value = serde_json::from_str(&outcome.said).ok()?;
-            let percent = 100.0 * said[part].as_f64()? / said[of].as_f64()?;
-            let mut verdict = Verdict::amount(percent, most, |percent| format!("{percent:.2} %"));
-            verdict.text = format!("{part} of {of}: {}", verdict.text);
-            Some(verdict)
-        }
-    };
-    outcome.row.targets.iter().filter_map(verdict).collect()
+/// One section for each run of findings that belong to the same section.
+pub fn findings(findings: &[Finding]) -> Vec<String> {
+    let sections = findings.chunk_by(|one, next| one.section == next.section);
+    sections.map(|all| all[0].section.render(all.iter().map(|one| one.cells.clone()))).collect()
 }
 
-fn mebibytes(bytes: f64) -> String {
+/// One line of a Markdown table.
+pub fn table_row(cells: &[String]) -> String {
+    format!("| {} |\n", cells.join(" | "))
+}
+
+fn peak(outcome: &Outcome, who: Who) -> String {
+    outcome.memory(who).map_or_else(String::new, |peak| mebibytes(peak as f64))
+}
+
+pub fn mebibytes(bytes: f64) -> String {
     format!("{:.0} MiB", bytes / 1_048_576.0)
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
-    use crate::bench::rows::{Input, Job, Row};
+    use crate::bench::rows::{Input, Job, Row, row};
+    use crate::bench::{cost, follow, levels, minutes};
 
-    fn an_outcome(name: &str, targets: &[Target]) -> Outcome {
+    pub fn an_outcome(name: &str, targets: &[Target]) -> Outcome {
         let job = |who| Job {
             who,
             before: Vec::new(),
@@ -162,14 +235,8 @@ mod tests {
             once: false,
         };
         let jobs = [Who::Us, Who::Peer, Who::Reference("SHA-256 alone")].map(job).to_vec();
-        let row = Row {
-            name: name.into(),
-            jobs,
-            targets: targets.to_vec(),
-            memory_max: Some(64 << 20),
-            same_output: false,
-            note: "Why.",
-        };
+        let targets = targets.to_vec();
+        let row = Row { targets, memory_max: Some(64 << 20), note: "Why.", ..row(name, jobs) };
         let times = [vec![1.0, 1.2, 1.1], vec![3.3], vec![1.0]].map(Series::of).to_vec();
         let memory = vec![(Who::Us, 20 << 20), (Who::Peer, 90 << 20)];
         let cores = vec![1.8, 1.5, 1.0];
@@ -177,55 +244,53 @@ mod tests {
     }
 
     #[test]
-    fn a_row_shows_times_and_verdicts() {
-        let targets = [Target::FasterThanPeer(2.6), Target::TimesReference(1.05)];
-        let table = against_the_peer(&[an_outcome("restore", &targets)]);
-        let row = "| restore | 1.10 s (1.00–1.20) | 3.30 s | SHA-256 alone: 1.00 s \
-                   | 3.00x as fast (≥ 2.6x): reached; \
-                   1.10x of SHA-256 alone (≤ 1.05x): **not reached** |";
-        assert_eq!(table.lines().nth(2), Some(row));
+    fn a_row_shows_the_peer_the_ratio_and_the_limit() {
+        let [compared, alone] = times(&[an_outcome("restore", &[Target::FasterThanPeer(9.0)])]);
+        let row =
+            "| restore | 1.10 s (1.00–1.20) | 3.30 s | 3.00x | SHA-256 alone: 1.00 s; 1.10x |\n";
+        assert_eq!((compared, alone), (COMPARED.head() + row, String::new()));
     }
 
     #[test]
-    fn what_has_no_peer_is_held_against_figures() {
+    fn a_row_without_a_peer_shows_its_throughput() {
         let targets = [
-            Target::Seconds(2.0),
             Target::Rate { bytes: 2_200_000_000, least: 2.5 },
             Target::Revisions { count: 330_000, least: 500_000.0 },
             Target::Percent { of: "size", part: "newBytes", most: 3.0 },
         ];
-        let shown: Vec<_> =
-            verdicts(&an_outcome("x", &targets)).iter().map(ToString::to_string).collect();
-        let expected = [
-            "1.10 s (≤ 2.00 s): reached",
-            "2.00 GB/s (≥ 2.5 GB/s): **not reached**",
-            "300,000 revisions/s (≥ 500,000): **not reached**",
-            "newBytes of size: 1.50 % (≤ 3.00 %): reached",
-        ];
-        assert_eq!(shown, expected);
+        let mut outcome = an_outcome("x", &targets);
+        outcome.row.jobs.truncate(1);
+        let row = "| x | 1.10 s (1.00–1.20); 2.00 GB/s; 300,000 revisions/s; \
+                   `newBytes` is 1.50 % of `size` |\n";
+        assert_eq!(times(&[outcome]), [String::new(), ALONE.head() + row]);
     }
 
     #[test]
-    fn memory_is_held_against_its_limit() {
-        let table = memory(&[an_outcome("save", &[])]);
-        let row = "| save | 20 MiB | 90 MiB | 20 MiB (≤ 64 MiB): reached |";
-        assert_eq!(table.lines().nth(2), Some(row));
+    fn memory_and_sizes_are_shown() {
+        let row = "| save | 20 MiB | 90 MiB |\n";
+        assert_eq!(memory(&[an_outcome("save", &[])]), MEMORY.head() + row);
+        let row = "| status | 0.50 GB | 1.10 s (1.00–1.20) | 2.20 s | 20 MiB | 3.30 s |\n";
+        let outcome = an_outcome("linear 0.5 GB: status", &[]);
+        assert_eq!(scaling(&[(0.5, outcome)]), SCALING.head() + row);
+        assert_eq!(restored_size(940_000_000, 1_640_000_000)[1], "0.94 GB from 1.64 GB (57 %)");
     }
 
     #[test]
-    fn sizes_are_shown_by_what_a_gigabyte_costs() {
-        let table = linear(&[(0.5, an_outcome("linear 0.5 GB: status", &[]))]);
-        let row = "| status, 0.50 | 1.10 s (1.00–1.20) | 2.20 s | 20 MiB | 3.30 s |";
-        assert_eq!(table.lines().nth(2), Some(row));
-        let shown = size(940_000_000, 1_640_000_000);
-        assert!(shown.ends_with("57 % (≤ 60 %): reached."), "{shown}");
+    fn an_explanation_is_not_repeated() {
+        let rows = "| a | 1.8 (1.0) | Why. |\n| b | 1.8 (1.0) | As above. |\n";
+        let outcomes = [an_outcome("a", &[]), an_outcome("b", &[])];
+        assert_eq!(explanations(&outcomes), EXPLAINED.head() + rows);
     }
 
     #[test]
-    fn limits_say_how_far_and_why() {
-        let text = limits(&[an_outcome("restore", &[])]);
-        let expected = "- **restore**: 1.10x of SHA-256 alone (the peer: 3.30x), with 1.8 cores busy, \
-                        and 1.0 with that alone. Why.\n";
-        assert_eq!(text, expected);
+    fn the_page_has_the_text_that_is_generated() {
+        let page = include_str!("../../../docs/benchmarks.md");
+        let timed = [COMPARED, ALONE, MEMORY, SIZES, EXPLAINED, SCALING];
+        let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
+        let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION];
+        for section in timed.iter().chain(&capture).chain(&sizes) {
+            assert!(page.contains(&section.head()), "{}", section.head());
+        }
+        assert!(page.starts_with(METHOD) && page.ends_with(RECORDED));
     }
 }

@@ -18,7 +18,7 @@ pub struct Row {
     pub memory_max: Option<u64>,
     /// What ours and the peer's print must be the same.
     pub same_output: bool,
-    /// Why it is as far from the limit as it is, in BENCHMARKS.md.
+    /// Why it is as far from the limit as it is, in docs/benchmarks.md.
     pub note: &'static str,
 }
 
@@ -136,8 +136,7 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::FasterThanPeer(2.6), Target::TimesReference(1.1)],
             memory_max: Some(MEMORY_MAX),
-            note: "The digest over all bytes runs on one core while the other reads, builds and \
-                   writes; it is the longer of the two.",
+            note: "One core computes SHA-256 while the other reads, builds and writes. The hash takes longer.",
             ..row("restore, one member, file in page cache", jobs)
         }
     }
@@ -151,8 +150,7 @@ impl Maker<'_> {
             name: "restore, one member, file not in page cache".into(),
             targets: vec![Target::FasterThanPeer(4.0)],
             memory_max: None,
-            note: "Reading comes from the disk, once and from front to back, while the output goes \
-                   to the same disk.",
+            note: "The input is read once, sequentially, from the disk that also receives the output.",
             ..row
         }
     }
@@ -161,10 +159,10 @@ impl Maker<'_> {
     pub fn restore_unhashed(&self, restored: u64) -> Row {
         let mut jobs = self.restores(&["--skip-hash-check"]);
         let written = restored.to_string();
-        jobs.push(self.limit("write + fsync of as much", &["write", &self.output(), &written]));
+        jobs.push(self.limit("write + fsync of the output", &["write", &self.output(), &written]));
         Row {
             targets: vec![Target::FasterThanPeer(5.0)],
-            note: "What is left without the digest is reading, copying and writing the output.",
+            note: "Without the hash, the work is reading, copying and writing.",
             ..row("restore --skip-hash-check", jobs)
         }
     }
@@ -181,10 +179,10 @@ impl Maker<'_> {
             line(&self.programs.etcdutl, &[&words[..], &place, &url].concat())
         });
         let mut one = self.restores(&[]).swap_remove(0);
-        one.who = Who::Reference("our one member");
+        one.who = Who::Reference("restore of one member");
         Row {
             targets: vec![Target::TimesReference(2.5)],
-            note: "Read, digested and built once; three files are written and synced.",
+            note: "The database is read, hashed and built once. Three files are written and synced.",
             ..row(
                 "restore of three members",
                 vec![self.ours(&words), self.hot(Who::Peer, each.collect()), one],
@@ -199,7 +197,7 @@ impl Maker<'_> {
         }
         Row {
             targets: vec![Target::FasterThanPeer(2.0)],
-            note: "etcd's own start is in both: it reads the whole db to index the keys.",
+            note: "Both times include the start of etcd, which reads the whole database to index the keys.",
             ..row("restore, then etcd until it answers", jobs)
         }
     }
@@ -214,7 +212,8 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::FasterThanPeer(3.0)],
             memory_max: self.memory_of_a_scan(),
-            note: "Beside etcdutl's CRC over all keys and values it checks every page and record.",
+            note: "Rekindle computes etcdutl's CRC over all keys and values, and also checks every page and key \
+                   version.",
             ..row("status", jobs)
         }
     }
@@ -233,8 +232,8 @@ impl Maker<'_> {
             targets: vec![Target::FasterThanPeer(faster)],
             memory_max: self.memory_of_a_scan(),
             same_output: true,
-            note: "A CRC over all keys and values; compacted, the newest version of each key must be \
-                   known first.",
+            note: "A CRC over all keys and values. A compacted database also requires finding the newest version of \
+                   each key first.",
             ..row(&format!("hashkv, {kind}"), jobs)
         }
     }
@@ -247,7 +246,7 @@ impl Maker<'_> {
             self.ours(&["save", &output, "--endpoints", endpoint]),
             self.hot(Who::Peer, vec![line(&self.programs.etcdctl, &etcdctl)]),
             self.hot(
-                Who::Reference("stream drained"),
+                Who::Reference("receiving the stream"),
                 vec![line(&self.programs.drain, &[endpoint])],
             ),
         ];
@@ -257,8 +256,8 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::FasterThanPeer(1.5), Target::TimesReference(1.15)],
             memory_max: Some(MEMORY_MAX),
-            note: "Two cores are full with the server and the draining alone: SHA-256, writing and the \
-                   check come on top. The next row has the first two of these alone.",
+            note: "Sending and receiving the stream already compete for the cores. SHA-256, writing and the check add \
+                   to that.",
             ..row("save to a file", jobs)
         }
     }
@@ -268,14 +267,13 @@ impl Maker<'_> {
         let drain = |words: &[&str]| vec![line(&self.programs.drain, words)];
         let mut jobs = vec![
             self.hot(Who::Us, drain(&[endpoint, &self.output()])),
-            self.hot(Who::Reference("stream drained"), drain(&[endpoint])),
+            self.hot(Who::Reference("receiving the stream"), drain(&[endpoint])),
         ];
         for job in &mut jobs {
             job.input = Input::None;
         }
-        let note =
-            "Nobody keeps a snapshot without both. On these cores no save and no base takes less.";
-        Row { note, ..row("SHA-256 and writing, the least of a save to a file", jobs) }
+        let note = "Every save and every base backup includes these steps.";
+        Row { note, ..row("minimum for a save: SHA-256 and write", jobs) }
     }
 
     /// What every first base has to do: only a whole snapshot tells which of its pages count, and in what order.
@@ -293,15 +291,12 @@ impl Maker<'_> {
         );
         ours.before = vec![line("mkdir", &[&output])];
         let drained = vec![line(&self.programs.drain, &[endpoint])];
-        let mut jobs = vec![ours, self.hot(Who::Reference("stream drained"), drained)];
+        let mut jobs = vec![ours, self.hot(Who::Reference("receiving the stream"), drained)];
         for job in &mut jobs {
             job.input = Input::None;
         }
-        let note = "No record is looked at, none is compressed.";
-        Row {
-            note,
-            ..row("SHA-256, writing, and syncing so many bytes, the least of a first base", jobs)
-        }
+        let note = "No key version is parsed or compressed.";
+        Row { note, ..row("minimum for a first base backup: SHA-256, write and sync", jobs) }
     }
 }
 

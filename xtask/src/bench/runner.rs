@@ -9,6 +9,7 @@ use super::data::{self, Store};
 use super::measure;
 use super::rows::{Input, Job, Row, Who};
 use super::series::Series;
+use super::targets;
 use crate::etcd::Etcd;
 use crate::interrupt::Interrupt;
 use crate::{checkout, etcd};
@@ -34,6 +35,14 @@ impl Outcome {
     pub fn time(&self, wanted: impl Fn(Who) -> bool) -> Option<&Series> {
         let at = self.row.jobs.iter().position(|job| wanted(job.who))?;
         self.times.get(at)
+    }
+
+    /// The name and the times of the job that ours is compared with, other than the peer.
+    pub fn reference(&self) -> Option<(&'static str, &Series)> {
+        self.row.jobs.iter().zip(&self.times).find_map(|(job, series)| match job.who {
+            Who::Reference(name) => Some((name, series)),
+            _ => None,
+        })
     }
 
     pub fn memory(&self, wanted: Who) -> Option<u64> {
@@ -91,7 +100,9 @@ impl Runner<'_> {
         }
         let memory = self.memory(&row)?;
         let times = seconds.into_iter().map(Series::of).collect();
-        Ok(Outcome { times, cores, memory, row, said })
+        let outcome = Outcome { times, cores, memory, row, said };
+        targets::verdicts(&outcome).iter().for_each(|verdict| eprintln!("  {verdict}"));
+        Ok(outcome)
     }
 
     fn time(&self, job: &Job) -> Result<Run> {

@@ -1,6 +1,6 @@
 //! Every decoder against bytes that no one wrote on purpose.
 //!
-//! Runs cargo-fuzz on the pinned stable toolchain. FUZZ.md keeps what was run, in total: this
+//! Runs cargo-fuzz on the pinned stable toolchain. docs/fuzzing.md keeps what was run, in total: this
 //! command alone writes there.
 
 mod totals;
@@ -19,7 +19,7 @@ use totals::Run;
 
 pub const COMMAND: Command = Command {
     name: "fuzz",
-    summary: "Fuzz every decoder, or one, and add it to the totals in FUZZ.md",
+    summary: "Fuzz every decoder, or one, and add it to the totals in docs/fuzzing.md",
     help: "
 Usage: cargo xtask fuzz [TARGET] [--seconds N] [--asan]
 

@@ -1,4 +1,4 @@
-//! FUZZ.md: how long and how often each target was run, in all.
+//! docs/fuzzing.md: how long and how often each target was run, in all.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::checkout;
 use anyhow::{Context, Result};
 
-const FUZZ: &str = "FUZZ.md";
+const FUZZ: &str = "docs/fuzzing.md";
 
 /// What one run of one target adds.
 #[derive(Clone, Copy)]

@@ -6,6 +6,7 @@
 mod allowed;
 mod architecture;
 mod dependencies;
+mod manual;
 mod metrics;
 mod paths;
 mod pins;
@@ -67,6 +68,7 @@ impl fmt::Display for Finding {
 const RULES: &[fn(&Project) -> Vec<Finding>] = &[
     architecture::check,
     dependencies::check,
+    manual::check,
     metrics::check,
     paths::check,
     pins::check,

@@ -47,12 +47,23 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
 /// A path counts from the top or from the document; a bare file name from anywhere.
 fn resolves(project: &Project, document: &str, named: &str) -> bool {
     let named = named.trim_start_matches("./").trim_end_matches('/');
-    let folder = document.rsplit_once('/').map_or("", |(folder, _)| folder);
     let is_name = || {
         let ending = format!("/{named}");
         !named.contains('/') && project.files.keys().any(|file| file.ends_with(&ending))
     };
-    project.has(named) || project.has(&format!("{folder}/{named}")) || is_name()
+    project.has(named) || project.has(&from_document(document, named)) || is_name()
+}
+
+/// The path from the top of the checkout of a link in `document`.
+pub fn from_document(document: &str, link: &str) -> String {
+    let mut parts: Vec<&str> = document.split('/').collect();
+    parts.pop();
+    for part in link.split('/') {
+        if part != ".." || parts.pop().is_none() {
+            parts.push(part);
+        }
+    }
+    parts.join("/")
 }
 
 #[cfg(test)]
@@ -84,7 +95,8 @@ mod tests {
 
     #[test]
     fn links_lead_somewhere() {
-        check_text("[f](../FORMAT.md)", &["there is no `../FORMAT.md`"]);
+        check_text("[f](../FORMAT.md)", &[]);
+        check_text("[f](../a.md) [g](../../FORMAT.md)", &["no `../a.md`", "no `../../FORMAT.md`"]);
         check_text("[f](FORMAT.md#top) [g](https://x.y/z) [h](#here)", &[]);
         check_text("[f](NEWS.txt)", &["there is no `NEWS.txt`"]);
     }

@@ -520,7 +520,7 @@ pub(crate) mod tests {
         object
     }
 
-    /// The table in the head, and the one in FORMAT.md.
+    /// The table in the head, and the one in docs/format.md.
     #[test]
     fn tables_are_the_constants() {
         let rest = [
@@ -533,7 +533,7 @@ pub(crate) mod tests {
         assert!(include_str!("header.rs").contains(&head), "{head}");
         let doc = rows.iter().map(|(at, len, name)| format!("| {at} | {len} | {name} |\n"));
         let doc: String = doc.collect();
-        assert!(include_str!("../../../../FORMAT.md").contains(&doc), "{doc}");
+        assert!(include_str!("../../../../docs/format.md").contains(&doc), "{doc}");
         let end = rows.iter().fold(0, |end, (at, len, name)| {
             assert_eq!(*at, end, "{name}");
             at + len

@@ -2,7 +2,7 @@
 //!
 //! An object is a plain [`Header`] and a body. The body, once unsealed, begins with a digest of the
 //! header's facts, so that nobody can put a body under another header. What the bodies hold: [`run`]
-//! and [`base`]. FORMAT.md has the tables, and a test holds it to the constants here.
+//! and [`base`]. docs/format.md has the tables, and a test holds it to the constants here.
 //!
 //! What may never happen here: input, output, a clock, chance; a panic on any bytes; memory whose
 //! size only the bytes decide; an object of an unknown version, kind or flag that is read all the same.

@@ -37,7 +37,7 @@ use text::PlanText;
 pub(crate) use text::some_of;
 
 /// Bytes to which leaves are filled. With values of some kilobytes this packs a database a good
-/// deal denser than pages of 4 KiB, and etcd boots on it no slower (see BENCHMARKS.md).
+/// deal denser than pages of 4 KiB, and etcd boots on it no slower (see docs/benchmarks.md).
 const LEAF_BYTES: usize = 16 << 10;
 /// How often a restore is planned whose restore point goes meanwhile.
 const TRIES: usize = 3;

@@ -1,52 +1,133 @@
 //! The pages of the documentation, their commands typed as they stand there.
 
+use crate::command::{self, only};
 use crate::others::Druid;
 use crate::sources::Source;
 use rekindle_archive::{Place, Store, StoreOptions};
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, Minio};
+use rekindle_testkit::{Version, poll_again};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use std::fs;
 use std::io::{Cursor, Write};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
-/// Types the commands of a page of the documentation, one after the other, with these words in the place of those.
-fn type_page(page: &str, directory: &Path, words: &[(&str, &str)], variables: &[(String, String)]) {
-    let page = format!("{}/../../docs/{page}.md", env!("CARGO_MANIFEST_DIR"));
-    let text = fs::read_to_string(page).unwrap();
+/// A Markdown file, by its path from the top of the checkout.
+fn read_page(path: &str) -> String {
+    fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+/// The lines of the code blocks in one language, after replacing the first of each pair of `words` with the second.
+fn code_lines(text: &str, language: &str, words: &[(&str, &str)]) -> Vec<String> {
+    let blocks = text.split("```").skip(1).step_by(2);
+    let blocks = blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    let replace =
+        |line: &str| words.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
+    blocks.flat_map(str::lines).map(replace).collect()
+}
+
+/// A shell that runs one line in `directory`, with the built binary in its `PATH`.
+fn shell(line: &str, directory: &Path) -> Command {
+    // Keep away from root's default spool.
+    let has_spool = ["restore", "status", "keys", "save", "drill", "capture", "archive import"]
+        .iter()
+        .any(|verb| line.starts_with(&format!("rekindle {verb} ")));
+    let line = format!("exec {line}{}", if has_spool { " --spool spool" } else { "" });
     let binary = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
-    let mut is_command = false;
-    let mut count = 0;
-    for line in text.lines() {
-        if line.starts_with("```") {
-            is_command = line == "```sh";
-            continue;
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-ec", &line]).current_dir(directory).env_clear().stdin(Stdio::null());
+    shell.env("PATH", format!("{}:/usr/bin:/bin", binary.display()));
+    shell
+}
+
+#[track_caller]
+fn assert_exit(code: i32, line: &str, output: &Output) {
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert_eq!(output.status.code(), Some(code), "{line}\n{stderr}{stdout}");
+}
+
+/// Runs one line and expects this exit code.
+#[track_caller]
+fn run(code: i32, line: &str, directory: &Path) {
+    assert_exit(code, line, &shell(line, directory).output().unwrap());
+}
+
+/// Runs the commands of a page in `docs`, in order.
+fn type_page(page: &str, directory: &Path, words: &[(&str, &str)], variables: &[(String, String)]) {
+    let lines = code_lines(&read_page(&format!("docs/{page}.md")), "sh", words);
+    assert!(lines.len() > 1, "a page has commands");
+    for mut line in lines {
+        if line.starts_with("rekindle restore ") {
+            line += " --yes --allow-live-peers";
         }
-        if !is_command {
-            continue;
+        let output = shell(&line, directory).envs(variables.iter().cloned()).output().unwrap();
+        // A converted configuration names the certificates of another host.
+        if !String::from_utf8_lossy(&output.stderr).contains("is good, but not for this host") {
+            assert_exit(0, &line, &output);
         }
-        let mut line = line.to_owned();
-        words.iter().for_each(|(from, to)| line = line.replace(from, to));
-        // Not where root keeps what is on its way, and with nobody to say yes.
-        line += match line.split(' ').nth(1) {
-            Some("restore") => " --spool spool --yes --allow-live-peers",
-            Some("status" | "keys" | "save" | "drill") => " --spool spool",
-            _ if line.contains("archive import") => " --spool spool",
-            _ => "",
-        };
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-ec", &line]).current_dir(directory).env_clear().stdin(Stdio::null());
-        shell.env("PATH", format!("{}:/usr/bin:/bin", binary.display()));
-        shell.envs(variables.iter().map(|(name, value)| (name, value)));
-        let output = shell.output().unwrap();
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        // Certificates of another host are not here.
-        let is_good = output.status.success() || told.contains("is good, but not for this host");
-        assert!(is_good, "{line}\n{told}{}", String::from_utf8_lossy(&output.stdout));
-        count += 1;
     }
-    assert!(count > 1, "a page has commands");
+}
+
+/// A page's `rekindle capture`, running as if in a second terminal. It is killed when dropped.
+struct Capture {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Capture {
+    fn start(line: &str, directory: &Path) -> Self {
+        let log = directory.join("capture.log");
+        let mut shell = shell(&format!("{line} --flush-interval 1s"), directory);
+        Self { process: shell.stderr(fs::File::create(&log).unwrap()).spawn().unwrap(), log }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    /// Writes a key, waits until the archive has it, and returns a time at which the key had that value.
+    fn back_up(&mut self, cluster: &Cluster, archive: &Path, value: &str) -> String {
+        let revision = cluster.etcdctl_json(["put", KEY, value])["header"]["revision"].as_i64();
+        let deadline = Instant::now() + Duration::from_secs(120);
+        loop {
+            let list = command::done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
+            let list: Value = serde_json::from_str(&list).unwrap();
+            let last = |name: &str, field: &str| {
+                list[name].as_array()?.iter().filter_map(|it| it[field].as_i64()).max()
+            };
+            if last("log", "last").max(last("restorePoints", "revision")) >= revision {
+                return format!("@{}", jiff::Timestamp::now());
+            }
+            assert_eq!(self.process.try_wait().unwrap(), None, "{}", self.log());
+            assert!(poll_again(deadline), "the archive lacks {revision:?}\n{}", self.log());
+        }
+    }
+
+    /// Presses Ctrl-C.
+    fn stop(mut self) {
+        kill_process(Pid::from_child(&self.process), Signal::INT).unwrap();
+        assert!(self.process.wait().unwrap().success(), "{}", self.log());
+    }
+}
+
+impl Drop for Capture {
+    fn drop(&mut self) {
+        // Both fail only if the process has exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// The key whose value the examples protect.
+const KEY: &str = "/app/config";
+
+/// The cluster's data directory, with the flags that name its one member: a test's etcd does not use the default ports.
+fn data_dir_and_identity(cluster: &Cluster) -> String {
+    let site = only(cluster.sites());
+    format!("{} {}", site.data_dir().display(), command::identity(cluster.sites(), site).join(" "))
 }
 
 /// Puts the files of a directory into a bucket.
@@ -149,12 +230,10 @@ fn the_pages_for_users_of_openshift_alauda_and_talos() {
         ("/cpaas", cpaas.to_str().unwrap()),
         ("old.yaml", &alauda),
         ("/srv/archive", "alauda.archive"),
-        ("one.txt", "three.txt"),
-        ("other.txt", "four.txt"),
+        ("key.txt", "alauda.txt"),
     ];
     type_page("from/alauda", directory.path(), &words, &[]);
-    let words =
-        [("/srv/archive", "talos.archive"), ("one.txt", "five.txt"), ("other.txt", "six.txt")];
+    let words = [("/srv/archive", "talos.archive"), ("key.txt", "talos.txt")];
     type_page("from/talos", directory.path(), &words, &[]);
     assert!(path("restored.snapshot").exists());
 }
@@ -162,14 +241,56 @@ fn the_pages_for_users_of_openshift_alauda_and_talos() {
 #[test]
 fn the_page_to_start_with() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
-    cluster.etcdctl(["put", "a", "1"]);
+    cluster.etcdctl(["put", KEY, "first"]);
     let directory = tempfile::tempdir().unwrap();
-    let here = directory.path().to_str().unwrap();
+    let (here, member) = (directory.path(), data_dir_and_identity(&cluster));
     let words = [
-        ("/backup", here),
-        ("/var/lib/etcd", "data"),
+        ("/backup", here.to_str().unwrap()),
+        ("/etc/rekindle", here.to_str().unwrap()),
+        ("/var/lib/etcd", &member),
         ("https://10.0.0.1:2379", cluster.member(0).client_url()),
     ];
-    type_page("start", directory.path(), &words, &[]);
-    assert!(!directory.path().join("data").exists(), "it was a plan");
+    let page = read_page("docs/start.md");
+    fs::write(here.join("config.yaml"), code_lines(&page, "yaml", &words).join("\n")).unwrap();
+    let (mut capture, mut a_minute_ago) = (None, String::new());
+    for line in code_lines(&page, "sh", &words) {
+        if line.starts_with("rekindle capture ") {
+            let capture = capture.insert(Capture::start(&line, here));
+            a_minute_ago = capture.back_up(&cluster, &here.join("etcd"), "second");
+        } else {
+            // The page says that a dry run exits with 4 while etcd is running.
+            let code = if line.contains("--dry-run") { 4 } else { 0 };
+            run(code, &line.replace("@1m", &a_minute_ago), here);
+        }
+    }
+    capture.expect("the page starts a continuous backup").stop();
+    assert_eq!(cluster.etcdctl(["get", KEY, "--print-value-only"]).trim(), "second");
+}
+
+#[test]
+fn the_readme_restores_a_deleted_key() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let directory = tempfile::tempdir().unwrap();
+    let (here, member) = (directory.path(), data_dir_and_identity(&cluster));
+    let words = [
+        ("/backup", here.to_str().unwrap()),
+        ("/var/lib/etcd", &member),
+        ("http://127.0.0.1:2379", cluster.member(0).client_url()),
+    ];
+    let readme = read_page("README.md");
+    let example = readme.split("\n## ").find(|section| section.starts_with("Point-in-time"));
+    let [init, capture, restore] = code_lines(example.unwrap(), "sh", &words).try_into().unwrap();
+
+    run(0, &init, here);
+    let mut capture = Capture::start(&capture, here);
+    capture.back_up(&cluster, &here.join("etcd"), "outdated");
+    let before_the_mistake = capture.back_up(&cluster, &here.join("etcd"), "wanted");
+    cluster.etcdctl(["del", KEY]);
+    capture.stop();
+    cluster.member(0).stop();
+    run(0, &(restore.replace("@1m", &before_the_mistake) + " --yes"), here);
+
+    cluster.member(0).start();
+    assert_eq!(cluster.etcdctl(["get", KEY, "--print-value-only"]).trim(), "wanted");
+    cluster.etcdctl(["put", KEY, "writable"]);
 }
