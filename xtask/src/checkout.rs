@@ -134,6 +134,10 @@ pub fn missing(command: &Command) -> String {
             format!("cannot run `{program}`: install Go 1.26 or newer (https://go.dev/dl)")
         }
         "npm" => "cannot run `npm`: install Node.js 20 or newer (https://nodejs.org)".to_owned(),
+        "micromamba" => {
+            "cannot run `micromamba`, which gets packages from conda-forge: install it and put it in PATH"
+                .to_owned()
+        }
         "git" => "cannot run `git`: install it, and run this in a git checkout".to_owned(),
         _ => format!("cannot run `{program}`"),
     }

@@ -23,6 +23,7 @@ mod quickstart;
 mod recovery_times;
 mod runbooks;
 mod soak;
+mod stores;
 mod systemd;
 mod test;
 mod tidy;
@@ -46,6 +47,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     quickstart::COMMAND,
     test::COMMAND,
+    stores::COMMAND,
     bench::COMMAND,
     soak::COMMAND,
     fuzz::COMMAND,

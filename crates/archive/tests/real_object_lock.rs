@@ -9,8 +9,8 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector, HttpRequestBody, ReqwestConnector};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Level, Place, Policy, PruneRequest, Retention, RetentionMode, Store, StoreOptions,
-    Transfer, VerifyProgress, VerifyRequest, plan_prune,
+    Archive, Level, Place, Policy, Probe, PruneRequest, Retention, RetentionMode, Store,
+    StoreOptions, Transfer, VerifyProgress, VerifyRequest, Wanted, plan_prune,
 };
 use rekindle_testkit::stores::{Bucket, Minio};
 use std::path::Path;
@@ -95,6 +95,17 @@ fn locks(s3: &S3, archive: &Archive) -> Vec<(String, String, i64)> {
     found.into_iter().map(|it| lock(it.name)).collect()
 }
 
+/// The probe tests object lock, and its own object is locked for minutes only.
+fn check_probe(s3: &S3, store: &Store) {
+    let probe = Probe::run_with_snapshots(store, "x").unwrap();
+    assert!(probe.is_good(), "{probe:?}");
+    assert!(probe.findings.iter().any(|finding| finding.wanted == Wanted::ObjectLock));
+    store.create("probe/y.lock-probe", Vec::new()).unwrap();
+    let (_, until) = s3.lock_of("locked/backups/probe/y.lock-probe").unwrap();
+    assert_eq!(jiff::Timestamp::now().duration_until(until).as_hours(), 0);
+    store.remove("probe/y.lock-probe").unwrap();
+}
+
 #[test]
 fn what_is_saved_is_locked_with_all_that_it_shares() {
     let minio = Minio::start();
@@ -103,6 +114,7 @@ fn what_is_saved_is_locked_with_all_that_it_shares() {
     assert_eq!(made.0, 200);
     let compliance = RetentionMode::Compliance;
     let store = open(&s3.bucket, Some((compliance, DAY)));
+    check_probe(&s3, &store);
     let archive = Archive::init_unencrypted(store, Moment(0)).unwrap();
     assert_eq!(s3.lock_of("locked/backups/archive.json").unwrap().0, "COMPLIANCE");
     let (mut keyspace, spool) = (Keyspace::new(), a_spool());

@@ -4,7 +4,7 @@ mod store_check;
 
 use rekindle_archive::{Place, Store, StoreFaultKind, StoreOptions};
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::stores::{Azurite, Bucket, FakeGcs, Minio};
+use rekindle_testkit::stores::{Azurite, Bucket, FakeGcs, Minio, S3Server};
 use std::time::Instant;
 use store_check::check;
 
@@ -29,6 +29,7 @@ fn check_all(bucket: &Bucket) {
     for fault in [
         missing.read("archive.json", 100).unwrap_err(),
         missing.list("a").unwrap_err(),
+        missing.modified("a").unwrap_err(),
         missing.create("a", b"object".to_vec()).unwrap_err(),
     ] {
         assert_eq!(fault.kind, StoreFaultKind::NoBucket, "{fault}");
@@ -41,13 +42,45 @@ fn minio() {
     let bucket = minio.bucket("bucket");
     check_all(&bucket);
     assert_eq!(minio.unfinished_uploads(), 0);
-    let fault = |bucket: &Bucket| open(bucket, "").read("a", 100).unwrap_err();
+    let fault = |bucket: &Bucket| open(bucket, "").modified("a").unwrap_err();
     let wrong = fault(&bucket.clone().with("AWS_SECRET_ACCESS_KEY", "canary-wrong"));
     assert_eq!(wrong.kind, StoreFaultKind::Credentials, "{wrong}");
     let unknown = fault(&bucket.clone().with("AWS_ACCESS_KEY_ID", "canary-unknown"));
     assert_eq!(unknown.kind, StoreFaultKind::Credentials, "{unknown}");
     let expired = fault(&bucket.clone().with("AWS_SESSION_TOKEN", "canary-token"));
     assert_eq!(expired.kind, StoreFaultKind::Credentials, "{expired}");
+}
+
+/// `cargo xtask stores` runs this against SeaweedFS and Ceph.
+#[test]
+fn standard_s3() {
+    let server = S3Server::start();
+    let bucket = server.bucket("bucket");
+    check_all(&bucket);
+    for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
+        let store = open(&bucket.clone().with(variable, "canary-wrong"), "");
+        for fault in [store.read("a", 100).unwrap_err(), store.modified("a").unwrap_err()] {
+            assert_eq!(fault.kind, StoreFaultKind::Credentials, "{fault}");
+        }
+    }
+}
+
+#[test]
+fn a_failed_head_request_is_classified_like_a_get() {
+    let server = S3Server::minio();
+    let store = open(&server.bucket("bucket"), "");
+    for (status, code, kind) in [
+        (400, "ExpiredToken", StoreFaultKind::Expired),
+        (400, "AuthorizationHeaderMalformed", StoreFaultKind::Region),
+        (403, "RequestTimeTooSkewed", StoreFaultKind::ClockSkew),
+        (403, "AccessDenied", StoreFaultKind::Denied),
+        (404, "NoSuchBucket", StoreFaultKind::NoBucket),
+        // A 404 from a web server that is not a store must never mean "no such object".
+        (404, "", StoreFaultKind::NoStore),
+    ] {
+        server.proxy().reject(move |_| Some((status, code)));
+        assert_eq!(store.modified("a").unwrap_err().kind, kind, "{status} {code}");
+    }
 }
 
 #[test]

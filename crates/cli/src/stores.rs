@@ -7,7 +7,7 @@ use crate::credentials;
 use crate::failure::Failure;
 use crate::time::parse_duration;
 pub(crate) use rekindle_agent::config::parse_bytes;
-use rekindle_archive::{Place, Retention, RetentionMode, Store, StoreOptions};
+use rekindle_archive::{Place, Provider, Retention, RetentionMode, Store, StoreOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -73,6 +73,7 @@ impl StoreArgs {
             let what = format!("{named} and --storage-provider name two places");
             return Err(Failure::usage(what).remedy("leave one of them out"));
         }
+        named.map(Place::check_not_mistyped).transpose()?;
         let parts = [self.store_prefix.as_deref(), named].into_iter().flatten();
         let parts = parts.map(|part| part.trim_matches('/')).filter(|part| !part.is_empty());
         Ok(parts.fold(
@@ -158,8 +159,9 @@ impl StoreArgs {
     /// How the other place is reached. Only what is written into is locked.
     pub(crate) fn other(&self, other: &OtherStoreArgs) -> Self {
         let OtherStoreArgs { other_endpoint_url, other_region, other_store_ca } = other;
+        let inherited = self.endpoint_url.clone().filter(|_| !other_has_endpoint_variable());
         Self {
-            endpoint_url: other_endpoint_url.clone().or_else(|| self.endpoint_url.clone()),
+            endpoint_url: other_endpoint_url.clone().or(inherited),
             region: other_region.clone().or_else(|| self.region.clone()),
             store_ca: other_store_ca.clone().or_else(|| self.store_ca.clone()),
             role: Role::Other,
@@ -250,6 +252,12 @@ pub(crate) fn variables() -> BTreeMap<String, String> {
 
 /// What the names of variables for the other place begin with.
 const OTHER: &str = "REKINDLE_OTHER_";
+
+/// Whether the environment gives the other place an endpoint of its own.
+fn other_has_endpoint_variable() -> bool {
+    let mut names = Provider::ALL.into_iter().flat_map(Provider::endpoint_variables);
+    names.any(|name| std::env::var_os(format!("{OTHER}{name}")).is_some_and(|url| !url.is_empty()))
+}
 
 /// The variables for the other place: any of a provider's takes the place of all of that provider's.
 fn of_the_other(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {

@@ -1,5 +1,5 @@
-//! How each tool is had: from a pinned Go module, from Debian's packages, from pinned npm packages, or
-//! with `cargo install`.
+//! How each tool is had: from a pinned Go module, from Debian's packages, from pinned npm packages, from
+//! conda-forge, or with `cargo install`.
 
 use std::fs;
 use std::path::Path;
@@ -28,6 +28,10 @@ enum Source {
     Go(&'static [&'static str]),
     /// Debian's packages, each with its binary in /usr/bin; then the Go module, where that fails.
     Debian { packages: &'static [&'static str], series: &'static str, go: &'static [&'static str] },
+    /// Debian's packages, unpacked as a whole tree together with the libraries that this machine lacks.
+    DebianTree { packages: &'static [&'static str], series: &'static str },
+    /// The conda-forge package of the same name, whose binaries are statically linked.
+    Conda,
     /// The npm packages that `tools/npm/NAME` locks, and where among them the binaries are. All of
     /// them are kept: the binaries need the rest.
     Npm(&'static str),
@@ -87,6 +91,22 @@ const RECIPES: &[Recipe] = &[
         binaries: &["azurite-blob"],
         for_tests: true,
         source: Source::Npm(NPM_BIN),
+    },
+    Recipe { name: "seaweedfs", binaries: &["weed"], for_tests: false, source: Source::Conda },
+    Recipe {
+        name: "ceph",
+        binaries: &[
+            "usr/bin/ceph-mon",
+            "usr/bin/ceph-osd",
+            "usr/bin/monmaptool",
+            "usr/bin/radosgw",
+            "usr/bin/radosgw-admin",
+        ],
+        for_tests: false,
+        source: Source::DebianTree {
+            packages: &["ceph-base", "ceph-common", "ceph-mon", "ceph-osd", "librados2", "radosgw"],
+            series: "16.2.*",
+        },
     },
     Recipe {
         name: "axe-core",
@@ -192,6 +212,13 @@ impl Recipe {
                 say(&format!("cannot be had ({error:#}); the Go module instead:"));
                 self.build_go(go, pin, place, say)
             }
+            Source::DebianTree { packages, series } => {
+                say("Debian packages");
+                download_pinned(packages, series, pin, place, say)?;
+                download_missing_libraries(packages, place)?;
+                unpack_downloads(place, &place.binaries)
+            }
+            Source::Conda => self.install_conda(pin, place, say),
             Source::Npm(binaries) => self.install_npm(binaries, place, say),
             Source::Pip => self.install_pip(place, say),
             Source::Cargo => self.install_crate(pin, place, say),
@@ -228,21 +255,30 @@ impl Recipe {
         place: &Place,
         say: &mut dyn FnMut(&str),
     ) -> Result<()> {
-        if download(packages, &pin.version, place).is_err() {
-            // A fresh machine has no package lists; only root may fetch them.
-            let _ = checkout::run_quietly(Command::new("apt-get").args(["update", "--quiet"]));
-            if download(packages, &pin.version, place).is_err() {
-                download(packages, series, place)?;
-                say(&format!("(Debian no longer has {}, took its newest {series})", pin.version));
-            }
-        }
+        download_pinned(packages, series, pin, place, say)?;
         let unpacked = place.scratch.join("unpacked");
-        for deb in files_ending(&place.scratch, ".deb")? {
-            checkout::run_quietly(Command::new("dpkg-deb").arg("-x").arg(deb).arg(&unpacked))?;
-        }
+        unpack_downloads(place, &unpacked)?;
         for binary in self.binaries {
             fs::copy(unpacked.join("usr/bin").join(binary), place.binaries.join(binary))
                 .with_context(|| format!("Debian's packages have no /usr/bin/{binary}"))?;
+        }
+        Ok(())
+    }
+
+    fn install_conda(&self, pin: &Pin, place: &Place, say: &mut dyn FnMut(&str)) -> Result<()> {
+        say("micromamba create");
+        let prefix = place.scratch.join("environment");
+        let mut micromamba = Command::new("micromamba");
+        micromamba
+            .args(["create", "--yes", "--quiet", "--no-deps", "--override-channels"])
+            .args(["--channel", "conda-forge", &format!("{}=={}", self.name, pin.version)])
+            .arg("--prefix")
+            .arg(&prefix)
+            .env("MAMBA_ROOT_PREFIX", place.scratch.join("mamba"));
+        checkout::run_quietly(&mut micromamba)?;
+        for binary in self.binaries {
+            fs::copy(prefix.join("bin").join(binary), place.binaries.join(binary))
+                .with_context(|| format!("the conda-forge package has no bin/{binary}"))?;
         }
         Ok(())
     }
@@ -293,6 +329,53 @@ impl Recipe {
         }
         Ok(())
     }
+}
+
+/// Downloads the pinned version of the packages, or the newest of `series` if Debian has replaced it.
+fn download_pinned(
+    packages: &[&str],
+    series: &str,
+    pin: &Pin,
+    place: &Place,
+    say: &mut dyn FnMut(&str),
+) -> Result<()> {
+    if download(packages, &pin.version, place).is_err() {
+        // A fresh machine has no package lists; only root may fetch them.
+        let _ = checkout::run_quietly(Command::new("apt-get").args(["update", "--quiet"]));
+        if download(packages, &pin.version, place).is_err() {
+            download(packages, series, place)?;
+            say(&format!("(Debian no longer has {}, took its newest {series})", pin.version));
+        }
+    }
+    Ok(())
+}
+
+/// Downloads the libraries that the packages depend on and that are not installed.
+fn download_missing_libraries(packages: &[&str], place: &Place) -> Result<()> {
+    let mut apt = Command::new("apt-get");
+    apt.args(["install", "--simulate", "--no-install-recommends"]).args(packages);
+    let plan = String::from_utf8(checkout::run_quietly(&mut apt)?.stdout)?;
+    // A new package reads `Inst NAME (VERSION ...)`, an upgrade `Inst NAME [OLD] (VERSION ...)`.
+    let libraries: Vec<&str> = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '))
+        .filter(|(name, rest)| name.starts_with("lib") && rest.starts_with('('))
+        .map(|(name, _)| name)
+        .filter(|name| !packages.contains(name))
+        .collect();
+    if !libraries.is_empty() {
+        let mut apt = Command::new("apt-get");
+        apt.args(["download", "--quiet"]).args(libraries).current_dir(&place.scratch);
+        checkout::run_quietly(&mut apt)?;
+    }
+    Ok(())
+}
+
+fn unpack_downloads(place: &Place, into: &Path) -> Result<()> {
+    for deb in files_ending(&place.scratch, ".deb")? {
+        checkout::run_quietly(Command::new("dpkg-deb").arg("-x").arg(deb).arg(into))?;
+    }
+    Ok(())
 }
 
 /// Only fetches: installing the packages would start a server.

@@ -87,6 +87,14 @@ pub(super) fn fault(
     StoreFault { doing, object, kind, cause }
 }
 
+/// Whether the store rejected a request for good, with a status but without an error code.
+pub(super) fn lacks_error_code(error: &object_store::Error) -> bool {
+    layers(error).iter().any(|layer| match layer.downcast_ref() {
+        Some(HttpFault::Answer(answer)) => answer.code.is_empty() && !answer.may_pass(),
+        _ => false,
+    })
+}
+
 /// An error and what is within it. What an `io::Error` was made of is not among its sources.
 fn layers<'a>(error: &'a (dyn StdError + 'static)) -> Vec<&'a (dyn StdError + 'static)> {
     let (mut layers, mut next) = (Vec::new(), Some(error));
@@ -161,7 +169,12 @@ fn answer_kind(answer: &Answer) -> StoreFaultKind {
         "SlowDown" | "ServerBusy" | "TooManyRequests" | "RequestLimitExceeded" => {
             return K::Throttled;
         }
-        "XMinioStorageFull" | "QuotaExceeded" | "InsufficientAccountCapacity" => return K::Full,
+        "QuotaExceeded" | "InsufficientAccountCapacity" => return K::Full,
+        "RequestTimeout" | "ConditionalRequestConflict" | "OperationAborted" => {
+            return K::Unavailable;
+        }
+        // These come with status 409 or 412, but do not mean that the name is taken.
+        "BlobArchived" | "BlobBeingRehydrated" | "InvalidBucketState" => return K::Failed,
         _ => {}
     }
     match answer.status {
@@ -169,10 +182,11 @@ fn answer_kind(answer: &Answer) -> StoreFaultKind {
         400 if answer.message.contains("HTTP request to an HTTPS server") => K::Tls,
         401 => K::Credentials,
         403 => K::Denied,
-        // Only a store that says so has nothing there: any web server answers this.
-        404 | 405 => K::NoStore,
+        // Any web server answers this. A store adds a code, except to a HEAD, which `head` repeats as a GET.
+        404 | 405 if answer.code.is_empty() => K::NoStore,
         409 | 412 | 304 => K::Exists,
         429 => K::Throttled,
+        507 => K::Full,
         408 | 500..=599 if answer.status != 501 => K::Unavailable,
         _ => K::Failed,
     }
@@ -217,6 +231,11 @@ mod tests {
         };
         check(404, "NoSuchKey", "", K::NotFound);
         check(404, "", "", K::NoStore);
+        check(404, "NoSuchUpload", "", K::Failed);
+        check(400, "RequestTimeout", "", K::Unavailable);
+        check(409, "ConditionalRequestConflict", "", K::Unavailable);
+        check(409, "BlobArchived", "", K::Failed);
+        check(507, "", "", K::Full);
         check(404, "NoSuchBucket", "", K::NoBucket);
         check(404, "ContainerNotFound", "", K::NoBucket);
         check(403, "AccessDenied", "", K::Denied);

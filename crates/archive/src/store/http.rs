@@ -115,7 +115,8 @@ impl Answer {
         let text = String::from_utf8_lossy(body);
         let (code, message) = xml(&text).or_else(|| json(&text)).unwrap_or_default();
         let code = match code.is_empty() {
-            true => header("x-ms-error-code").or_else(|| header("x-minio-error-code")),
+            // Azure documents this header. S3 and Google Cloud Storage give the code in the body only.
+            true => header("x-ms-error-code"),
             false => Some(code),
         };
         let message =
@@ -131,9 +132,10 @@ impl Answer {
         }
     }
 
-    fn may_pass(&self) -> bool {
+    pub(super) fn may_pass(&self) -> bool {
         let conflict = ["ConditionalRequestConflict", "OperationAborted"];
         match self.status {
+            400 => self.code == "RequestTimeout",
             408 | 429 => true,
             409 => conflict.contains(&self.code.as_str()),
             status => status >= 500 && status != 501 && status != 507,
@@ -474,5 +476,6 @@ mod tests {
             check(status, "", false);
         }
         check(409, "ConditionalRequestConflict", true);
+        check(400, "RequestTimeout", true);
     }
 }

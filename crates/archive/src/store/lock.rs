@@ -50,7 +50,18 @@ pub struct Retention {
     pub period: Duration,
 }
 
+/// The longest lock on the probe's own object. It exceeds the 15 minutes of clock skew that S3 tolerates.
+const PROBE_PERIOD: Duration = Duration::from_secs(20 * 60);
+
 impl Retention {
+    /// The retention of the object at this path or URL.
+    fn of_object(self, path: &str) -> Self {
+        match path.ends_with(probe::LOCKED_SUFFIX) {
+            true => Self { period: self.period.min(PROBE_PERIOD), ..self },
+            false => self,
+        }
+    }
+
     /// Until when, as S3 writes times.
     fn until(&self) -> String {
         let period = SignedDuration::try_from(self.period).unwrap_or(SignedDuration::MAX);
@@ -92,10 +103,11 @@ impl Locking {
     }
 
     async fn lock(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let until = self.retention.of_object(request.uri().path()).until();
         let headers = request.headers_mut();
         for (name, value) in [
             ("x-amz-object-lock-mode", self.retention.mode.to_string()),
-            ("x-amz-object-lock-retain-until-date", self.retention.until()),
+            ("x-amz-object-lock-retain-until-date", until),
         ] {
             let value = HeaderValue::try_from(value);
             headers.insert(
@@ -111,7 +123,7 @@ impl Locking {
     /// Locks an object until later.
     async fn extend(&self, url: &str) -> Result<(), HttpError> {
         let Retention { mode, .. } = self.retention;
-        let until = self.retention.until();
+        let until = self.retention.of_object(url).until();
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
              <RetainUntilDate>{until}</RetainUntilDate></Retention>"
@@ -147,7 +159,7 @@ fn creates(request: &HttpRequest, prefix: &str) -> bool {
             prefix => above.ends_with(&format!("/{prefix}")),
         })
     });
-    creates && !comes_and_goes
+    creates && (!comes_and_goes || request.uri().path().ends_with(probe::LOCKED_SUFFIX))
 }
 
 impl HttpConnector for Locking {

@@ -2,8 +2,10 @@
 //!
 //! What may never happen here: a secret in a message; an object that is seen before it is whole.
 
+mod endpoint;
 mod fault;
 mod folders;
+mod head;
 mod http;
 mod lock;
 mod open;
@@ -13,6 +15,7 @@ mod probe;
 mod reader;
 mod root;
 mod staged;
+mod typo;
 mod unverified;
 mod upload;
 
@@ -83,6 +86,8 @@ struct Objects {
     secrets: Arc<[String]>,
     /// Where what is created is locked.
     lock: Option<lock::Lock>,
+    /// The whole bucket, without the prefix, if it is reached through a custom endpoint.
+    bucket_at_endpoint: Option<Arc<dyn ObjectStore>>,
     /// The directory that it is.
     root: Option<root::Root>,
     /// Memory of objects that were read.
@@ -163,7 +168,15 @@ impl Store {
             cause: error.to_string(),
         })?;
         let (store, place, secrets) = (objects, place.into(), secrets.into());
-        let objects = Objects { store, place, secrets, lock, root: None, spare: Spare::default() };
+        let objects = Objects {
+            store,
+            place,
+            secrets,
+            lock,
+            bucket_at_endpoint: None,
+            root: None,
+            spare: Spare::default(),
+        };
         Ok(Self { objects, runtime })
     }
 
@@ -287,7 +300,7 @@ impl Store {
         let listed =
             listed.map_ok(|found| Listed { name: found.location.to_string(), bytes: found.size });
         let listed: Result<Vec<_>, _> = self.runtime.block_on(listed.try_collect());
-        let mut listed = listed.map_err(|error| self.objects.fault("listing", folder, &error))?;
+        let mut listed = listed.map_err(|error| self.objects.listing_fault(folder, &error))?;
         listed.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(listed)
     }
@@ -297,9 +310,7 @@ impl Store {
     /// # Errors
     /// [`StoreFault`].
     pub fn modified(&self, name: &str) -> Result<Moment, StoreFault> {
-        let path = Path::from(name);
-        let head = self.runtime.block_on(self.objects.store.head(&path));
-        let head = head.map_err(|error| self.objects.fault("looking at", name, &error))?;
+        let head = self.runtime.block_on(self.objects.head(name))?;
         Ok(Moment(head.last_modified.timestamp_millis()))
     }
 
@@ -321,7 +332,7 @@ impl Store {
         match self.runtime.block_on(others.next()) {
             None => Ok(true),
             Some(Ok(_)) => Ok(false),
-            Some(Err(error)) => Err(self.objects.fault("listing", "", &error)),
+            Some(Err(error)) => Err(self.objects.listing_fault("", &error)),
         }
     }
 

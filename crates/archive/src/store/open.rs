@@ -1,5 +1,6 @@
 //! Stores as they are asked for: a place, and how it is reached.
 
+use super::endpoint::Endpoint;
 use super::fault::fault;
 use super::http::{Connector, Trust};
 use super::lock::{Lock, Locking};
@@ -58,11 +59,8 @@ impl fmt::Debug for StoreOptions {
     }
 }
 
-/// Of an endpoint that is no URL.
-const NO_SCHEME: &str = "the endpoint begins neither with https:// nor with http://, as in --endpoint-url https://HOST:PORT";
-
 impl StoreOptions {
-    fn variable(&self, name: &str) -> Option<&str> {
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
@@ -110,7 +108,9 @@ impl Store {
         let connector = Connector::new(trust, options.bandwidth.map(Pace::new));
         let connector =
             connector.map_err(|cause| settings(&format!("the authorities to trust: {cause}")))?;
-        let endpoint = options.endpoint(provider).map_err(settings)?;
+        let endpoint = Endpoint::resolve(options, provider, bucket);
+        let endpoint = endpoint.map_err(|cause| settings(&cause))?;
+        let has_endpoint = endpoint.is_some();
         if options.retention.is_some() && provider != Provider::S3 {
             return Err(settings("objects are locked in S3 buckets only"));
         }
@@ -125,45 +125,14 @@ impl Store {
             let cause = fault("", String::new(), &error).cause;
             settings(&super::without(&secrets, &cause))
         })?;
+        let bucket_at_endpoint = has_endpoint.then(|| Arc::clone(&objects));
         let objects: Arc<dyn ObjectStore> = match prefix.as_str() {
             "" => objects,
             prefix => Arc::new(PrefixStore::new(objects, prefix)),
         };
-        Self::new(objects, shown, secrets, lock)
-    }
-}
-
-impl StoreOptions {
-    /// Where the store is: the flag goes before the environment.
-    fn endpoint(&self, provider: Provider) -> Result<Option<String>, &'static str> {
-        let names: &[&str] = match provider {
-            Provider::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
-            Provider::Gcs => &["STORAGE_EMULATOR_HOST", "GOOGLE_STORAGE_API_ENDPOINT"],
-            Provider::Azure => &["AZURE_STORAGE_ENDPOINT", "AZURE_STORAGE_API_ENDPOINT"],
-        };
-        let from_environment = || names.iter().find_map(|name| self.variable(name));
-        let Some(url) = self.endpoint_url.as_deref().or_else(from_environment) else {
-            return Ok(None);
-        };
-        let url = match url.contains("://") {
-            true => url.to_owned(),
-            // As Google's own libraries read it.
-            false if provider == Provider::Gcs => format!("http://{url}"),
-            false => return Err(NO_SCHEME),
-        };
-        let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        if !["http", "https"].contains(&scheme) {
-            return Err(NO_SCHEME);
-        }
-        if rest.contains(['@', '?', '#']) {
-            return Err(
-                "the endpoint holds a user or parameters, which belong into the environment",
-            );
-        }
-        if reqwest::Url::parse(&url).is_err() {
-            return Err("the endpoint is no URL");
-        }
-        Ok(Some(url.trim_end_matches('/').to_owned()))
+        let mut store = Self::new(objects, shown, secrets, lock)?;
+        store.objects.bucket_at_endpoint = bucket_at_endpoint;
+        Ok(store)
     }
 }
 
@@ -171,7 +140,7 @@ impl StoreOptions {
 struct Opening<'a> {
     bucket: &'a str,
     prefix: &'a str,
-    endpoint: Option<String>,
+    endpoint: Option<Endpoint>,
     options: &'a StoreOptions,
     connector: Connector,
 }
@@ -182,20 +151,23 @@ impl Opening<'_> {
     fn s3(self) -> object_store::Result<(Arc<dyn ObjectStore>, Option<Lock>)> {
         let mut builder = AmazonS3Builder::new();
         for (name, value) in self.variables("AWS_") {
-            if let Ok(key) = name.parse::<AmazonS3ConfigKey>() {
-                builder = builder.with_config(key, value);
+            match name.parse() {
+                Ok(AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint) | Err(_) => {}
+                Ok(key) => builder = builder.with_config(key, value),
             }
         }
         if let Some(region) = &self.options.region {
             builder = builder.with_region(region);
         }
-        // A certificate for all buckets of a host has no name for one with dots.
-        let at_amazon = self.endpoint.is_none() && !self.bucket.contains('.');
-        let virtual_host = self.options.virtual_host_style || at_amazon;
-        if let Some(endpoint) = &self.endpoint {
+        let virtual_host = match &self.endpoint {
+            Some(endpoint) => endpoint.virtual_host,
+            // A certificate for all buckets of a host has no name for one with dots.
+            None => self.options.virtual_host_style || !self.bucket.contains('.'),
+        };
+        if let Some(Endpoint { url, .. }) = &self.endpoint {
             let endpoint = match virtual_host {
-                true => endpoint.replacen("://", &format!("://{}.", self.bucket), 1),
-                false => endpoint.clone(),
+                true => url.replacen("://", &format!("://{}.", self.bucket), 1),
+                false => url.clone(),
             };
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
@@ -229,16 +201,14 @@ impl Opening<'_> {
     fn gcs(self) -> Built {
         let mut builder = GoogleCloudStorageBuilder::new();
         for (name, value) in self.variables("GOOGLE_") {
-            if let Ok(key) = name.parse::<GoogleConfigKey>() {
-                builder = builder.with_config(key, value);
+            match name.parse() {
+                Ok(GoogleConfigKey::BaseUrl) | Err(_) => {}
+                Ok(key) => builder = builder.with_config(key, value),
             }
         }
-        let named = ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"];
-        let has_credentials = named.iter().any(|name| self.options.variable(name).is_some())
-            || self.options.variable("GOOGLE_SERVICE_ACCOUNT_KEY").is_some();
         if let Some(endpoint) = &self.endpoint {
-            builder = builder.with_config(GoogleConfigKey::BaseUrl, endpoint);
-            if !has_credentials {
+            builder = builder.with_config(GoogleConfigKey::BaseUrl, &endpoint.url);
+            if endpoint.anonymous {
                 // An emulator wants none, and none must be looked for.
                 builder = builder.with_bearer_token("none");
             }
@@ -260,12 +230,15 @@ impl Opening<'_> {
                 "azure_storage_key" => Ok(AzureConfigKey::AccessKey),
                 name => name.parse(),
             };
-            if let Ok(key) = key {
-                builder = builder.with_config(key, value);
+            match key {
+                Ok(AzureConfigKey::Endpoint) | Err(_) => {}
+                // The emulator's fixed address would replace the endpoint.
+                Ok(AzureConfigKey::UseEmulator) if self.endpoint.is_some() => {}
+                Ok(key) => builder = builder.with_config(key, value),
             }
         }
         if let Some(endpoint) = &self.endpoint {
-            builder = builder.with_endpoint(endpoint.clone());
+            builder = builder.with_endpoint(endpoint.url.clone());
         }
         let store = builder
             .with_container_name(self.bucket)
@@ -302,25 +275,6 @@ mod tests {
     fn options(variables: &[(&str, &str)]) -> StoreOptions {
         let variables = variables.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
         StoreOptions { variables: variables.collect(), ..StoreOptions::default() }
-    }
-
-    #[test]
-    fn the_flag_goes_before_the_environment() {
-        let both = [("AWS_ENDPOINT_URL", "http://a:1"), ("AWS_ENDPOINT_URL_S3", "https://b/")];
-        let endpoint = |options: &StoreOptions| options.endpoint(Provider::S3).unwrap();
-        assert_eq!(endpoint(&options(&both[..1])).unwrap(), "http://a:1");
-        assert_eq!(endpoint(&options(&both)).unwrap(), "https://b");
-        let endpoint_url = Some("http://c".to_owned());
-        assert_eq!(endpoint(&StoreOptions { endpoint_url, ..options(&both) }).unwrap(), "http://c");
-        assert_eq!(endpoint(&options(&[])), None);
-        let google = options(&[("STORAGE_EMULATOR_HOST", "127.0.0.1:9")]);
-        assert_eq!(google.endpoint(Provider::Gcs).unwrap().unwrap(), "http://127.0.0.1:9");
-        for bad in ["a:1", "ftp://a", "https://user:secret@a", "https://a?x=secret", "https://["] {
-            let endpoint_url = Some(bad.to_owned());
-            let options = StoreOptions { endpoint_url, ..options(&[]) };
-            let fault = options.endpoint(Provider::S3).unwrap_err();
-            assert!(!fault.contains("secret"), "{fault}");
-        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! What a store is called by: a path, or a URL.
 
+use super::typo::mistyped_url;
 use super::{StoreFault, StoreFaultKind};
 use object_store::path::Path as ObjectPath;
 use std::fmt;
@@ -33,7 +34,8 @@ pub enum Provider {
 }
 
 impl Provider {
-    const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Azure];
+    /// Every provider.
+    pub const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Azure];
 
     /// What a URL begins with.
     #[must_use]
@@ -54,11 +56,15 @@ impl Place {
     pub fn parse(text: &str) -> Result<Self, StoreFault> {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let Some((scheme, rest)) = path.split_once("://") else {
+            Self::check_not_mistyped(path)?;
             return match path.is_empty() {
                 true => Err(no_place("\"\"", "it is empty")),
                 false => Ok(Self::Directory(Path::new(path).to_owned())),
             };
         };
+        if path.len() < text.len() {
+            return Err(no_place("file://…", "invalid URL: it has two schemes"));
+        }
         let Some(provider) = Provider::ALL.into_iter().find(|known| known.scheme() == scheme)
         else {
             let shown = format!("{scheme}://…");
@@ -80,6 +86,16 @@ impl Place {
             no_place(text, "the names in it may be neither empty, nor . nor .., nor unprintable")
         })?;
         Ok(Self::Bucket { provider, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+    }
+
+    /// Refuses a path that looks like a mistyped URL, such as `s3:/bucket/x`.
+    ///
+    /// # Errors
+    /// [`StoreFaultKind::Place`].
+    pub fn check_not_mistyped(path: &str) -> Result<(), StoreFault> {
+        let Some(cause) = mistyped_url(path) else { return Ok(()) };
+        let start = path.split([':', '/', '\\']).next().unwrap_or_default();
+        Err(no_place(&format!("{start}…"), &cause))
     }
 
     /// The place and the name of an object of which this is the whole name.
@@ -146,6 +162,9 @@ mod tests {
         check("s3://key:secret@bucket/x", "credentials come from the environment");
         check("az://container/x?sig=secret", "credentials come from the environment");
         check("s3://key:secret", "it names no bucket");
+        check("s3:/key:secret@bucket/x", "invalid URL");
+        check("file://s3:/bucket/x", "invalid URL");
+        check("file://s3://bucket/x", "invalid URL");
         check("s3:///x", "it names no bucket");
         check("s3://bucket/a//b", "may be neither empty");
         check("s3://bucket/../b", "may be neither empty");

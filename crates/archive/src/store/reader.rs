@@ -68,7 +68,7 @@ impl Store {
 }
 
 impl Objects {
-    async fn piece(
+    pub(super) async fn piece(
         &self,
         name: &str,
         range: std::ops::Range<u64>,

@@ -86,7 +86,7 @@ impl Upload {
         let rest = self.take(self.waiting_bytes);
         if self.parts.is_none() {
             let path = Path::from(self.name.as_str());
-            self.objects.check_root("writing", &self.name)?;
+            self.check_destination()?;
             let put = self.runtime.block_on(self.objects.store.put(&path, rest));
             put.map_err(|error| self.fault(&error))?;
             return self.compare();
@@ -107,6 +107,12 @@ impl Upload {
             return Err(fault);
         }
         self.compare()
+    }
+
+    /// Checks, before the first byte is sent, that the object would be stored at the named location.
+    fn check_destination(&self) -> Result<(), StoreFault> {
+        self.objects.check_root("writing", &self.name)?;
+        self.runtime.block_on(self.objects.check_bucket(&self.name))
     }
 
     /// So many of the bytes that wait, as a part.
@@ -130,7 +136,7 @@ impl Upload {
         }
         if self.parts.is_none() {
             let path = Path::from(self.name.as_str());
-            self.objects.check_root("writing", &self.name)?;
+            self.check_destination()?;
             let begun = self.runtime.block_on(self.objects.store.put_multipart(&path));
             self.parts = Some(begun.map_err(|error| self.fault(&error))?);
         }
@@ -150,9 +156,7 @@ impl Upload {
 
     /// What the store now has is as long as what it was given.
     fn compare(&self) -> Result<(), StoreFault> {
-        let path = Path::from(self.name.as_str());
-        let found = self.runtime.block_on(self.objects.store.head(&path));
-        let got = found.map_err(|error| self.objects.fault("looking at", &self.name, &error))?.size;
+        let got = self.runtime.block_on(self.objects.head(&self.name))?.size;
         match got == self.bytes {
             true => Ok(()),
             false => Err(StoreFault {

@@ -6,7 +6,7 @@ use rekindle_archive::{Probe, Store, StoreFaultKind};
 #[track_caller]
 pub fn check(store: &Store) {
     assert_eq!(store.is_empty(), Ok(true));
-    let probe = Probe::run(store, "unique").unwrap();
+    let probe = Probe::run_with_snapshots(store, "unique").unwrap();
     assert!(probe.is_good(), "{probe:?}");
     assert_eq!(store.is_empty(), Ok(true), "the probe leaves nothing");
 
@@ -27,6 +27,9 @@ pub fn check(store: &Store) {
     let missing = store.read("a/3", 100).unwrap_err();
     assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
     assert!(missing.object.ends_with("/a/3"), "{missing}");
+
+    let missing = store.modified("a/3").unwrap_err();
+    assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
 
     let large = store.read("a/10", 3).unwrap_err();
     assert_eq!(large.kind, StoreFaultKind::TooLarge, "{large}");

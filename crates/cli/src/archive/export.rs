@@ -9,6 +9,7 @@ use crate::restore::{free_space, largest_size, layout};
 use crate::save::{missing_directories, replaceable};
 use crate::source::{Access, ArchivedBase, Kind, Source, Users};
 use crate::terminal;
+use rekindle_archive::Place;
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
@@ -47,6 +48,7 @@ fn check_target(args: &ExportArgs, source: &Source) -> Result<(), Failure> {
         let what = format!("{} is a URL", args.file.display());
         return Err(Failure::usage(what).remedy("export to a file, and bring it there"));
     }
+    Place::check_not_mistyped(&args.file.to_string_lossy())?;
     if args.file.is_dir() || args.file.file_name().is_none() {
         let what = format!("{} is a directory", args.file.display());
         return Err(Failure::usage(what).remedy("name a file in it"));

@@ -19,8 +19,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     keep_to_ourselves();
     let store = new_store(&place, &args.store)?;
     must_be_new(&store)?;
-    let found = probe::probe(&store)?;
-    probe::verdict(&store, &found)?;
+    probe::check_for_archive(&store)?;
     let archive = keys.init(store)?;
     keys.test(&archive)?;
     if let Place::Directory(path) = &place {

@@ -3,7 +3,7 @@
 use crate::args::ProbeArgs;
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use rekindle_archive::{Place, Probe, Store};
+use rekindle_archive::{Place, Probe, ProbeFinding, Store};
 use serde_json::{Value, json};
 
 pub(super) fn run(args: &ProbeArgs) -> Result<(), Failure> {
@@ -11,19 +11,29 @@ pub(super) fn run(args: &ProbeArgs) -> Result<(), Failure> {
     let store = args.store.open(&place)?;
     let probe = probe(&store)?;
     to_output(&store, &probe).print(args.output.format())?;
-    verdict(&store, &probe)
+    verdict(&store, &probe.findings)
 }
 
 /// Probes a store.
-pub(super) fn probe(store: &Store) -> Result<Probe, Failure> {
+fn probe(store: &Store) -> Result<Probe, Failure> {
     let unique = format!("{}-{}", std::process::id(), super::now().0);
-    Ok(Probe::run(store, &unique)?)
+    Ok(Probe::run_with_snapshots(store, &unique)?)
 }
 
-/// Refuses a store that does not do all that an archive needs.
-pub(super) fn verdict(store: &Store, probe: &Probe) -> Result<(), Failure> {
-    let faults: Vec<_> = probe
-        .findings
+/// Refuses a store that cannot hold an archive. Warns if it cannot hold plain snapshots.
+pub(super) fn check_for_archive(store: &Store) -> Result<(), Failure> {
+    let (for_snapshots, required): (Vec<_>, Vec<_>) =
+        probe(store)?.findings.into_iter().partition(|finding| finding.wanted.is_for_snapshots());
+    verdict(store, &required)?;
+    if let Err(failure) = verdict(store, &for_snapshots) {
+        eprintln!("warning: {}", failure.what);
+    }
+    Ok(())
+}
+
+/// Refuses a store that failed any of these checks.
+fn verdict(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
+    let faults: Vec<_> = findings
         .iter()
         .filter_map(|finding| Some((finding.wanted, finding.fault.as_deref()?)))
         .map(|(wanted, fault)| format!("\n  {}: {fault}", wanted.words()))
@@ -31,7 +41,12 @@ pub(super) fn verdict(store: &Store, probe: &Probe) -> Result<(), Failure> {
     if faults.is_empty() {
         return Ok(());
     }
-    let what = format!("{} does not do what an archive needs:{}", store.place(), faults.concat());
+    let mut failed = findings.iter().filter(|finding| finding.fault.is_some());
+    let needs = match failed.all(|finding| finding.wanted.is_for_snapshots()) {
+        true => "can hold an archive, but does not do what plain snapshots need",
+        false => "does not do what an archive needs",
+    };
+    let what = format!("{} {needs}:{}", store.place(), faults.concat());
     Err(Failure::refused(what).remedy(
         "use a newer version of the store, another store or a directory; the rights to read, write, \
          list and delete are all needed",
@@ -56,9 +71,8 @@ fn to_output(store: &Store, probe: &Probe) -> Output {
         })
         .collect();
     out.add("findings", "Findings", list);
-    let row = |finding: &rekindle_archive::ProbeFinding| {
-        vec![finding.wanted.words().to_owned(), says(&finding.fault)]
-    };
+    let row =
+        |finding: &ProbeFinding| vec![finding.wanted.words().to_owned(), says(&finding.fault)];
     let rows: Vec<_> = findings.iter().map(row).collect();
     out.text = output::table(&["WANTED", "FOUND"], &rows);
     out

@@ -1,6 +1,7 @@
 //! Archives in object stores.
 
 use crate::command::{done, endpoint, endpoints, failed, rekindle};
+use crate::standard_s3::check_encrypted_archive;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Azurite, Bucket, FakeGcs, Minio};
@@ -76,12 +77,18 @@ fn in_minio() {
 
 #[test]
 fn in_google_cloud_storage() {
-    check(&FakeGcs::start().bucket("bucket"));
+    let server = FakeGcs::start();
+    let bucket = server.bucket("bucket");
+    check(&bucket);
+    check_encrypted_archive(&bucket, true);
 }
 
 #[test]
 fn in_azurite() {
-    check(&Azurite::start().container("container"));
+    let server = Azurite::start();
+    let container = server.container("container");
+    check(&container);
+    check_encrypted_archive(&container, true);
 }
 
 #[test]
@@ -94,7 +101,7 @@ fn a_probe_says_what_it_found() {
     let json = done(&mut archive(&bucket, &["probe", "-w=json", &url]));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["good"], true);
-    assert_eq!(json["findings"].as_array().unwrap().len(), 6);
+    assert_eq!(json["findings"].as_array().unwrap().len(), 13);
     // Nothing of it stays: the place is still good for an archive.
     done(&mut archive(&bucket, &["init", "--unencrypted", &url]));
 }

@@ -2,7 +2,10 @@
 
 mod archives;
 mod command;
+mod destinations;
 mod errors;
+mod probe;
 mod reached;
 mod rights;
 mod snapshots;
+mod standard_s3;

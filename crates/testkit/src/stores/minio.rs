@@ -52,6 +52,11 @@ impl Minio {
         Self { server, scheme: "https" }
     }
 
+    /// The host and port that it listens on.
+    pub(super) fn address(&self) -> String {
+        self.server.address()
+    }
+
     /// Stops its execution: connections stay open and nothing answers, until [`Self::thaw`].
     pub fn freeze(&self) {
         self.server.signal(Signal::STOP);

@@ -1,4 +1,4 @@
-//! Real object stores on loopback ports: MinIO, fake-gcs-server, Azurite.
+//! Real object stores on loopback ports: MinIO, SeaweedFS, Ceph RGW, fake-gcs-server, Azurite.
 //!
 //! Each runs in a temporary directory of its own and ends when it is dropped; when a test fails, its
 //! log is printed. [`Bucket`] says how `rekindle` reaches what is in it.
@@ -12,14 +12,20 @@
 //! ```
 
 mod azurite;
+mod ceph;
 mod gcs;
 mod gcs_door;
 mod minio;
+mod s3;
+mod s3_proxy;
+mod seaweedfs;
 mod server;
 
 pub use azurite::Azurite;
 pub use gcs::FakeGcs;
 pub use minio::Minio;
+pub use s3::S3Server;
+pub use s3_proxy::S3Proxy;
 
 /// A bucket of a real store, and how it is reached.
 #[derive(Debug, Clone)]

@@ -38,6 +38,8 @@ pub(super) struct Server {
 /// What makes a server ready.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Ready {
+    /// The process was started; it does not listen on the port.
+    Started,
     /// It takes connections.
     Connects,
     /// It answers a GET of this path, whatever the answer, if it is no fault of its own.
@@ -76,6 +78,7 @@ impl Server {
         let deadline = Instant::now() + START_DEADLINE;
         loop {
             let is_ready = match ready {
+                Ready::Started => true,
                 Ready::Connects => self.connect().is_ok(),
                 Ready::Answers(path) => {
                     self.ask("GET", path, &[], "").is_ok_and(|answer| answer.status < 500)

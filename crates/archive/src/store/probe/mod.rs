@@ -1,9 +1,13 @@
 //! What a store really does, found out by doing it.
 
+mod requests;
+
 use super::{Listed, Store, StoreFault, StoreFaultKind};
 
 /// Where the probe writes, and removes what it wrote.
 pub(super) const FOLDER: &str = "probe";
+/// The end of the name of the one object in [`FOLDER`] that gets an object lock, a short one.
+pub(super) const LOCKED_SUFFIX: &str = ".lock-probe";
 /// Bytes of what it writes.
 const LEN: usize = 4096;
 
@@ -38,6 +42,22 @@ pub enum Wanted {
     Listing,
     /// An object can be removed, and is gone at once.
     Remove,
+    /// A HEAD request returns an object's modification time.
+    Metadata,
+    /// A missing object is reported as missing, and removing it succeeds.
+    MissingObjects,
+    /// An empty object can be created, inspected and read.
+    EmptyObjects,
+    /// A listing can start after a given name.
+    ListingFromName,
+    /// An object can be locked, and its lock extended. Tested only if object lock is requested.
+    ObjectLock,
+    /// An object can be replaced, as a snapshot with a fixed name is.
+    Overwrite,
+    /// A range can be read on condition that the object is unchanged, as a snapshot is read.
+    ConditionalReads,
+    /// A multipart upload can be completed and aborted, as for a large snapshot.
+    MultipartUpload,
 }
 
 impl Wanted {
@@ -51,7 +71,21 @@ impl Wanted {
             Self::Ranges => "range reads",
             Self::Listing => "listing",
             Self::Remove => "remove",
+            Self::Metadata => "object metadata",
+            Self::MissingObjects => "missing objects",
+            Self::EmptyObjects => "empty objects",
+            Self::ListingFromName => "listing from a name",
+            Self::ObjectLock => "object lock",
+            Self::Overwrite => "overwrite",
+            Self::ConditionalReads => "conditional reads",
+            Self::MultipartUpload => "multipart upload",
         }
+    }
+
+    /// Whether an archive can take and restore backups without this, and only plain snapshots cannot.
+    #[must_use]
+    pub fn is_for_snapshots(self) -> bool {
+        matches!(self, Self::Overwrite | Self::ConditionalReads | Self::MultipartUpload)
     }
 }
 
@@ -69,16 +103,16 @@ impl Probe {
         finding.fault.as_deref()
     }
 
-    /// Tries everything with an object of its own, which is removed again. `unique` makes its name
-    /// one that nothing else has.
+    /// Sends every kind of request that an archive depends on, with objects that are removed afterwards. `unique`
+    /// makes their names differ from all others.
     ///
     /// # Errors
     /// [`StoreFault`] where nothing can be written at all, and nothing more was tried.
     pub fn run(store: &Store, unique: &str) -> Result<Self, StoreFault> {
         let name = format!("{FOLDER}/{unique}");
-        let content: Vec<u8> = (0..LEN).map(|n| (n % 251) as u8).collect();
+        let content = content();
         store.create(&name, content.clone())?;
-        let findings = vec![
+        let mut findings = vec![
             (Wanted::Create, None),
             (Wanted::CreateIfAbsent, create_again(store, &name)),
             (Wanted::ReadAfterWrite, read(store, &name, &content)),
@@ -86,9 +120,30 @@ impl Probe {
             (Wanted::Listing, listing(store, &name)),
             (Wanted::Remove, remove(store, &name)),
         ];
-        let findings = findings.into_iter().map(|(wanted, fault)| Finding { wanted, fault });
-        Ok(Self { findings: findings.collect() })
+        findings.extend(requests::of_archives(store, &name));
+        Ok(Self { findings: findings.into_iter().map(Finding::new).collect() })
     }
+
+    /// Like [`Self::run`], and also sends the requests that plain snapshots depend on.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub fn run_with_snapshots(store: &Store, unique: &str) -> Result<Self, StoreFault> {
+        let mut probe = Self::run(store, unique)?;
+        let findings = requests::of_snapshots(store, &format!("{FOLDER}/{unique}"));
+        probe.findings.extend(findings.into_iter().map(Finding::new));
+        Ok(probe)
+    }
+}
+
+impl Finding {
+    fn new((wanted, fault): (Wanted, Option<String>)) -> Self {
+        Self { wanted, fault }
+    }
+}
+
+fn content() -> Vec<u8> {
+    (0..LEN).map(|n| (n % 251) as u8).collect()
 }
 
 fn create_again(store: &Store, name: &str) -> Option<String> {
@@ -108,10 +163,10 @@ fn read(store: &Store, name: &str, content: &[u8]) -> Option<String> {
 }
 
 fn ranges(store: &Store, name: &str, content: &[u8]) -> Option<String> {
-    const PART: usize = 1000;
-    let listed = Listed { name: name.to_owned(), bytes: LEN as u64 };
-    match store.read_starts(vec![listed], PART as u64).pop() {
-        Some(Ok(start)) if Some(start.as_ref()) == content.get(..PART) => None,
+    // A range that starts at 0 would not show a store that ignores the offset.
+    let (start, end) = (1000, 2000);
+    match store.read_ranges(vec![(name.to_owned(), start as u64..end as u64)]).pop() {
+        Some(Ok(part)) if Some(part.as_ref()) == content.get(start..end) => None,
         Some(Err(fault)) => Some(fault.cause),
         _ => Some("other bytes came than were asked for".to_owned()),
     }
@@ -149,7 +204,7 @@ mod tests {
     #[test]
     fn a_good_store_is_found_good_and_left_empty() {
         let store = Store::memory().unwrap();
-        let probe = Probe::run(&store, "x").unwrap();
+        let probe = Probe::run_with_snapshots(&store, "x").unwrap();
         assert!(probe.is_good(), "{probe:?}");
         assert_eq!(store.is_empty(), Ok(true));
     }

@@ -1,0 +1,23 @@
+//! Object metadata requests (HEAD).
+//!
+//! A HEAD response has no body, so S3 and Google Cloud Storage report its errors by status alone. A 404 can mean a
+//! missing object, a missing bucket or a server that is not a store. A 400 or 403 can mean expired credentials, a
+//! wrong region or a missing permission. The same request as a GET returns the documented error code.
+
+use super::fault::lacks_error_code;
+use super::{Objects, StoreFault};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStoreExt};
+
+impl Objects {
+    /// The size and modification time of an object. An error without a code is resolved by a GET.
+    pub(super) async fn head(&self, name: &str) -> Result<ObjectMeta, StoreFault> {
+        let path = Path::from(name);
+        let found = match self.store.head(&path).await {
+            // The body of a successful GET is dropped unread.
+            Err(error) if lacks_error_code(&error) => self.store.get(&path).await.map(|it| it.meta),
+            found => found,
+        };
+        found.map_err(|error| self.fault("looking at", name, &error))
+    }
+}

@@ -1,0 +1,119 @@
+//! An HTTP proxy in front of an S3 server. It removes MinIO's vendor headers, so that a client sees only what the S3
+//! API documents, and it can reject chosen requests.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+
+use super::Bucket;
+
+/// Lower-case beginnings of the response header lines that are removed.
+const VENDOR_HEADERS: [&str; 3] = ["x-minio-", "x-ratelimit-", "server:"];
+
+/// Decides by a request's head whether the proxy answers with this status and S3 error code.
+type Rule = Box<dyn Fn(&str) -> Option<(u16, &'static str)> + Send>;
+
+/// A running proxy.
+pub struct S3Proxy {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    acceptor: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    server: String,
+    rule: Mutex<Rule>,
+    stopping: AtomicBool,
+}
+
+impl S3Proxy {
+    /// Starts a proxy in front of the server at `address`, a host and port.
+    pub(super) fn start(address: String) -> Self {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let rule: Rule = Box::new(|_| None);
+        let shared = Shared { server: address, rule: Mutex::new(rule), stopping: false.into() };
+        let (address, shared) = (listener.local_addr().expect("it is bound"), Arc::new(shared));
+        let accepting = Arc::clone(&shared);
+        let acceptor = thread::spawn(move || {
+            let running = |_: &_| !accepting.stopping.load(Ordering::SeqCst);
+            for client in listener.incoming().take_while(running).flatten() {
+                let shared = Arc::clone(&accepting);
+                // The client sees a failure as a broken connection.
+                thread::spawn(move || shared.serve(&client));
+            }
+        });
+        Self { address, shared, acceptor: Some(acceptor) }
+    }
+
+    /// The same bucket, reached through the proxy.
+    pub(super) fn in_front_of(&self, bucket: Bucket) -> Bucket {
+        Bucket { endpoint_url: format!("http://{}", self.address), ..bucket }
+    }
+
+    /// Rejects the requests for which `rule` returns a status and an S3 error code, replacing any earlier rule. The
+    /// rule is given the request line and the headers. As on S3, the response to a HEAD has no body and so no code.
+    pub fn reject(&self, rule: impl Fn(&str) -> Option<(u16, &'static str)> + Send + 'static) {
+        *self.shared.rule.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(rule);
+    }
+}
+
+impl Drop for S3Proxy {
+    fn drop(&mut self) {
+        self.shared.stopping.store(true, Ordering::SeqCst);
+        // Wakes the acceptor.
+        let _ = TcpStream::connect(self.address);
+        if let Some(acceptor) = self.acceptor.take() {
+            let _ = acceptor.join();
+        }
+    }
+}
+
+impl Shared {
+    /// Serves one request and closes the connection.
+    fn serve(&self, mut client: &TcpStream) -> io::Result<()> {
+        let mut from_client = BufReader::new(client);
+        let head = read_head(&mut from_client, &[])?;
+        let length = head.lines().find_map(|line| {
+            line.to_ascii_lowercase().strip_prefix("content-length:")?.trim().parse().ok()
+        });
+        let mut body = Vec::new();
+        from_client.take(length.unwrap_or(0)).read_to_end(&mut body)?;
+        let rejection = self.rule.lock().unwrap_or_else(PoisonError::into_inner)(&head);
+        if let Some((status, code)) = rejection {
+            let error = format!("<Error><Code>{code}</Code></Error>");
+            let sent = if head.starts_with("HEAD ") { "" } else { &error };
+            let headers = format!("Content-Length: {}\r\nConnection: close", error.len());
+            return client.write_all(
+                format!("HTTP/1.1 {status} Error\r\n{headers}\r\n\r\n{sent}").as_bytes(),
+            );
+        }
+        if length.is_some_and(|length| length > body.len() as u64) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut server = TcpStream::connect(&self.server)?;
+        server.write_all(head.as_bytes())?;
+        server.write_all(&body)?;
+        let mut from_server = BufReader::new(server);
+        client.write_all(read_head(&mut from_server, &VENDOR_HEADERS)?.as_bytes())?;
+        io::copy(&mut from_server, &mut client)?;
+        client.shutdown(Shutdown::Write)
+    }
+}
+
+/// Reads the head of a request or response, without the `removed` headers and with `Connection: close`.
+fn read_head(input: &mut impl BufRead, removed: &[&str]) -> io::Result<String> {
+    let mut head = String::new();
+    for line in input.lines() {
+        let line = line?;
+        if line.is_empty() {
+            return Ok(head + "Connection: close\r\n\r\n");
+        }
+        let lower = line.to_ascii_lowercase();
+        if !removed.iter().chain(&["connection:"]).any(|start| lower.starts_with(start)) {
+            head.extend([&line, "\r\n"]);
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}

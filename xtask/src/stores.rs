@@ -1,0 +1,66 @@
+//! The slow lane that runs the S3 tests against independent S3 implementations.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use lexopt::{Arg, Parser};
+
+use crate::{Command, checkout, tools};
+
+/// Names in `tools/versions`, which are also the values of [`SELECTOR`].
+const SERVERS: [&str; 2] = ["seaweedfs", "ceph"];
+/// The variable by which `crates/testkit` selects its S3 server.
+const SELECTOR: &str = "REKINDLE_TEST_S3";
+/// Filters for the tests of the `real_stores` binaries that use the selected server.
+const TESTS: [&str; 2] = ["standard_s3", "main_job"];
+
+pub const COMMAND: Command = Command {
+    name: "stores",
+    summary: "Run the S3 tests against a real SeaweedFS and a real Ceph RGW",
+    help: "
+Usage: cargo xtask stores [seaweedfs] [ceph]
+
+Runs the tests that `cargo xtask test` runs against MinIO behind a proxy: every kind of request,
+encrypted and signed archives from save to prune, and the recovery of a whole cluster.
+Without an argument, both servers are tested.
+
+SeaweedFS comes from conda-forge and requires micromamba. Ceph comes from the packages of Debian 12,
+which are unpacked into the tool cache, not installed.",
+    run,
+};
+
+fn run(mut args: Parser) -> Result<ExitCode> {
+    let mut servers = Vec::new();
+    while let Some(arg) = args.next()? {
+        let Arg::Value(name) = arg else { return Err(arg.unexpected().into()) };
+        match SERVERS.iter().find(|server| name == **server) {
+            Some(server) => servers.push(*server),
+            None => bail!("unknown server {}; expected {}", name.display(), SERVERS.join(" or ")),
+        }
+    }
+    if servers.is_empty() {
+        servers.extend(SERVERS);
+    }
+    for server in &servers {
+        tools::folder(server)?;
+    }
+    tools::install_for_tests()?;
+    let mut results = Vec::new();
+    for server in servers {
+        eprintln!("\n== {server}");
+        results.push((server, tests_pass(server)?));
+    }
+    for (server, passed) in &results {
+        let verdict = if *passed { "passed" } else { "FAILED" };
+        println!("{server} {}: {verdict}", tools::version(server)?);
+    }
+    let all_passed = results.iter().all(|(_, passed)| *passed);
+    Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn tests_pass(server: &str) -> Result<bool> {
+    let mut cargo = checkout::cargo();
+    cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED);
+    cargo.args(["--test", "real_stores", "--"]).args(TESTS).env(SELECTOR, server);
+    Ok(cargo.status().with_context(|| checkout::missing(&cargo))?.success())
+}
