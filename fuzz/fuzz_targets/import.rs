@@ -9,9 +9,9 @@ use std::io::Cursor;
 const UNPACKED_MAX: u64 = 1 << 20;
 
 fuzz_target!(|bytes: &[u8]| {
-    let mut written = Vec::new();
-    let _ = unpack(Cursor::new(bytes), &mut written, UNPACKED_MAX);
-    assert!(written.len() as u64 <= UNPACKED_MAX + 1);
+    let mut written = Cursor::new(Vec::new());
+    let _ = unpack(Cursor::new(bytes), None, &mut written, UNPACKED_MAX);
+    assert!(written.get_ref().len() as u64 <= UNPACKED_MAX + 1);
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = SetName::parse(text);
         // What is made of settings is YAML, whatever was in them.

@@ -282,8 +282,9 @@ pub(crate) struct InitArgs {
 
 /// Find out whether a place does what an archive needs.
 ///
-/// Writes one small object, tries to replace it, reads, lists and removes it. Exit code 4 where
-/// something is missing.
+/// Sends every kind of request that archives and plain snapshots use, with a few small objects that are
+/// removed afterwards. With --object-lock, one of them is locked for 20 minutes. Exit code 4 if a
+/// check fails.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ProbeArgs {
     /// A directory, a network mount, or a URL.
@@ -589,7 +590,7 @@ pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     /// Also compare the SHA-256 at the end of a snapshot (reads every byte once more). Nothing else
-    /// proves the bytes of values.
+    /// proves the bytes of values. Exit code 3 if the file has no SHA-256.
     #[arg(long)]
     pub verify_hash: bool,
     /// The member's WAL directory, where it is not below its data directory.

@@ -22,6 +22,11 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let access =
         Access { store, spool: args.spool.directory(), keys, point: None, users: Users::OfPoint };
     let source = Source::open_any(&path, args.wal_dir.as_deref(), &access)?.reading_ahead();
+    if args.verify_hash && matches!(source.kind, Kind::DataDir(_)) {
+        let what =
+            format!("{} is a data directory, which has no SHA-256 to verify", path.display());
+        return Err(Failure::usage(what).remedy("run the command without --verify-hash"));
+    }
     let digest = verify(&source, args.verify_hash);
     let backend = source.backend()?;
     let at = |error: Error| Failure::from(error).at(&source.path);
@@ -37,8 +42,12 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     report.verdict()
 }
 
-/// The digest of a snapshot, where it was asked for and is there.
+/// The result of the hash check, if it was requested. A missing hash is a failure. A base backup has digests of its own.
 fn verify(source: &Source, wanted: bool) -> Option<Result<Sha256Digest, Failure>> {
+    if wanted && source.require_hash().is_err() {
+        let what = "the SHA-256 cannot be verified, because the file has none: it is a db file, or a truncated snapshot";
+        return Some(Err(Failure::new(Code::BadData, what)));
+    }
     let is_snapshot = matches!(source.kind, Kind::Snapshot(_));
     (wanted && is_snapshot).then(|| source.verify_digest(&AtomicBool::new(false)))
 }
@@ -97,6 +106,10 @@ impl Report<'_> {
             failure.remedy(
                 "all keys and values could be read; a restore writes them into a sound file",
             )
+        } else if count == 1 && self.digest.is_some() && self.source.require_hash().is_err() {
+            Failure::new(Code::BadData, first).at(&self.source.path).remedy(
+                "fetch the snapshot again; to check only the structure of a db file, omit --verify-hash",
+            )
         } else {
             failure.remedy("take another backup; do not rely on this one")
         })
@@ -132,6 +145,9 @@ impl Report<'_> {
         out.add("kubernetesKeys", "Kubernetes keys", status.kubernetes.live_keys);
         out.add("kubernetesBytes", "Kubernetes bytes", status.kubernetes.bytes);
         out.add("source", "Source", self.describe());
+        if let Some(entry) = &self.source.entry {
+            out.add("entry", "Entry", entry.clone());
+        }
         self.add_digest(&mut out);
         if let Ok(facts) = self.facts {
             add_facts(&mut out, facts);
@@ -165,7 +181,7 @@ impl Report<'_> {
             _ => "none",
         };
         out.add("sha256", "SHA-256", state);
-        out.add("sha256Compared", "SHA-256 compared", self.digest.is_some());
+        out.add("sha256Compared", "SHA-256 compared", matches!(state, "good" | "bad"));
     }
 
     fn add_log(&self, out: &mut Output, log: &Log) {

@@ -1,7 +1,10 @@
 //! Files that are no sound backup: a precise error, and the data directory stays as it was.
 
 use rekindle_bolt::{BulkWriter, Layout};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
@@ -372,4 +375,97 @@ fn who_reads_no_more_ends_nothing() {
         let status = command.env_clear().args(words).stdout(out()).stderr(out()).status().unwrap();
         assert_ne!(status.code(), Some(101), "{words:?} panics");
     }
+}
+
+/// The database with its SHA-256 appended, as in a snapshot.
+fn a_snapshot() -> Vec<u8> {
+    let database = a_database();
+    [&database[..], &Sha256::digest(&database)[..]].concat()
+}
+
+fn a_zip(entries: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    for (name, bytes) in entries {
+        zip.start_file(*name, zip::write::SimpleFileOptions::default()).unwrap();
+        zip.write_all(bytes).unwrap();
+    }
+    zip.finish().unwrap().into_inner()
+}
+
+impl Scene {
+    /// Runs a command line with a spool, and checks its exit code.
+    #[track_caller]
+    fn check_exit(&self, code: i32, line: &str, bytes: &[u8]) -> Output {
+        let args: Vec<_> = line.split(' ').chain(["--spool=spool"]).collect();
+        let output = self.run(&args, bytes);
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", stderr(&output));
+        output
+    }
+
+    fn init_archive(&self) {
+        assert!(self.run(&["archive", "init", "--unencrypted", "archive"], b"").status.success());
+    }
+}
+
+#[test]
+fn a_missing_hash_fails_every_check_of_it() {
+    let scene = Scene::new();
+    scene.init_archive();
+    let (database, snapshot) = (a_database(), a_snapshot());
+    for bytes in [&database, &a_zip(&[("db", &database)])] {
+        scene.check_exit(0, "status bad.db", bytes);
+        let status = scene.check_exit(3, "status bad.db --verify-hash -w=json", bytes);
+        let status: Value = serde_json::from_slice(&status.stdout).unwrap();
+        assert_eq!((&status["sound"], &status["sha256Compared"]), (&false.into(), &false.into()));
+        for line in ["drill bad.db", "archive import bad.db archive"] {
+            scene.check_exit(3, line, bytes);
+        }
+    }
+    for line in ["drill bad.db", "archive import bad.db archive"] {
+        scene.check_exit(0, &format!("{line} --skip-hash-check"), &database);
+    }
+    scene.check_exit(0, "status bad.db --verify-hash", &snapshot);
+    scene.check_exit(0, "drill bad.db", &snapshot);
+
+    fs::write(scene.dir.path().join("data/member/snap/db"), &database).unwrap();
+    scene.check_exit(2, "status data --verify-hash", b"");
+    // The full snapshot of an etcdbrctl backup.
+    let backup = scene.dir.path().join("brctl/v2");
+    fs::create_dir_all(&backup).unwrap();
+    fs::write(backup.join("Full-00000000-00000199-1700000000"), &database).unwrap();
+    for line in ["status brctl --verify-hash", "drill brctl", "archive import brctl archive"] {
+        scene.check_exit(3, line, b"");
+    }
+    scene.check_exit(0, "drill brctl --skip-hash-check", b"");
+}
+
+#[test]
+fn a_bundle_with_several_snapshots_requires_a_choice() {
+    let scene = Scene::new();
+    scene.init_archive();
+    let snapshot = a_snapshot();
+    let bundle = a_zip(&[("a.db", &snapshot), ("b@1.db", &snapshot)]);
+    for (line, refusal) in [
+        ("status SOURCE --verify-hash", 4),
+        ("hashkv SOURCE", 4),
+        ("keys SOURCE", 4),
+        ("get SOURCE k", 4),
+        ("diff SOURCE SOURCE", 4),
+        ("drill SOURCE", 4),
+        ("restore SOURCE --data-dir=restored --allow-live-peers", 4),
+        // An import skips what it cannot use, and reports that at the end.
+        ("archive import SOURCE archive", 3),
+    ] {
+        scene.check_exit(refusal, &line.replace("SOURCE", "bad.db"), &bundle);
+        let output = scene.check_exit(0, &line.replace("SOURCE", "bad.db#b@1.db"), &bundle);
+        assert!(stderr(&output).contains("b@1.db"), "{line}: {}", stderr(&output));
+    }
+    scene.check_exit(6, "status bad.db#c.db", &bundle);
+    scene.check_exit(2, "status bad.db#a.db", &snapshot);
+
+    // The complete snapshot is preferred, although a longer db file comes first.
+    let longer = [a_database(), vec![0; 4 * PAGE]].concat();
+    let bundle = a_zip(&[("member/snap/db", &longer), ("snapshot.db", &snapshot)]);
+    let status = scene.check_exit(0, "status bad.db --verify-hash -w=json", &bundle);
+    assert_eq!(serde_json::from_slice::<Value>(&status.stdout).unwrap()["entry"], "snapshot.db");
 }

@@ -14,6 +14,7 @@
     deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic)
 )]
 
+mod bundle;
 mod changes;
 mod named;
 mod packing;
@@ -21,9 +22,10 @@ mod resources;
 mod set;
 mod settings;
 
+pub use bundle::{Database, SelectFault, Selection};
 pub use changes::{Change, Changes, ChangesFault};
 pub use named::time_of_name;
-pub use packing::{Packing, UnpackFault, Unpacked, unpack};
+pub use packing::{Packing, UnpackFault, Unpacked, is_packed, unpack};
 pub use resources::{TarEntry, TarKind, Untarred, untar};
 pub use set::{Kind, Set, SetFault, SetName};
 pub use settings::{ConvertFault, Form, convert};

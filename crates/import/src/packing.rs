@@ -1,5 +1,6 @@
 //! How backups are packed, known by their first bytes.
 
+use crate::bundle::{self, Database, Format, SelectFault, Selection};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use weezl::BitOrder;
@@ -96,6 +97,8 @@ pub enum Unpacked {
         packed: &'static str,
         /// So many bytes.
         bytes: u64,
+        /// Which entry it was, if the file is a tar or zip.
+        selection: Option<Selection>,
     },
 }
 
@@ -117,6 +120,14 @@ pub enum UnpackFault {
     /// An archive without a database of etcd in it.
     #[error("there is no snapshot of etcd in it")]
     NoSnapshot,
+    /// A tar or zip has databases, but none of them was selected.
+    #[error("{fault}")]
+    NotSelected {
+        /// The reason.
+        fault: SelectFault,
+        /// The databases that can be selected by name.
+        databases: Vec<Database>,
+    },
     /// It unpacks to more than there is room for.
     #[error("it unpacks to more than {most} bytes")]
     TooLarge {
@@ -131,34 +142,49 @@ const BOLT_MAGIC_AT: usize = 16;
 /// As much as shows what something is: the name of a tar's format lies at 257.
 const HEAD: usize = 512;
 
-/// Writes the snapshot that a file holds in a packing or an archive: gzip, zstd, zlib, zip or tar, also one in the other. Of an
-/// archive it is the first file that is a database, whatever its name; nothing is written anywhere else.
+/// Whether a file is compressed, a tar or a zip.
+///
+/// # Errors
+/// [`UnpackFault`].
+pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackFault> {
+    input.rewind()?;
+    Ok(Packed::of(&peek(&mut input)?)?.is_some())
+}
+
+/// Writes the snapshot that a file holds: gzip, zstd, zlib, zip, or a tar that may be compressed. From a tar or zip it
+/// takes the database called `entry`; without a name, the only database or else the only complete snapshot.
+///
+/// The snapshot is at the start of `out`. The caller truncates `out` to the returned size, because a longer entry may
+/// have been written first.
 ///
 /// # Errors
 /// [`UnpackFault`]. What was written until then is no snapshot.
 pub fn unpack<R: Read + Seek + Send>(
     mut input: R,
-    out: &mut impl Write,
+    entry: Option<&str>,
+    out: &mut (impl Write + Seek),
     most: u64,
 ) -> Result<Unpacked, UnpackFault> {
-    let mut head = Vec::new();
     input.rewind()?;
-    input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
-    input.rewind()?;
-    let Some(packed) = Packed::of(&head)? else { return Ok(Unpacked::Plain) };
-    let bytes = match packed {
-        Packed::Zip => from_zip(input, out, most)?,
-        Packed::Tar => from_tar(input, out, most)?,
+    let Some(packed) = Packed::of(&peek(&mut input)?)? else { return Ok(Unpacked::Plain) };
+    let format = match packed {
+        Packed::Zip => Format::Zip,
+        Packed::Tar => Format::Tar(Packing::Plain),
         Packed::Stream(packing) => {
-            let mut stream = BufReader::new(packing.open(BufReader::new(input))?);
+            input.rewind()?;
+            let mut stream = packing.open(BufReader::new(&mut input))?;
+            let head = peek(&mut stream)?;
             // A tar is all that is packed twice.
-            match Packed::of(&peek(&mut stream)?)? {
-                Some(Packed::Tar) => from_tar(stream, out, most)?,
-                _ => copy(stream, out, most)?,
+            if !matches!(Packed::of(&head)?, Some(Packed::Tar)) {
+                let bytes = copy(head.as_slice().chain(stream), out, most)?;
+                return Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: None });
             }
+            Format::Tar(packing)
         }
     };
-    Ok(Unpacked::Snapshot { packed: packed.name(), bytes })
+    let selection = bundle::extract(input, format, entry, out, most)?;
+    let bytes = selection.used.bytes;
+    Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: Some(selection) })
 }
 
 /// What the first bytes show.
@@ -201,56 +227,28 @@ impl Packed {
     }
 }
 
-/// The beginning of a stream, which stays to be read: of what is buffered, which is more than enough where there is more.
-fn peek(stream: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let buffered = stream.fill_buf()?;
-    Ok(buffered.get(..HEAD).unwrap_or(buffered).to_vec())
+/// Reads the first bytes of a stream, enough to recognise its format.
+pub(crate) fn peek(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    stream.take(HEAD as u64).read_to_end(&mut head)?;
+    Ok(head)
 }
 
-fn is_database(head: &[u8]) -> bool {
+pub(crate) fn is_database(head: &[u8]) -> bool {
     head.get(BOLT_MAGIC_AT..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC))
 }
 
-fn copy(input: impl Read, out: &mut impl Write, most: u64) -> Result<u64, UnpackFault> {
+pub(crate) fn copy(input: impl Read, out: &mut impl Write, most: u64) -> Result<u64, UnpackFault> {
     let copied = io::copy(&mut input.take(most.saturating_add(1)), out)?;
     if copied > most { Err(UnpackFault::TooLarge { most }) } else { Ok(copied) }
-}
-
-fn from_zip<R: Read + Seek>(input: R, out: &mut impl Write, most: u64) -> Result<u64, UnpackFault> {
-    let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    let mut archive = zip::ZipArchive::new(BufReader::new(input)).map_err(damaged)?;
-    for index in 0..archive.len() {
-        let mut file = BufReader::new(archive.by_index(index).map_err(damaged)?);
-        if is_database(&peek(&mut file)?) {
-            return copy(file, out, most);
-        }
-    }
-    Err(UnpackFault::NoSnapshot)
-}
-
-fn from_tar(input: impl Read, out: &mut impl Write, most: u64) -> Result<u64, UnpackFault> {
-    let mut archive = tar::Archive::new(input);
-    for file in archive.entries()? {
-        let file = file?;
-        let name = file.path_bytes().into_owned();
-        if name.starts_with(b"metadata/version") || name.starts_with(b"resources/") {
-            return Err(UnpackFault::Other {
-                what: "a backup of Velero: objects of Kubernetes as JSON, not etcd's database",
-                remedy: "restore it with velero",
-            });
-        }
-        let mut file = BufReader::new(file);
-        if is_database(&peek(&mut file)?) {
-            return copy(file, out, most);
-        }
-    }
-    Err(UnpackFault::NoSnapshot)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::io::Cursor;
+
+    type Bundler = fn(&[(&str, &[u8])]) -> Vec<u8>;
 
     /// What begins as a database does.
     fn a_database() -> Vec<u8> {
@@ -289,15 +287,77 @@ mod tests {
     }
 
     fn unpacked(bytes: &[u8], most: u64) -> Result<(Unpacked, Vec<u8>), UnpackFault> {
-        let mut out = Vec::new();
-        unpack(Cursor::new(bytes), &mut out, most).map(|found| (found, out))
+        unpacked_entry(bytes, None, most)
+    }
+
+    fn unpacked_entry(
+        bytes: &[u8],
+        entry: Option<&str>,
+        most: u64,
+    ) -> Result<(Unpacked, Vec<u8>), UnpackFault> {
+        let mut out = Cursor::new(Vec::new());
+        unpack(Cursor::new(bytes), entry, &mut out, most).map(|found| (found, out.into_inner()))
     }
 
     #[track_caller]
     fn check_found(bytes: &[u8], name: &'static str) {
         let (found, out) = unpacked(bytes, 1 << 20).unwrap();
-        assert_eq!(found, Unpacked::Snapshot { packed: name, bytes: 100_000 });
+        assert!(
+            matches!(found, Unpacked::Snapshot { packed, bytes: 100_000, .. } if packed == name)
+        );
         assert!(out == a_database());
+    }
+
+    /// A database of `sectors` times 512 bytes, plus `extra`, that ends with the byte `mark`.
+    fn marked(sectors: usize, extra: usize, mark: u8) -> Vec<u8> {
+        [&a_database()[..sectors * 512 + extra - 1], &[mark]].concat()
+    }
+
+    /// The selection from a bundle and the last byte of the extracted database, or the reason for selecting none.
+    fn selected(bundle: &[u8], entry: Option<&str>) -> Result<(Selection, u8), SelectFault> {
+        match unpacked_entry(bundle, entry, 1 << 20) {
+            Ok((Unpacked::Snapshot { bytes, selection: Some(selection), .. }, out)) => {
+                Ok((selection, out[bytes as usize - 1]))
+            }
+            Err(UnpackFault::NotSelected { fault, .. }) => Err(fault),
+            other => panic!("{:?}", other.map(|(found, _)| found)),
+        }
+    }
+
+    #[test]
+    fn a_bundle_yields_the_named_database_or_the_only_suitable_one() {
+        let (bare, old, new) = (marked(20, 0, 1), marked(8, 32, 2), marked(9, 32, 3));
+        let formats: [Bundler; 3] = [a_tar, a_zip, |it| gzip(&a_tar(it))];
+        for bundle in formats {
+            let mixed = bundle(&[("m/snap/db", &bare), ("m/wal/0.wal", b"x"), ("./new.db", &new)]);
+            let (found, mark) = selected(&mixed, None).unwrap();
+            assert_eq!(
+                (&*found.used.name, found.others.len(), found.has_wal),
+                ("new.db", 1, false)
+            );
+            assert_eq!(mark, 3);
+            let (found, mark) = selected(&mixed, Some("./m/snap/db")).unwrap();
+            assert_eq!((found.has_wal, mark), (true, 1));
+
+            let nightly = bundle(&[("old.db", &old), ("new.db", &new)]);
+            assert!(matches!(selected(&nightly, None), Err(SelectFault::Ambiguous)));
+            assert!(matches!(selected(&nightly, Some("x")), Err(SelectFault::NoSuchEntry)));
+            assert_eq!(selected(&nightly, Some("new.db")).unwrap().1, 3);
+            let members = bundle(&[("a/db", &bare), ("b/db", &bare)]);
+            assert!(matches!(selected(&members, None), Err(SelectFault::Ambiguous)));
+        }
+        let appended = a_tar(&[("s.db", &old), ("s.db", &new)]);
+        assert_eq!(selected(&appended, None).unwrap().1, 3);
+    }
+
+    #[test]
+    fn a_truncated_bundle_yields_only_an_intact_entry_by_name() {
+        let whole = a_tar(&[("old.db", &marked(8, 32, 2)), ("new.db", &marked(20, 32, 3))]);
+        let truncated = &whole[..whole.len() - 4096];
+        assert!(matches!(selected(truncated, None), Err(SelectFault::Incomplete(_))));
+        assert_eq!(selected(truncated, Some("old.db")).unwrap().1, 2);
+        let cut = unpacked_entry(truncated, Some("new.db"), 1 << 20);
+        assert!(matches!(cut, Err(UnpackFault::Io(_))));
     }
 
     #[test]

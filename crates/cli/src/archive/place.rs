@@ -3,6 +3,7 @@
 use super::{Point, now};
 use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
+use crate::source::split_entry;
 use crate::stores;
 use rekindle_agent::config;
 use rekindle_archive::{Archive, Error, Place};
@@ -64,6 +65,9 @@ pub(crate) fn parse_source(
     text: &str,
     store: &StoreArgs,
 ) -> Result<Option<(Archive, Point)>, Failure> {
+    if split_entry(text).1.is_some() {
+        return Ok(None);
+    }
     let is_url = text.contains("://");
     // The name of no bucket and of no object of ours has an @ in it; that of a file may.
     if !(is_url && text.contains('@'))

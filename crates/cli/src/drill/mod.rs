@@ -48,6 +48,9 @@ pub(crate) struct DrillArgs {
     /// Of an archive: any point but the newest, by chance.
     #[arg(long)]
     pub random: bool,
+    /// Accept a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
+    pub skip_hash_check: bool,
     /// The etcd to start [default: that of the drill in --config; else etcd in PATH, and without one none]
     #[arg(long, value_name = "PROGRAM")]
     pub etcd: Option<PathBuf>,
@@ -94,6 +97,9 @@ pub(crate) fn run(args: &DrillArgs) -> Result<(), Failure> {
     };
     let began = Instant::now();
     let source = Source::open_any(&path, None, &access)?;
+    if !args.skip_hash_check {
+        source.require_hash()?;
+    }
     let want = hash_of(&source)?;
     let (client, peer) = (url(port()?), url(port()?));
     let restoring = Instant::now();

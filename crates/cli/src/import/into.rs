@@ -30,6 +30,8 @@ pub(crate) struct Into<'a> {
     pub spool: &'a Spool,
     /// Whose they are, where it is not the cluster that the snapshot's members make.
     pub cluster: Option<ClusterId>,
+    /// Whether a snapshot without a SHA-256 is accepted.
+    pub skip_hash_check: bool,
     /// Bytes of records so far.
     pub done: &'a AtomicU64,
     pub stop: &'a AtomicBool,
@@ -48,16 +50,21 @@ pub(crate) struct Imported {
     pub leases: usize,
     /// The archive did not have all of it.
     pub is_new: bool,
+    /// Whether the full snapshot has no SHA-256.
+    pub lacks_hash: bool,
 }
 
 impl Into<'_> {
     /// Puts a snapshot and the changes behind it into the archive. What an earlier run has put there stays, and is gone on
     /// from.
     pub(crate) fn add(&self, store: &Store, set: &Set) -> Result<Imported, Failure> {
-        let (base, is_new) = self.base(store, &set.full)?;
+        let name = store.full_name(&set.full.name);
+        let source = Source::of_file(Path::new(&name), fetch_full(store, &set.full, self.spool)?)?;
+        let (base, is_new) = self.base_of(&source, Moment(set.full.made.saturating_mul(1000)))?;
+        let lacks_hash = source.require_hash().is_err();
         let end = self.archive.timeline_end(&self.archive.list()?, base.timeline)?;
         let (last, at) = (end.map_or(base.last, |end| end.last), base.state);
-        let imported = Imported { last, at, leases: 0, is_new, base };
+        let imported = Imported { last, at, leases: 0, is_new, lacks_hash, base };
         let deltas: Vec<_> = set.deltas.iter().filter(|it| it.last > last).cloned().collect();
         match deltas.is_empty() {
             true => Ok(imported),
@@ -65,14 +72,13 @@ impl Into<'_> {
         }
     }
 
-    fn base(&self, store: &Store, full: &SetName) -> Result<(Facts, bool), Failure> {
-        let name = store.full_name(&full.name);
-        let source = Source::of_file(Path::new(&name), fetch_full(store, full, self.spool)?)?;
-        self.base_of(&source, Moment(full.made.saturating_mul(1000)))
-    }
-
     /// The base of a snapshot that was taken at that moment, and whether it had to be made.
     pub(crate) fn base_of(&self, source: &Source, state: Moment) -> Result<(Facts, bool), Failure> {
+        match source.require_hash() {
+            Ok(()) => {}
+            Err(failure) if self.skip_hash_check => eprintln!("warning: {}", failure.what),
+            Err(failure) => return Err(failure),
+        }
         if let crate::source::Kind::Snapshot(_) = source.kind {
             source.verify_digest(self.stop)?;
         }

@@ -12,12 +12,13 @@ use crate::archive::{Point, WriteKeys, now, open_at, shown, with_signing_key};
 use crate::args::{OtherStoreArgs, OutputArgs, SpoolArgs, StoreArgs};
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
+use crate::source::split_entry;
 use crate::spool::Spool;
 use crate::terminal;
 use clap::Args as ClapArgs;
 pub(crate) use convert::{ConvertArgs, run as convert};
 use into::{Imported, Into};
-pub(crate) use objects::{Objects, unpacked, unsealed};
+pub(crate) use objects::{Objects, room, too_large, unsealed};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Place, Store};
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
@@ -51,6 +52,9 @@ pub(crate) struct ImportArgs {
     /// Of etcdbrctl's backups leave out what goes beyond this revision.
     #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     pub to_revision: Option<Revision>,
+    /// Also import files that have no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
+    pub skip_hash_check: bool,
     /// Open the archive, print what would be imported, and stop. Backups are read when they are imported.
     #[arg(long)]
     pub dry_run: bool,
@@ -77,7 +81,7 @@ fn parse_revision(text: &str) -> Result<Revision, String> {
 }
 
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
-    let place = Place::parse(&args.from)?;
+    let place = Place::parse(split_entry(&args.from).0)?;
     let other = args.store.other(&args.other);
     let Some(mut objects) = Objects::find(&place, &other)? else {
         return import_snapshots(args, &Snapshots::find(&place, &other)?);
@@ -96,7 +100,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     if args.dry_run {
         return Ok(());
     }
-    let imported = import(&archive, &objects.store, &sets, &spool, args.cluster_id)?;
+    let imported = import(&archive, &objects.store, &sets, &spool, Options::of(args))?;
     summary(&archive, &imported).print(args.output.format())
 }
 
@@ -128,10 +132,24 @@ fn import_snapshots(args: &ImportArgs, snapshots: &Snapshots) -> Result<(), Fail
         archive: &archive,
         spool: &spool,
         cluster: args.cluster_id,
+        skip_hash_check: args.skip_hash_check,
         done: &done,
         stop: &stop,
     };
     snapshots.import(args, into)?.print(&archive, args)
+}
+
+/// The choices that apply to every imported set.
+#[derive(Clone, Copy)]
+struct Options {
+    cluster: Option<ClusterId>,
+    skip_hash_check: bool,
+}
+
+impl Options {
+    fn of(args: &ImportArgs) -> Self {
+        Self { cluster: args.cluster_id, skip_hash_check: args.skip_hash_check }
+    }
 }
 
 fn import(
@@ -139,10 +157,10 @@ fn import(
     store: &Store,
     sets: &[Set],
     spool: &Spool,
-    cluster: Option<ClusterId>,
+    Options { cluster, skip_hash_check }: Options,
 ) -> Result<Vec<Imported>, Failure> {
     let (stop, done) = (terminal::stop_flag()?, AtomicU64::new(0));
-    let into = Into { archive, spool, cluster, done: &done, stop: &stop };
+    let into = Into { archive, spool, cluster, skip_hash_check, done: &done, stop: &stop };
     let work = || sets.iter().map(|set| into.add(store, set)).collect();
     terminal::watching("importing", None, || done.load(Ordering::Relaxed), work)
 }
@@ -219,6 +237,8 @@ fn no_way(store: &Store, fault: &SetFault) -> Failure {
 pub(crate) struct Temporary {
     pub archive: Archive,
     pub directory: TempDir,
+    /// Whether the full snapshot that it was built from has no SHA-256.
+    pub lacks_hash: bool,
 }
 
 /// Reads as much of the backups as a point wants.
@@ -272,10 +292,13 @@ pub(crate) fn for_a_restore(
     let place = directory.path().join("archive");
     std::fs::create_dir(&place).map_err(|error| Failure::io("making", &place, &error))?;
     let archive = Archive::init_unencrypted(Store::scratch(&place)?, now())?;
-    let imported = import(&archive, &objects.store, &[set], &spool, None)?;
+    // The command decides whether it accepts a missing SHA-256: see `Source::require_hash`.
+    let options = Options { cluster: None, skip_hash_check: true };
+    let imported = import(&archive, &objects.store, &[set], &spool, options)?;
     let leases = imported.iter().map(|it| it.leases).sum();
     if leases > 0 {
         eprintln!("warning: {}", leases_line(leases));
     }
-    Ok(Temporary { archive, directory })
+    let lacks_hash = imported.iter().any(|set| set.lacks_hash);
+    Ok(Temporary { archive, directory, lacks_hash })
 }

@@ -11,8 +11,7 @@ use crate::spool::Spool;
 use rekindle_archive::{Place, Reader, Store, open_sealed};
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::FileSource;
-use rekindle_import::{Change, Changes, SetName, UnpackFault, Unpacked, unpack};
-use std::fs::File;
+use rekindle_import::{Change, Changes, SetName};
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -108,11 +107,11 @@ pub(crate) fn fetch_full(
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
-fn room(spool: &Spool) -> Result<u64, Failure> {
+pub(crate) fn room(spool: &Spool) -> Result<u64, Failure> {
     Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
 }
 
-fn too_large(name: &str, most: u64) -> Failure {
+pub(crate) fn too_large(name: &str, most: u64) -> Failure {
     let what =
         format!("{name} unpacks to more than the {} that the spool has", output::bytes(most));
     Failure::refused(what).remedy("name a spool with more room: --spool")
@@ -153,38 +152,6 @@ pub(crate) fn unsealed(
     })?;
     let file = FileSource::of(file);
     file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
-}
-
-/// The snapshot in a file that somebody has packed; none where it is not packed.
-pub(crate) fn unpacked(
-    packed: &File,
-    path: &Path,
-    spool: Option<&Path>,
-) -> Result<Option<FileSource>, Failure> {
-    // Most are not packed, and need no spool.
-    let is_plain = unpack(packed, &mut io::sink(), 0);
-    if matches!(is_plain, Ok(Unpacked::Plain)) {
-        return Ok(None);
-    }
-    if let Err(UnpackFault::Other { what, remedy }) = is_plain {
-        return Err(
-            Failure::new(Code::BadData, format!("{} is {what}", path.display())).remedy(remedy)
-        );
-    }
-    let spool = Spool::new(spool, &format!("unpack-{}.db", std::process::id()))?;
-    let mut file = unnamed(&spool)?;
-    let most = room(&spool)?;
-    match unpack(packed, &mut file, most) {
-        Ok(_) => {
-            let file = FileSource::of(file);
-            file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
-        }
-        Err(UnpackFault::TooLarge { most }) => Err(too_large(&path.display().to_string(), most)),
-        Err(fault) => {
-            let what = format!("unpacking {}: {fault}", path.display());
-            Err(Failure::new(Code::BadData, what).remedy("use another copy, or another backup"))
-        }
-    }
 }
 
 /// Reads the changes of objects in a thread of their own, as many at once as are handed on at once; where an object ends,

@@ -7,7 +7,7 @@ use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
 use crate::host;
 use crate::output::{self, Output, grouped};
-use crate::source::{Access, Source, Users};
+use crate::source::{Access, Source, Users, split_entry};
 use crate::terminal;
 use rekindle_archive::format::files::{FILES_MAX, FileEntry, FileKind, Files};
 use rekindle_archive::format::header::{Facts, Moment};
@@ -134,12 +134,16 @@ impl Snapshots {
         let plain =
             Access { store: &store, spool, keys: &no_keys, point: None, users: Users::OfPoint };
         for found in &self.snapshots {
+            let path = match split_entry(&args.from) {
+                (_, Some(entry)) => PathBuf::from(format!("{}#{entry}", found.path.display())),
+                (_, None) => found.path.clone(),
+            };
             let one = || {
                 // What is named goes before the environment; of several some may not be sealed, and refuse keys.
                 let named = Access { keys: &keys, ..plain };
-                let source = match Source::open_any(&found.path, None, &named) {
+                let source = match Source::open_any(&path, None, &named) {
                     Err(failure) if failure.code == Code::Usage && !keys.identities.is_empty() => {
-                        Source::open_any(&found.path, None, &plain)?
+                        Source::open_any(&path, None, &plain)?
                     }
                     opened => opened?,
                 };

@@ -5,7 +5,7 @@ use crate::archive::{Point, ReadKeys, now, parse_source, shown, unlock, with_wha
 use crate::args::{PointArgs, StoreArgs};
 use crate::failure::{Code, Failure};
 use crate::fetch::fetch;
-use crate::import::{Objects, Temporary, for_a_restore, unpacked, unsealed};
+use crate::import::{Objects, Temporary, for_a_restore, unsealed};
 use newest::before_damage;
 use rekindle_archive::{BaseEntry, BaseRecords, Place};
 use rekindle_bolt::{Piece, ReadAt};
@@ -20,10 +20,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 mod base;
+mod bundle;
 mod doubts;
 mod newest;
 
 pub(crate) use base::{ArchivedBase, CHANGED_BYTES_MAX, Users};
+pub(crate) use bundle::split_entry;
 
 /// Bytes that are read at once for a digest.
 const DIGEST_READ: usize = 256 << 10;
@@ -36,6 +38,10 @@ pub(crate) struct Source {
     /// As it was named.
     pub path: PathBuf,
     pub kind: Kind,
+    /// The entry that was used, if the source is a tar or zip.
+    pub entry: Option<String>,
+    /// Whether it was read from a file that has no SHA-256 at its end.
+    lacks_hash: bool,
     bytes: Bytes,
     /// An archive that is there for this command only, with what it lies in.
     _temporary: Option<TempDir>,
@@ -129,12 +135,15 @@ impl Source {
             let archive = unlock(archive, access.keys)?;
             return Ok(Self::of_base(path, ArchivedBase::open(archive, &point, access.users)?));
         }
-        let place = Place::parse(text)?;
+        let (text, entry) = split_entry(text);
+        let (path, place) = (Path::new(text), Place::parse(text)?);
         if let Place::Directory(path) = &place {
             // A name that was mistyped is nothing else, whatever goes with it.
             std::fs::metadata(path).map_err(|error| Failure::io("opening", path, &error))?;
         }
-        if let Some(objects) = Objects::find(&place, access.store)? {
+        if entry.is_none()
+            && let Some(objects) = Objects::find(&place, access.store)?
+        {
             no_log()?;
             return Self::of_others(path, &objects, access);
         }
@@ -152,10 +161,13 @@ impl Source {
         match place {
             place @ Place::Bucket { .. } => {
                 no_log()?;
-                Self::of_packed(path, fetch(&place, access)?, access)
+                Self::of_packed(path, fetch(&place, access)?, entry, access)
             }
             Place::Directory(path) if path.is_file() => match wal_dir {
-                None => Self::of_packed(&path, open_file(&path)?, access),
+                None => Self::of_packed(&path, open_file(&path)?, entry, access),
+                Some(_) if entry.is_some() => {
+                    Err(Failure::usage("a WAL directory cannot be used with a tar or zip file"))
+                }
                 Some(_) => {
                     refuse_keys(&path, access.keys)?;
                     Self::open(&path, wal_dir)
@@ -172,9 +184,10 @@ impl Source {
     fn of_others(path: &Path, objects: &Objects, access: &Access<'_>) -> Result<Self, Failure> {
         let point = access.point.map(|args| Point::of(args, now())).transpose()?.flatten();
         let point = point.unwrap_or(Point::Latest);
-        let Temporary { archive, directory } = for_a_restore(objects, &point, access.spool)?;
+        let Temporary { archive, directory, lacks_hash } =
+            for_a_restore(objects, &point, access.spool)?;
         let base = ArchivedBase::open(archive, &point, access.users)?;
-        Ok(Self { _temporary: Some(directory), ..Self::of_base(path, base) })
+        Ok(Self { lacks_hash, _temporary: Some(directory), ..Self::of_base(path, base) })
     }
 
     /// Whether it was put together for this command alone.
@@ -183,7 +196,12 @@ impl Source {
     }
 
     /// A snapshot, which may have been compressed and sealed since it was saved.
-    fn of_packed(path: &Path, file: FileSource, access: &Access<'_>) -> Result<Self, Failure> {
+    fn of_packed(
+        path: &Path,
+        file: FileSource,
+        entry: Option<&str>,
+        access: &Access<'_>,
+    ) -> Result<Self, Failure> {
         let file = match unsealed(&file, path, access)? {
             Some(unsealed) => unsealed,
             None => {
@@ -191,8 +209,12 @@ impl Source {
                 file
             }
         };
-        match unpacked(file.file(), path, access.spool)? {
-            Some(unpacked) => Self::of_file(path, unpacked),
+        match bundle::extract(file.file(), path, entry, access.spool)? {
+            Some(bundle::Extracted { file, entry: None }) => Self::of_file(path, file),
+            Some(bundle::Extracted { file, entry: Some(entry) }) => {
+                let path = PathBuf::from(format!("{}#{entry}", path.display()));
+                Ok(Self { entry: Some(entry), ..Self::of_file(&path, file)? })
+            }
             None => {
                 let source = Self::of_file(path, file)?;
                 source.refuse_locked()?;
@@ -205,12 +227,31 @@ impl Source {
     pub(crate) fn of_file(path: &Path, file: FileSource) -> Result<Self, Failure> {
         let digest = stored_digest(&file).map_err(|error| Failure::io("reading", path, &error))?;
         let kind = digest.map_or(Kind::Database, Kind::Snapshot);
-        Ok(Self { path: path.to_owned(), kind, bytes: Bytes::File(file), _temporary: None })
+        Ok(Self::new(path, kind, Bytes::File(file)))
     }
 
     fn of_base(path: &Path, base: ArchivedBase) -> Self {
         let bytes = Bytes::Memory(base.base.frame.clone());
-        Self { path: path.to_owned(), kind: Kind::Base(Box::new(base)), bytes, _temporary: None }
+        Self::new(path, Kind::Base(Box::new(base)), bytes)
+    }
+
+    fn new(path: &Path, kind: Kind, bytes: Bytes) -> Self {
+        let lacks_hash = matches!(kind, Kind::Database);
+        Self { path: path.to_owned(), kind, entry: None, lacks_hash, bytes, _temporary: None }
+    }
+
+    /// Fails if the source was read from a file without a SHA-256, so that nothing shows whether it is intact.
+    pub(crate) fn require_hash(&self) -> Result<(), Failure> {
+        if !self.lacks_hash {
+            return Ok(());
+        }
+        let what = format!(
+            "{} has no SHA-256 at its end: it is a db file, or a truncated snapshot",
+            self.path.display()
+        );
+        Err(Failure::new(Code::BadData, what).remedy(
+            "fetch the snapshot again, or add --skip-hash-check if it is a db file copied from a stopped member",
+        ))
     }
 
     /// Whether it is a base that is not in its archive any more, or of the log behind it something is not.
@@ -289,7 +330,7 @@ impl Source {
             _ => Log::default(),
         };
         let (kind, bytes) = (Kind::DataDir(Box::new(log)), Bytes::File(file));
-        Ok(Self { path: path.to_owned(), kind, bytes, _temporary: None })
+        Ok(Self::new(path, kind, bytes))
     }
 
     /// The same, read with a second thread: for a command that does nothing beside.

@@ -1,0 +1,117 @@
+//! Snapshots in compressed files and in bundles (tar or zip). `FILE#ENTRY` selects one database of a bundle.
+
+use crate::failure::{Code, Failure};
+use crate::fetch::unnamed;
+use crate::import::{room, too_large};
+use crate::output;
+use crate::recover::quoted;
+use crate::spool::Spool;
+use rekindle_datadir::FileSource;
+use rekindle_import::{Database, SelectFault, Selection, UnpackFault, Unpacked, is_packed, unpack};
+use std::fs::File;
+use std::path::Path;
+
+/// Splits `FILE#ENTRY` or `URL#ENTRY`. An existing file whose own name contains `#` is not split.
+pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
+    let local = |text| Path::new(str::strip_prefix(text, "file://").unwrap_or(text));
+    let is_url = text.contains("://") && !text.starts_with("file://");
+    if !text.contains('#') || (!is_url && local(text).exists()) {
+        return (text, None);
+    }
+    let mut splits = text.match_indices('#').map(|(at, _)| (&text[..at], &text[at + 1..]));
+    let split = splits.find(|(file, _)| is_url || local(file).is_file());
+    split.map_or((text, None), |(file, entry)| (file, Some(entry)))
+}
+
+/// A database that was unpacked into the spool.
+pub(super) struct Extracted {
+    pub file: FileSource,
+    /// Its name in the bundle; `None` if the file was only compressed.
+    pub entry: Option<String>,
+}
+
+/// Unpacks the database in `packed`, which the user named as `path`. Returns `None` if the file is not packed.
+pub(super) fn extract(
+    packed: &File,
+    path: &Path,
+    entry: Option<&str>,
+    spool: Option<&Path>,
+) -> Result<Option<Extracted>, Failure> {
+    let failed = |fault| failure(fault, path);
+    // Most files are not packed, and need no spool.
+    if !is_packed(packed).map_err(failed)? {
+        return entry.map_or(Ok(None), |_| Err(not_a_bundle(path)));
+    }
+    let spool = Spool::new(spool, &format!("unpack-{}.db", std::process::id()))?;
+    let mut file = unnamed(&spool)?;
+    let Unpacked::Snapshot { bytes, selection, .. } =
+        unpack(packed, entry, &mut file, room(&spool)?).map_err(failed)?
+    else {
+        return Ok(None);
+    };
+    match &selection {
+        Some(selection) => report(selection, path, entry.is_some()),
+        None if entry.is_some() => return Err(not_a_bundle(path)),
+        None => {}
+    }
+    let file = file.set_len(bytes).and_then(|()| FileSource::of(file));
+    let file = file.map_err(|error| Failure::io("opening", &spool.file, &error))?;
+    Ok(Some(Extracted { file, entry: selection.map(|selection| selection.used.name) }))
+}
+
+fn report(selection: &Selection, path: &Path, was_named: bool) {
+    let (bundle, name) = (path.display(), &selection.used.name);
+    eprintln!("note: using the entry {name} of {bundle}");
+    if !was_named && !selection.others.is_empty() {
+        eprintln!(
+            "warning: {name} is the only complete snapshot in {bundle}, but another database in it may be newer. \
+             To use one of those, name it as the source:{}",
+            sources(path, &selection.others)
+        );
+    }
+    if selection.has_wal {
+        eprintln!(
+            "warning: {bundle} contains a data directory, and its WAL is not read. Confirmed writes that are only \
+             in the WAL are missing from {name}. To check for them, unpack the file and name the directory as the \
+             source"
+        );
+    }
+}
+
+/// One line for each database, with the argument that selects it.
+fn sources(path: &Path, databases: &[Database]) -> String {
+    let line = |database: &Database| {
+        let source = quoted(&format!("{}#{}", path.display(), database.name));
+        let kind = if database.is_snapshot() { "snapshot" } else { "no SHA-256" };
+        format!("\n  {source}  ({kind}, {})", output::bytes(database.bytes))
+    };
+    databases.iter().map(line).collect()
+}
+
+fn not_a_bundle(path: &Path) -> Failure {
+    Failure::usage(format!("{} is not a tar or zip file, so it has no entries", path.display()))
+        .remedy("remove the # and the entry name from the source")
+}
+
+fn failure(fault: UnpackFault, path: &Path) -> Failure {
+    let name = path.display();
+    match fault {
+        UnpackFault::Other { what, remedy } => {
+            Failure::new(Code::BadData, format!("{name} is {what}")).remedy(remedy)
+        }
+        UnpackFault::TooLarge { most } => too_large(&name.to_string(), most),
+        UnpackFault::NotSelected { fault, databases } => {
+            let code = match fault {
+                SelectFault::Ambiguous => Code::Refused,
+                SelectFault::NoSuchEntry => Code::NotFound,
+                SelectFault::Incomplete(_) => Code::BadData,
+            };
+            Failure::new(code, format!("unpacking {name}: {fault}")).remedy(format!(
+                "name one of these as the source (rekindle status shows the revision of each):{}",
+                sources(path, &databases)
+            ))
+        }
+        fault => Failure::new(Code::BadData, format!("unpacking {name}: {fault}"))
+            .remedy("use another copy, or another backup"),
+    }
+}

@@ -1,0 +1,228 @@
+//! Tar and zip files, which may hold several databases: which one is meant, and extracting it.
+
+use crate::packing::{Packing, UnpackFault, copy, is_database, peek};
+use rekindle_etcd::digest::has_digest;
+use std::io::{self, BufReader, Read, Seek, Write};
+
+/// The container format of a bundle.
+#[derive(Clone, Copy)]
+pub(crate) enum Format {
+    Zip,
+    /// A tar file, with the compression around it.
+    Tar(Packing),
+}
+
+/// An entry of a bundle that begins like a bbolt database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Database {
+    /// The entry's path without a leading `./`. Unprintable bytes are escaped.
+    pub name: String,
+    /// The size after decompression.
+    pub bytes: u64,
+    /// The entry's position among all entries.
+    position: usize,
+}
+
+impl Database {
+    /// Whether its size is that of a complete snapshot, which ends with a SHA-256.
+    #[must_use]
+    pub fn is_snapshot(&self) -> bool {
+        has_digest(self.bytes)
+    }
+}
+
+/// The entry that was extracted from a bundle, and what was left in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The extracted database.
+    pub used: Database,
+    /// The other databases.
+    pub others: Vec<Database>,
+    /// Whether the extracted database belongs to a data directory whose WAL is in the bundle, too.
+    pub has_wal: bool,
+}
+
+/// Why no database of a bundle was selected.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectFault {
+    /// Several databases are equally suitable.
+    #[error("it contains several databases")]
+    Ambiguous,
+    /// No database has the requested name.
+    #[error("it contains no database with that name")]
+    NoSuchEntry,
+    /// Part of the bundle is unreadable, and may have held a more suitable database.
+    #[error("it cannot be read completely: {0}")]
+    Incomplete(io::Error),
+}
+
+/// What one pass over a bundle found.
+#[derive(Default)]
+struct Contents {
+    databases: Vec<Database>,
+    /// The directories that contain `wal/*.wal`, each with a trailing slash or empty.
+    wal_parents: Vec<String>,
+    /// The position of the entry that is in the output, if it was copied completely.
+    extracted: Option<usize>,
+    /// The first read error.
+    damage: Option<io::Error>,
+}
+
+/// Writes the database called `entry` to `out`. Without a name it is the only database, or else the only complete
+/// snapshot.
+pub(crate) fn extract(
+    mut input: impl Read + Seek + Send,
+    format: Format,
+    entry: Option<&str>,
+    out: &mut (impl Write + Seek),
+    most: u64,
+) -> Result<Selection, UnpackFault> {
+    let entry = entry.map(|name| name.trim_start_matches("./"));
+    // The first candidate is extracted during the listing, so the usual bundle is decompressed only once.
+    let is_candidate =
+        |found: &Database| entry.is_none_or(|name| name == found.name) && found.bytes <= most;
+    let mut contents = scan(&mut input, format, is_candidate, out)?;
+    let used = contents.select(entry)?;
+    if used.bytes > most {
+        return Err(UnpackFault::TooLarge { most });
+    }
+    if contents.extracted != Some(used.position) {
+        out.rewind()?;
+        let again = scan(&mut input, format, |found| *found == used, out)?;
+        if again.extracted.is_none() {
+            return Err(again.damage.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into()).into());
+        }
+    }
+    let member = used.name.strip_suffix("snap/db");
+    let has_wal = contents.wal_parents.iter().any(|parent| Some(parent.as_str()) == member);
+    contents.databases.retain(|other| *other != used);
+    Ok(Selection { used, others: contents.databases, has_wal })
+}
+
+impl Contents {
+    fn select(&mut self, entry: Option<&str>) -> Result<Database, UnpackFault> {
+        let all = &self.databases;
+        if let Some(named) = all.iter().find(|found| Some(found.name.as_str()) == entry) {
+            return Ok(named.clone());
+        }
+        let snapshots: Vec<_> = all.iter().filter(|found| found.is_snapshot()).collect();
+        let fault = match (self.damage.take(), all.as_slice(), snapshots.as_slice()) {
+            (Some(damage), [], _) => return Err(damage.into()),
+            (None, [], _) => return Err(UnpackFault::NoSnapshot),
+            (Some(damage), ..) => SelectFault::Incomplete(damage),
+            _ if entry.is_some() => SelectFault::NoSuchEntry,
+            (None, [only], _) | (None, _, &[only]) => return Ok(only.clone()),
+            _ => SelectFault::Ambiguous,
+        };
+        Err(UnpackFault::NotSelected { fault, databases: all.clone() })
+    }
+}
+
+/// One pass over a bundle. It extracts the first database that `is_wanted` accepts.
+struct Scan<'a, F, W> {
+    contents: Contents,
+    is_wanted: F,
+    /// `None` once an extraction has started.
+    out: Option<&'a mut W>,
+}
+
+fn scan<W: Write>(
+    mut input: impl Read + Seek + Send,
+    format: Format,
+    is_wanted: impl Fn(&Database) -> bool,
+    out: &mut W,
+) -> Result<Contents, UnpackFault> {
+    input.rewind()?;
+    let input = BufReader::new(input);
+    let mut scan = Scan { contents: Contents::default(), is_wanted, out: Some(out) };
+    let result = match format {
+        Format::Zip => scan.zip(input),
+        Format::Tar(packing) => scan.tar(packing.open(input)?),
+    };
+    scan.note_damage(result)?;
+    Ok(scan.contents)
+}
+
+impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
+    fn zip(&mut self, input: impl Read + Seek) -> Result<(), UnpackFault> {
+        let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        let mut archive = zip::ZipArchive::new(input).map_err(damaged)?;
+        for position in 0..archive.len() {
+            let result = match archive.by_index(position) {
+                Ok(file) => self.visit(position, printable(file.name_raw()), file.size(), file),
+                Err(error) => Err(damaged(error).into()),
+            };
+            // Entries of a zip file are independent, so the later ones may still be readable.
+            self.note_damage(result)?;
+        }
+        Ok(())
+    }
+
+    fn tar(&mut self, input: impl Read) -> Result<(), UnpackFault> {
+        for (position, file) in tar::Archive::new(input).entries()?.enumerate() {
+            let file = file?;
+            let path = file.path_bytes();
+            let is_velero =
+                path.starts_with(b"metadata/version") || path.starts_with(b"resources/");
+            if is_velero && self.contents.databases.is_empty() {
+                return Err(UnpackFault::Other {
+                    what: "a backup of Velero: objects of Kubernetes as JSON, not etcd's database",
+                    remedy: "restore it with velero",
+                });
+            }
+            let name = printable(&path);
+            self.visit(position, name, file.size(), file)?;
+        }
+        Ok(())
+    }
+
+    fn visit(
+        &mut self,
+        position: usize,
+        name: String,
+        bytes: u64,
+        mut content: impl Read,
+    ) -> Result<(), UnpackFault> {
+        if let Some((parent, _)) = name.rsplit_once("wal/").filter(|_| name.ends_with(".wal")) {
+            self.contents.wal_parents.push(parent.to_owned());
+        }
+        let head = peek(&mut content)?;
+        if !is_database(&head) {
+            return Ok(());
+        }
+        let found = Database { name, bytes, position };
+        // As with tar itself, an appended entry replaces an earlier one with the same name.
+        self.contents.databases.retain(|earlier| earlier.name != found.name);
+        self.contents.databases.push(found.clone());
+        let Some(out) = self.out.take_if(|_| (self.is_wanted)(&found)) else { return Ok(()) };
+        match copy(head.as_slice().chain(content), out, bytes) {
+            Ok(copied) if copied == bytes => self.contents.extracted = Some(position),
+            Ok(_) | Err(UnpackFault::TooLarge { .. }) => {
+                let what =
+                    format!("{} does not have its recorded size of {bytes} bytes", found.name);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what).into());
+            }
+            Err(fault) => return Err(fault),
+        }
+        Ok(())
+    }
+
+    /// Records a read error, which does not prevent the extraction of an entry that is selected by name.
+    fn note_damage(&mut self, result: Result<(), UnpackFault>) -> Result<(), UnpackFault> {
+        match result {
+            Err(UnpackFault::Io(error)) if error.kind() != io::ErrorKind::StorageFull => {
+                self.contents.damage.get_or_insert(error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}
+
+fn printable(path: &[u8]) -> String {
+    let name = match std::str::from_utf8(path) {
+        Ok(name) if !name.contains(char::is_control) => name.to_owned(),
+        _ => path.escape_ascii().to_string(),
+    };
+    name.trim_start_matches("./").to_owned()
+}
