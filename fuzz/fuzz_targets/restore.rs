@@ -5,8 +5,8 @@
 use libfuzzer_sys::fuzz_target;
 use rekindle_bolt::{BulkError, Layout};
 use rekindle_etcd::restore::{
-    AlarmFate, BumpRequest, Content, DEFAULT_QUOTA, LeaseFate, Plan, RebuildError, Request,
-    SourceFacts, directory, plan, rebuild,
+    AlarmFate, BumpRequest, Content, LeaseFate, Plan, RebuildError, Request, SourceFacts,
+    directory, plan, rebuild,
 };
 use rekindle_etcd::wal::{Chain, SegmentReader};
 use rekindle_etcd::{
@@ -23,15 +23,15 @@ static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
 fuzz_target!(|bytes: &[u8]| {
     let Ok(source) = Backend::open(bytes) else { return };
     let (Ok(facts), Ok(kubernetes)) = (source.facts(), source.holds_kubernetes()) else { return };
-    let (highest, size_at_most) = (facts.revision(), bytes.len() as u64);
-    let said = SourceFacts { facts: &facts, kubernetes, highest, size_at_most };
+    let highest = facts.revision();
+    let said = SourceFacts { facts: &facts, kubernetes, highest };
     let (cluster, bump) = (CLUSTER.clone(), bump(bytes));
     let leases = match bytes.len() % 3 {
         0 => LeaseFate::Restore,
         1 => LeaseFate::Expire,
         _ => LeaseFate::Detach,
     };
-    let request = Request { cluster, bump, quota: DEFAULT_QUOTA, leases };
+    let request = Request { cluster, bump, leases };
     let Ok(plan) = plan(&said, &request) else { return };
     let layout = Layout::new(1024, 4096).expect("a layout");
     let rebuilt = match rebuild(source.db().into(), &plan, layout, Vec::new()) {

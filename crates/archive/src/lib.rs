@@ -12,6 +12,7 @@
 
 mod archive;
 mod changed;
+mod compaction;
 mod dispute;
 mod earlier;
 mod error;

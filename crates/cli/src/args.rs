@@ -355,6 +355,9 @@ pub(crate) struct ExportArgs {
     /// Replace the file if it is there, once the new one is whole.
     #[arg(long)]
     pub force: bool,
+    /// Export only the current version of each key, mark all history as compacted, and clear a NOSPACE alarm.
+    #[arg(long)]
+    pub compact: bool,
     #[command(flatten)]
     pub point: PointArgs,
     /// Whose users, roles and passwords the snapshot has: of the point, or the latest. Without it they are those of the
@@ -684,7 +687,16 @@ pub(crate) struct RestoreArgs {
     /// restores several hosts tells them all the same, and they raise theirs alike.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub highest_revision: Option<i64>,
-    /// Quota that etcd will run with, in bytes: a NOSPACE alarm is cleared where the database fits.
+    /// Restore only the current version of each key, and mark all history as compacted. A restore that bumps the
+    /// revision always does this. Use it for a backup of a cluster that exceeded its quota (NOSPACE).
+    #[arg(long)]
+    pub compact: bool,
+    /// Compact at this revision instead of the one that the change log has recorded; 0 keeps all history. The
+    /// coordinator of a recovery gives every host the same value.
+    #[arg(long, hide = true, value_name = "REVISION")]
+    pub compact_revision: Option<i64>,
+    /// Quota that etcd will run with, in bytes. A database that does not fit is refused; if it fits, a NOSPACE alarm is
+    /// cleared [default: the manifest's quota, else etcd's default of 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Restore although something answers at the peer URLs.

@@ -273,6 +273,19 @@ impl Client {
 }
 
 impl Member {
+    /// A serializable read of no real key at `revision` (0: the newest). `None` if this member has
+    /// compacted that revision.
+    ///
+    /// # Errors
+    /// Those of [`Member::range`], except for [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
+    pub async fn read_at(&self, revision: i64) -> Result<Option<Header>, Error> {
+        let range = Range::new(Keys::from(LAST)).count_only().serializable().at_revision(revision);
+        match self.range(range).await {
+            Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => Ok(None),
+            answer => answer.map(|answer| Some(answer.header)),
+        }
+    }
+
     /// Reads keys through this member.
     ///
     /// # Errors

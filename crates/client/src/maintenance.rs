@@ -153,6 +153,20 @@ impl Member {
         })
     }
 
+    /// Like [`Member::hash_kv`], for a `revision` that may equal the compact revision. etcd before
+    /// 3.4.27 and 3.5.10 rejects that, but hashes its newest revision if none is named.
+    ///
+    /// # Errors
+    /// Those of [`Member::hash_kv`].
+    pub async fn hash_kv_at_head(&self, revision: i64) -> Result<HashKv, Error> {
+        match self.hash_kv(revision).await {
+            Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => {
+                Some(self.hash_kv(0).await?).filter(|hash| hash.revision == revision).ok_or(error)
+            }
+            answer => answer,
+        }
+    }
+
     /// Rewrites its database without free pages. It serves nothing meanwhile.
     ///
     /// # Errors

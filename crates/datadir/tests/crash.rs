@@ -68,9 +68,8 @@ impl Scene {
         let cluster = InitialCluster::parse("m=http://h:1").unwrap().with_token("t").unwrap();
         let facts = Backend::open(&source).unwrap().facts().unwrap();
         let highest = facts.revision();
-        let facts = SourceFacts { facts: &facts, kubernetes: false, highest, size_at_most: 0 };
-        let request =
-            Request { cluster, bump: BumpRequest::Never, quota: 0, leases: LeaseFate::Restore };
+        let facts = SourceFacts { facts: &facts, kubernetes: false, highest };
+        let request = Request { cluster, bump: BumpRequest::Never, leases: LeaseFate::Restore };
         let plan = plan(&facts, &request).unwrap();
         let mounts: Vec<_> = mounts.iter().map(PathBuf::from).collect();
         let place = Place::new(Path::new(DATA), wal.map(Path::new), &mounts);

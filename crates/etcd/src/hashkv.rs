@@ -120,6 +120,10 @@ pub struct HashKvHasher {
     marks: Marks,
     /// Bytes behind those records.
     tail_bytes: u64,
+    /// The compact revision is above the database's own, so compacted records are still present.
+    simulates_compaction: bool,
+    /// The records that this simulated compaction keeps. Set at the first record after it.
+    survivors: Option<Bits>,
 }
 
 impl HashKvHasher {
@@ -152,6 +156,8 @@ impl HashKvHasher {
             ordinal: 0,
             marks: Marks::default(),
             tail_bytes: 0,
+            simulates_compaction: compact_revision > own,
+            survivors: None,
         })
     }
 
@@ -169,6 +175,9 @@ impl HashKvHasher {
             self.hash(pair);
             return Ok(ControlFlow::Continue(()));
         };
+        if self.simulates_compaction && key.revision > compact && self.survivors.is_none() {
+            self.survivors = Some(self.live_records());
+        }
         if key.tombstone {
             self.newest.remove(kv.key);
         } else {
@@ -197,17 +206,23 @@ impl HashKvHasher {
     /// The hash of all that was added.
     #[must_use]
     pub fn finish(self) -> HashKv {
-        let hash = match self.newest.len() {
-            // Nothing was compacted; or no key lives, and then servers leave nothing else out.
-            0 => self.crc.value(),
-            _ => self.hash_of_kept(),
+        let hash = match (self.newest.len(), &self.survivors) {
+            // If no key is live, a server hashes every record that its compaction has kept.
+            (0, Some(survivors)) => self.hash_of(survivors),
+            (0, None) if !self.simulates_compaction => self.crc.value(),
+            _ => self.hash_of(&self.live_records()),
         };
         HashKv { hash, revision: self.revision, compact_revision: self.compact_revision }
     }
 
-    fn hash_of_kept(&self) -> u32 {
-        let kept = self.newest.ordinals().filter(|ordinal| *ordinal < self.marks.len);
-        let kept = Bits::of(kept, self.marks.len);
+    /// The records up to the compact revision that are the newest of a live key.
+    fn live_records(&self) -> Bits {
+        let live = self.newest.ordinals().filter(|ordinal| *ordinal < self.marks.len);
+        Bits::of(live, self.marks.len)
+    }
+
+    /// The hash of the `kept` records up to the compact revision, and of all later records.
+    fn hash_of(&self, kept: &Bits) -> u32 {
         let start = before_all().value();
         // Of what is kept so far; where the hash stood before the neighbours that are kept, and where
         // it stands behind the last of them.
@@ -352,18 +367,24 @@ mod tests {
     fn model(records: &[(RecordKey, Vec<u8>, u16)], request: &HashRequest) -> u32 {
         let until = request.revision.unwrap();
         let records: Vec<_> = records.iter().filter(|(key, ..)| key.revision <= until).collect();
-        let mut newest = HashMap::new();
-        for (place, (key, _, name)) in records.iter().enumerate() {
-            match key.tombstone {
-                true => newest.remove(name),
-                false => newest.insert(name, place),
-            };
-        }
+        let live_at = |revision| {
+            let mut newest = HashMap::new();
+            for (place, (key, _, name)) in records.iter().enumerate() {
+                match (key.revision <= revision, key.tombstone) {
+                    (false, _) => break,
+                    (true, true) => newest.remove(name),
+                    (true, false) => newest.insert(name, place),
+                };
+            }
+            newest
+        };
         let compact = request.compact_revision.unwrap();
+        let newest = Some(live_at(until)).filter(|live| !live.is_empty());
+        let newest = newest.unwrap_or_else(|| live_at(compact));
         let mut crc = Crc32c::new();
         crc.update(schema::KEY);
         for (place, (key, value, name)) in records.iter().enumerate() {
-            let kept = newest.is_empty() || newest.get(name) == Some(&place);
+            let kept = newest.get(name) == Some(&place);
             let skipped = key.tombstone
                 && key.revision == compact
                 && request.tombstones == TombstonesAtCompaction::Skipped;

@@ -32,20 +32,20 @@ impl KeyTable {
         Self { shards: (0..SHARDS).map(|_| Shard::default()).collect() }
     }
 
-    /// Remembers `ordinal` for `key` in place of an earlier one; true where there was none.
-    pub(crate) fn insert(&mut self, key: &[u8], ordinal: u64) -> Result<bool, TooMany> {
+    /// Remembers `ordinal` for `key` and returns the ordinal that it replaces.
+    pub(crate) fn insert(&mut self, key: &[u8], ordinal: u64) -> Result<Option<u64>, TooMany> {
         if ordinal > ORDINAL_MAX {
             return Err(TooMany);
         }
         let (shard, tag) = place(key);
         let shard = self.shards.get_mut(shard);
-        Ok(shard.is_some_and(|shard| shard.insert(tag | u128::from(ordinal))))
+        Ok(shard.and_then(|shard| shard.insert(tag | u128::from(ordinal))).map(ordinal_of))
     }
 
-    /// Forgets `key`; true where it was remembered.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+    /// Forgets `key` and returns its ordinal.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<u64> {
         let (shard, tag) = place(key);
-        self.shards.get_mut(shard).is_some_and(|shard| shard.remove(tag))
+        self.shards.get_mut(shard)?.remove(tag).map(ordinal_of)
     }
 
     /// Keys remembered.
@@ -56,9 +56,7 @@ impl KeyTable {
     /// The ordinals of all keys, in no order.
     pub(crate) fn ordinals(&self) -> impl Iterator<Item = u64> {
         let entries = self.shards.iter().flat_map(|shard| &shard.entries);
-        entries
-            .filter(|entry| **entry != 0)
-            .map(|entry| u64::try_from(entry & u128::from(ORDINAL_MAX)).unwrap_or_default())
+        entries.copied().filter(|entry| *entry != 0).map(ordinal_of)
     }
 }
 
@@ -99,22 +97,24 @@ impl Shard {
         at
     }
 
-    fn insert(&mut self, entry: u128) -> bool {
+    /// Returns the entry that is replaced.
+    fn insert(&mut self, entry: u128) -> Option<u128> {
         if self.len * 10 >= self.capacity() * 9 {
             self.grow();
         }
         loop {
             let at = self.seek(tag_of(entry));
-            let known = self.entries.get(at).is_some_and(|found| tag_of(*found) == tag_of(entry));
-            if !known && !self.make_room(at) {
+            let known =
+                self.entries.get(at).copied().filter(|found| tag_of(*found) == tag_of(entry));
+            if known.is_none() && !self.make_room(at) {
                 self.grow();
                 continue;
             }
             if let Some(place) = self.entries.get_mut(at) {
                 *place = entry;
             }
-            self.len += usize::from(!known);
-            return !known;
+            self.len += usize::from(known.is_none());
+            return known;
         }
     }
 
@@ -130,11 +130,9 @@ impl Shard {
         true
     }
 
-    fn remove(&mut self, tag: u128) -> bool {
+    fn remove(&mut self, tag: u128) -> Option<u128> {
         let at = self.seek(tag);
-        if self.entries.get(at).is_none_or(|entry| tag_of(*entry) != tag) {
-            return false;
-        }
+        let removed = self.entries.get(at).copied().filter(|entry| tag_of(*entry) == tag)?;
         // What was pushed on from its home comes one place back.
         let mut gap = at;
         while let Some(next) = self.entries.get(gap + 1).copied() {
@@ -148,7 +146,7 @@ impl Shard {
             *entry = 0;
         }
         self.len -= 1;
-        true
+        Some(removed)
     }
 
     fn grow(&mut self) {
@@ -179,6 +177,10 @@ impl Shard {
     }
 }
 
+fn ordinal_of(entry: u128) -> u64 {
+    u64::try_from(entry & u128::from(ORDINAL_MAX)).unwrap_or_default()
+}
+
 fn tag_of(entry: u128) -> u128 {
     entry >> ORDINAL_BITS << ORDINAL_BITS
 }
@@ -197,11 +199,11 @@ mod tests {
             for (ordinal, (key, put)) in ops.into_iter().enumerate() {
                 let ordinal = ordinal as u64;
                 if put {
-                    let new = table.insert(&key.to_be_bytes(), ordinal).unwrap();
-                    prop_assert_eq!(new, model.insert(key, ordinal).is_none());
+                    let replaced = table.insert(&key.to_be_bytes(), ordinal).unwrap();
+                    prop_assert_eq!(replaced, model.insert(key, ordinal));
                 } else {
                     let there = table.remove(&key.to_be_bytes());
-                    prop_assert_eq!(there, model.remove(&key).is_some());
+                    prop_assert_eq!(there, model.remove(&key));
                 }
                 prop_assert_eq!(table.len(), model.len() as u64);
             }
@@ -251,6 +253,6 @@ mod tests {
     fn an_ordinal_too_large_is_refused() {
         let mut table = KeyTable::new();
         assert_eq!(table.insert(b"k", 1 << 40), Err(TooMany));
-        assert_eq!(table.insert(b"k", (1 << 40) - 1), Ok(true));
+        assert_eq!(table.insert(b"k", (1 << 40) - 1), Ok(None));
     }
 }

@@ -2,7 +2,7 @@
 
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::segment::Auth;
+use rekindle_archive::format::segment::{Auth, Compaction};
 use rekindle_archive::{Cut, Witness};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{MemberId, Revision};
@@ -185,6 +185,13 @@ pub enum Event {
         auth: Auth,
         /// They have changed: only a base has them.
         wants_base: bool,
+    },
+    /// The watched member has compacted its history.
+    Compacted {
+        /// The number of the watch during which it was observed.
+        watch: u64,
+        /// The compaction.
+        compaction: Compaction,
     },
     /// Somebody wants a base now.
     BaseWanted,

@@ -24,7 +24,7 @@ use super::times::{
     LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, QUIET, RETRY_MAX, RETRY_MIN,
     SILENCE_MAX, SILENT, STALL, WITNESS_RETRY,
 };
-use rekindle_archive::format::segment::{Auth, LeaseGrant};
+use rekindle_archive::format::segment::{Auth, Compaction, LeaseGrant};
 use rekindle_archive::{Cutter, Error, Witness};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::Revision;
@@ -79,6 +79,8 @@ pub struct Machine {
     fresh: Option<Now>,
     witness: Witness,
     auth: Option<Auth>,
+    /// Compactions for the next cut, ascending: the newest one up to the last cut, and all later ones.
+    compactions: Vec<Compaction>,
     /// Leases that were looked up, and those of which the answer is still to come.
     leases: BTreeSet<i64>,
     looking_up: BTreeSet<i64>,
@@ -132,6 +134,7 @@ impl Machine {
             fresh: None,
             witness: Witness::default(),
             auth: None,
+            compactions: Vec::new(),
             leases: BTreeSet::new(),
             looking_up: BTreeSet::new(),
             archives: (0..archives).map(|_| Archive::default()).collect(),
@@ -339,6 +342,7 @@ impl Machine {
                 self.next_witness = now.passed + WITNESS_RETRY;
             }
             Event::Auth { auth, wants_base } => self.hear_auth(auth, wants_base, now),
+            Event::Compacted { watch, compaction } => self.record_compaction(watch, compaction),
             Event::BaseWanted => self.ask_for_bases(now),
             Event::Stop => self.hear_stop(now),
         }
@@ -374,6 +378,14 @@ impl Machine {
     fn of(&mut self, archive: usize, change: impl FnOnce(&mut Archive)) {
         if let Some(archive) = self.archives.get_mut(archive) {
             change(archive);
+        }
+    }
+
+    /// Ignores a report from an earlier watch, which may belong to another timeline.
+    fn record_compaction(&mut self, watch: u64, compaction: Compaction) {
+        let is_new = |known: &Compaction| known.revision < compaction.revision;
+        if watch == self.number && self.compactions.last().is_none_or(is_new) {
+            self.compactions.push(compaction);
         }
     }
 
@@ -648,6 +660,7 @@ impl Machine {
         (self.kept, self.stored, self.cutter, self.since) = (None, None, None, None);
         // These are of the history that ended.
         self.auth = None;
+        self.compactions.clear();
         self.job.iter_mut().for_each(|job| job.waiting.clear());
         self.distrust(until);
         self.archives.iter_mut().for_each(|it| it.is_left = true);
@@ -813,7 +826,10 @@ impl Machine {
         let Some(cutter) = self.cutter.as_mut().filter(|cutter| !cutter.is_empty()) else {
             return Ok(());
         };
-        let cut = cutter.with_auth(self.auth).cut(self.witness, now.wall)?;
+        cutter.with_auth(self.auth).with_compactions(&self.compactions);
+        let cut = cutter.cut(self.witness, now.wall)?;
+        let current = self.compactions.iter().rposition(|known| known.seen_at <= cut.last);
+        self.compactions.drain(..current.unwrap_or(0));
         (self.kept, self.stored) = (Some(cut.last), Some(cut.last));
         self.actions.push_back(Action::Keep(cut));
         Ok(())
@@ -854,7 +870,9 @@ impl Machine {
             if is_due && is_all && self.stopping.is_none() {
                 (archive.busy, archive.grows) = (true, false);
                 let next = end.later(1).unwrap_or(end);
-                let cut = Cutter::new(next).with_auth(self.auth).cut(self.witness, fresh.wall)?;
+                let mut cutter = Cutter::new(next);
+                cutter.with_auth(self.auth).with_compactions(&self.compactions);
+                let cut = cutter.cut(self.witness, fresh.wall)?;
                 self.actions.push_back(Action::Beat { archive: number, cut });
             } else if now.passed >= archive.told + self.settings.flush_every * 3 / 2 {
                 // What came just before a heartbeat was due waits for its own flush: no stand-by is to take that for silence.

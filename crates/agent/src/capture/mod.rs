@@ -6,6 +6,7 @@
 
 mod bases;
 mod change;
+mod compactions;
 mod driver;
 mod events;
 mod machine;

@@ -3,12 +3,13 @@
 use super::events::{Event, From, Said};
 use super::members::Members;
 use super::tail::RECENT;
-use super::{Report, Reports, Told, witness};
+use super::{Report, Reports, Told, compactions, witness};
 use rekindle_archive::Witness;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::Auth;
 use rekindle_client::{Error, EtcdFault, Header, LeaseKeys, Watch, WatchMessage, WatchRequest};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -66,11 +67,15 @@ impl Watcher {
         let (questions, asked) = mpsc::channel(QUESTIONS);
         let (members, turn) = (Arc::clone(&self.members), Arc::clone(&self.turn));
         let said_again = i64::try_from(RECENT).unwrap_or_default();
-        let beginning = Beginning { turn, from, behind_max: self.behind_max + said_again };
+        let beginning =
+            Beginning { turn: Arc::clone(&turn), from, behind_max: self.behind_max + said_again };
         let mouth = Mouth { watch, said: self.said.clone() };
         let reports = self.reports.clone();
         let task = runtime.spawn(async move {
-            let ended = follow(&members, beginning, asked, &mouth).await;
+            let ended = tokio::select! {
+                ended = follow(&members, beginning, asked, &mouth) => ended,
+                never = report_compactions(&members, &turn, &mouth) => match never {},
+            };
             let compacted = matches!(ended, Ended::Failed(Error::WatchCompacted { .. }));
             if !compacted {
                 let _ = reports.send(Report::Told(Told::WatchFailed { cause: ended.to_string() }));
@@ -241,6 +246,25 @@ async fn follow(
             Ok(None) => {}
             Ok(Some(message)) => mouth.say(said(message)).await,
             Err(error) => return error.into(),
+        }
+    }
+}
+
+/// Reports each compaction of the watched member. A failed poll is repeated at the next interval.
+async fn report_compactions(members: &Members, turn: &AtomicUsize, mouth: &Mouth) -> Infallible {
+    let mut known = Revision::default();
+    loop {
+        tokio::time::sleep(compactions::POLL_INTERVAL).await;
+        let client = members.client();
+        let watched = turn.load(Ordering::Relaxed).checked_rem(client.members().len());
+        let Some(member) = watched.and_then(|index| client.members().get(index)) else { continue };
+        if let Ok(Some((compaction, header))) = compactions::newer_than(member, known).await
+            && members.is_own(header)
+        {
+            known = compaction.revision;
+            let event = Event::Compacted { watch: mouth.watch, compaction };
+            // The receiver is gone only when capture ends.
+            let _ = mouth.said.send(Report::Event(event)).await;
         }
     }
 }

@@ -31,6 +31,12 @@
 //!    1       1 where the cluster asked for passwords, else 0
 //!    varint  the revision of its users and roles, at least
 //!
+//! section 12: compactions of the cluster: the newest one before the segment, and all later ones
+//!    varint  how many
+//!    one a compaction, in ascending order
+//!       varint  the cluster's revision when the compaction was observed
+//!       varint  that revision, less the compact revision
+//!
 //! section 8, the last one: for whoever reads the sections without the rest
 //!    32      BLAKE3 of all bytes of the segment before these
 //! ```
@@ -54,6 +60,8 @@ const UNSEEN: u64 = 6;
 const CHECKSUM: u64 = 8;
 /// The sort of the section of authentication.
 const AUTH: u64 = 10;
+/// The sort of the section of compactions. Even, so that older readers skip it.
+const COMPACTIONS: u64 = 12;
 
 const WHAT: &str = "a segment";
 
@@ -68,6 +76,17 @@ pub struct Notes {
     pub unseen: Vec<(Revision, Revision)>,
     /// What whoever followed knew of users at its end.
     pub auth: Option<Auth>,
+    /// The newest compaction before the segment, and those observed since.
+    pub compactions: Vec<Compaction>,
+}
+
+/// A compaction of the cluster that capture has observed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Compaction {
+    /// The cluster's revision when the compaction was observed. Never below `revision`.
+    pub seen_at: Revision,
+    /// The compact revision.
+    pub revision: Revision,
 }
 
 /// All that etcd tells of its users without a snapshot (`Auth/AuthStatus`).
@@ -80,6 +99,13 @@ pub struct Auth {
 }
 
 impl Notes {
+    /// The highest compact revision that was observed while the cluster was at `revision` or below.
+    #[must_use]
+    pub fn compact_revision_at(&self, revision: Revision) -> Option<Revision> {
+        let observed = self.compactions.iter().filter(|compaction| compaction.seen_at <= revision);
+        observed.map(|compaction| compaction.revision).max()
+    }
+
     /// The last revision of the range of those that nobody saw come, of which this is one.
     #[must_use]
     pub fn unseen_with(&self, revision: Revision) -> Option<Revision> {
@@ -190,7 +216,12 @@ impl Times {
 #[must_use]
 pub fn encode(notes: &Notes) -> Vec<u8> {
     let mut out = Vec::new();
-    let others = [!notes.leases.is_empty(), !notes.unseen.is_empty(), notes.auth.is_some()];
+    let others = [
+        !notes.leases.is_empty(),
+        !notes.unseen.is_empty(),
+        notes.auth.is_some(),
+        !notes.compactions.is_empty(),
+    ];
     out.put_varint(2 + others.into_iter().filter(|is_there| *is_there).count() as u64);
     out.put_varint(TIMES);
     out.put_sized(&encode_times(&notes.times));
@@ -208,6 +239,10 @@ pub fn encode(notes: &Notes) -> Vec<u8> {
         out.put_varint(AUTH);
         out.put_sized(&section);
     }
+    if !notes.compactions.is_empty() {
+        out.put_varint(COMPACTIONS);
+        out.put_sized(&encode_compactions(&notes.compactions));
+    }
     out.put_varint(CHECKSUM);
     out.put_varint(DIGEST as u64);
     let digest = Domain::Sections.digest(&[&out]);
@@ -222,6 +257,16 @@ pub fn parse_sections(sections: &[u8]) -> Option<Notes> {
     let (before, digest) = sections.split_last_chunk::<DIGEST>()?;
     let is_whole = Domain::Sections.digest(&[before]) == *digest;
     is_whole.then(|| parse(sections).ok())?.map(|(notes, _)| notes)
+}
+
+fn encode_compactions(compactions: &[Compaction]) -> Vec<u8> {
+    let mut section = Vec::new();
+    section.put_varint(compactions.len() as u64);
+    for Compaction { seen_at, revision } in compactions {
+        section.put_varint(seen_at.get().unsigned_abs());
+        section.put_varint(seen_at.get().abs_diff(revision.get()));
+    }
+    section
 }
 
 fn encode_leases(leases: &[LeaseGrant]) -> Vec<u8> {
@@ -273,11 +318,26 @@ pub fn parse(content: &[u8]) -> Result<(Notes, &[u8]), FormatFault> {
             LEASES => notes.leases = parse_leases(section)?,
             UNSEEN => notes.unseen = parse_unseen(section)?,
             AUTH => notes.auth = Some(parse_auth(section)?),
+            COMPACTIONS => notes.compactions = parse_compactions(section)?,
             unknown if unknown % 2 == 0 => {}
             _ => return Err(FormatFault::NotYet { what: "a segment with more than records" }),
         }
     }
     Ok((notes, cursor.rest()))
+}
+
+fn parse_compactions(section: &[u8]) -> Result<Vec<Compaction>, FormatFault> {
+    let mut cursor = Cursor::new(section, "the compactions of a segment");
+    let mut compactions = Vec::new();
+    for _ in 0..cursor.varint()? {
+        let (seen_at, distance) = (cursor.varint()?, cursor.varint()?);
+        let number = |number| Revision::default().later(number);
+        let revisions = number(seen_at).zip(seen_at.checked_sub(distance).and_then(number));
+        let (seen_at, revision) = revisions.ok_or_else(|| cursor.senseless())?;
+        compactions.push(Compaction { seen_at, revision });
+    }
+    cursor.end()?;
+    Ok(compactions)
 }
 
 fn parse_auth(section: &[u8]) -> Result<Auth, FormatFault> {
@@ -352,6 +412,9 @@ mod tests {
             leases: vec![lease(-7, 60), lease(i64::MAX, u64::MAX)],
             unseen: vec![range(5, 5), range(7, 900), range(902, i64::MAX)],
             auth: Some(Auth { enabled: true, revision: 300 }),
+            compactions: [range(3, 4), range(700, 700)]
+                .map(|(revision, seen_at)| Compaction { seen_at, revision })
+                .into(),
         }
     }
 

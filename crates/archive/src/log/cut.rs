@@ -5,8 +5,9 @@ use crate::format::FormatFault;
 use crate::format::block::{self, Packing};
 use crate::format::header::Moment;
 use crate::format::run;
-use crate::format::segment::{self, Auth, LeaseGrant, Notes, Times};
+use crate::format::segment::{self, Auth, Compaction, LeaseGrant, Notes, Times};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
+use std::collections::BTreeSet;
 
 /// Revisions that came within so many milliseconds have one time, as they are written and in what was
 /// merged.
@@ -84,6 +85,7 @@ pub struct Cutter {
     leases: Vec<LeaseGrant>,
     unseen: Vec<(Revision, Revision)>,
     auth: Option<Auth>,
+    compactions: BTreeSet<Compaction>,
 }
 
 impl Cutter {
@@ -103,6 +105,7 @@ impl Cutter {
             leases: Vec::new(),
             unseen: Vec::new(),
             auth: None,
+            compactions: BTreeSet::new(),
         }
     }
 
@@ -193,6 +196,7 @@ impl Cutter {
         self.latest = self.latest.max(Some(cut.state));
         self.leases.extend(notes.leases);
         self.auth = notes.auth.or(self.auth);
+        self.compactions.extend(notes.compactions);
         notes.unseen.into_iter().for_each(|range| self.add_unseen(range));
         match cut.last.later(1) == Some(self.next) {
             true => Ok(()),
@@ -236,6 +240,12 @@ impl Cutter {
         self
     }
 
+    /// Records compactions of the cluster in the next cut.
+    pub fn with_compactions(&mut self, compactions: &[Compaction]) -> &mut Self {
+        self.compactions.extend(compactions);
+        self
+    }
+
     /// What has come since the last cut. Where nothing has, that this was so at `at`.
     ///
     /// # Errors
@@ -243,6 +253,7 @@ impl Cutter {
     pub fn cut(&mut self, witness: Witness, at: Moment) -> Result<Cut, Error> {
         self.close_block()?;
         let Self { mark_every, packing, auth, .. } = *self;
+        let compactions = std::mem::take(&mut self.compactions).into_iter().collect();
         // The next one will have about as much: each step of growing to that would leave its memory behind.
         let room = if packing == Packing::QUICK { self.run.bytes() * 17 / 16 } else { 0 };
         let run = run::Builder::with_memory(Vec::with_capacity(room));
@@ -257,7 +268,13 @@ impl Cutter {
                 (records + entry.records, raw + entry.raw as u64)
             });
         let told = leases.len() as u64;
-        let notes = Notes { times: Times { reckoned: false, marks: times }, leases, unseen, auth };
+        let notes = Notes {
+            times: Times { reckoned: false, marks: times },
+            leases,
+            unseen,
+            auth,
+            compactions,
+        };
         let (mut content, _) = run.finish();
         content.splice(..0, segment::encode(&notes));
         Ok(Cut { first, last, records, logical_bytes, leases: told, state, witness, content })

@@ -5,7 +5,7 @@
 use crate::args::ExportArgs;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
-use crate::restore::{free_space, largest_size, layout};
+use crate::restore::{History, Keep, free_space, largest_size, layout};
 use crate::save::{missing_directories, replaceable};
 use crate::source::{Access, ArchivedBase, Kind, Source, Users};
 use crate::terminal;
@@ -13,8 +13,8 @@ use rekindle_archive::Place;
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
-use rekindle_etcd::restore::{Records, Source as Content, UNKNOWN_LEASE_S};
-use rekindle_etcd::{Backend, HashKv, HashRequest, KeyCount, Revision};
+use rekindle_etcd::restore::UNKNOWN_LEASE_S;
+use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -30,20 +30,23 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
         let what = format!("{} is no archive", args.source.display());
         return Err(Failure::usage(what).remedy("name an archive: ARCHIVE or ARCHIVE@POINT"));
     };
-    check_target(args, &source)?;
+    let keep = Keep::from_flags(args.compact, None);
+    let history =
+        History::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
+    check_target(args, &history)?;
     for directory in missing_directories(&args.file) {
         eprintln!("making directory {}", directory.display());
     }
     let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
     let written = || progress.written.load(Ordering::Relaxed);
-    let work = || export(&source, base, &args.file, &progress);
+    let work = || export(&history, base, &args.file, &progress);
     let exported = terminal::watching("exporting", None, written, work);
     let exported = exported.map_err(|failure| source.with_what_remains(failure))?;
     exported.output(base, &args.file).print(args.output.format())
 }
 
 /// Refuses a file that is there and may not be replaced, and a disk that is too small.
-fn check_target(args: &ExportArgs, source: &Source) -> Result<(), Failure> {
+fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure> {
     if args.file.to_string_lossy().contains("://") {
         let what = format!("{} is a URL", args.file.display());
         return Err(Failure::usage(what).remedy("export to a file, and bring it there"));
@@ -62,7 +65,10 @@ fn check_target(args: &ExportArgs, source: &Source) -> Result<(), Failure> {
         .map_err(|error| Failure::io("looking at", &args.file, &error))?;
     let there = file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
     // Leaves are packed here, so the half of it that a restore reckons with is enough.
-    let (free, need) = (free_space(there)?, largest_size(&source.backend()?) / 2);
+    let (free, mut need) = (free_space(there)?, largest_size(&history.source.backend()?) / 2);
+    if free < need && history.compact_revision.is_some() {
+        need = history.leaf_bytes()?;
+    }
     if free < need {
         let (free, need) = (output::bytes(free), output::bytes(need));
         let what = format!("{} has {free} free, the snapshot needs some {need}", there.display());
@@ -76,25 +82,25 @@ struct Exported {
     database: Database,
     digest: Sha256Digest,
     hash: HashKv,
+    is_compacted: bool,
 }
 
 fn export(
-    source: &Source,
+    history: &History<'_>,
     base: &ArchivedBase,
     path: &Path,
     progress: &Progress,
 ) -> Result<Exported, Failure> {
-    let backend = source.backend()?;
+    let backend = history.source.backend()?;
     let layout = layout(backend.db().page_size())?;
-    let mut records = source.records()?;
-    let records = records.as_mut().map(|records| records as &mut dyn Records);
     let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
-    let content = Content { db: backend.db(), records, leased_from: source.leased_from() };
-    let database = snapshot.write_database(content, layout, progress)?;
+    let database = history.write(&backend, &progress.stop, |content| {
+        Ok(snapshot.write_database(content, layout, progress)?)
+    })?;
     snapshot.flush()?;
     let part = snapshot.part().to_owned();
     let (digest, hash) = std::thread::scope(|threads| {
-        let proven = threads.spawn(|| prove(&part, base));
+        let proven = threads.spawn(|| prove(&part, base, history));
         let digest = digest(&part, &progress.stop);
         let panicked = |_| Err(Failure::new(Code::Failed, "the checking thread has panicked"));
         (digest, proven.join().unwrap_or_else(panicked))
@@ -102,7 +108,7 @@ fn export(
     let (digest, hash) = (digest?, hash?);
     snapshot.write(&[digest.0])?;
     snapshot.publish()?;
-    Ok(Exported { database, digest, hash })
+    Ok(Exported { database, digest, hash, is_compacted: history.compact_revision.is_some() })
 }
 
 /// The digest of what was written, read back.
@@ -124,13 +130,16 @@ fn digest(part: &Path, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
 }
 
 /// Checks every page and record of what was written, and that it is the keyspace of the base.
-fn prove(part: &Path, base: &ArchivedBase) -> Result<HashKv, Failure> {
+fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<HashKv, Failure> {
     let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
     let backend = Backend::open(file)?;
     let status = backend.status(KeyCount::Reckoned)?;
-    let hash = backend.hash_kv(&HashRequest::default())?;
-    // What nobody has asked a member for at that very revision can only be sound.
-    let known = base.is_as_saved().then_some(base.base.hash);
+    let hash = backend.hash_kv(&history.hash_request())?;
+    let known = match history.compact_revision {
+        Some(_) => Some(history.expected_hash()?.hash),
+        // What nobody has asked a member for at that very revision can only be sound.
+        None => base.is_as_saved().then_some(base.base.hash),
+    };
     match status.is_sound() && known.is_none_or(|known| known == hash.hash) {
         true => Ok(hash),
         false => {
@@ -172,6 +181,10 @@ impl Exported {
             (
                 "HashKV",
                 match base.is_as_saved() {
+                    _ if self.is_compacted => format!(
+                        "{}, equal to that of the restore point compacted at revision {compact}",
+                        self.hash.hash
+                    ),
                     true if base.base.erased > 0 => {
                         format!("{}, that of what is left of the saved snapshot", self.hash.hash)
                     }

@@ -5,6 +5,7 @@ use crate::args::{ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
+use crate::restore::into_directory;
 use crate::source::{Access, Kind, Source, Users};
 use crate::spool::Spool;
 use crate::terminal::{self, Calls};
@@ -14,8 +15,8 @@ use rekindle_agent::child::end_with_parent;
 use rekindle_agent::config::Drill;
 use rekindle_agent::probe::Probe;
 use rekindle_archive::{BaseEntry, WitnessEntry};
-use rekindle_client::{Keys, Range};
-use rekindle_etcd::{HashKv, HashRequest, Revision};
+use rekindle_client::{EtcdFault, Keys, Put, Range};
+use rekindle_etcd::{HashKv, Revision};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -26,18 +27,21 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 mod native;
+mod quota;
 
 /// How often is looked whether etcd answers.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// So much of what a failed etcd has said is shown.
 const SAID_BYTES: u64 = 2000;
+/// The key that a drill writes into its throwaway etcd.
+const TEST_KEY: &str = "rekindle-drill";
 /// What has to be said of a drill without one.
 pub(crate) const NOT_BOOTED: &str = "no etcd was booted";
 
 /// Restore into a throwaway etcd, and see that it answers with what the source has.
 ///
 /// Restores one member into a directory of its own in the spool, starts it on loopback, compares its HashKV with that of the
-/// source, asks it what --probe says, ends it and removes everything. Exit code 3 where it has not what the
+/// source, asks it what --probe says, writes a key, ends it and removes everything. Exit code 3 where it has not what the
 /// source has. Where no etcd is named and none is in PATH, none is started: what was restored is checked, and its HashKV compared
 /// with that of the source and with what a member has said of it.
 #[derive(Debug, ClapArgs)]
@@ -61,6 +65,13 @@ pub(crate) struct DrillArgs {
     /// It is a failure when all of it takes longer [default: that of the drill in --config]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub within: Option<Duration>,
+    /// Restore only the current version of each key, as restore --compact does.
+    #[arg(long)]
+    pub compact: bool,
+    /// Quota of the cluster, in bytes. The drill fails if the database does not fit [default: the quota in the manifest of
+    /// --config, else no limit]
+    #[arg(long, value_name = "BYTES")]
+    pub quota_backend_bytes: Option<u64>,
     /// How long etcd has for its start.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
     pub start_timeout: Duration,
@@ -100,23 +111,33 @@ pub(crate) fn run(args: &DrillArgs) -> Result<(), Failure> {
     if !args.skip_hash_check {
         source.require_hash()?;
     }
-    let want = hash_of(&source)?;
+    let quota = quota::of_cluster(args);
+    let with_remains = |failure| source.with_what_remains(failure);
+    let history = quota::history(args, &source, quota).map_err(with_remains)?;
+    let want = history.expected_hash().map_err(with_remains)?;
     let (client, peer) = (url(port()?), url(port()?));
     let restoring = Instant::now();
-    crate::restore::into_directory(&source, &site.data_dir(), &peer)
-        .map_err(|failure| source.with_what_remains(failure))?;
+    let size = into_directory(&history, quota.unwrap_or(u64::MAX), &site.data_dir(), &peer);
+    let quota = quota::for_etcd(quota, size.map_err(with_remains)?);
     let restored = restoring.elapsed();
     let looking = Instant::now();
     let seen = match &program {
         Some(program) => {
-            let etcd = site.start(program, &client, &peer)?;
+            let etcd = site.start(program, &client, &peer, quota)?;
             let trial = Trial { args, calls: &calls, client: &client, probes: &probes };
             trial.ask(etcd, &want)?
         }
         None => {
-            let native::Seen { hash, witness } = native::look(&source, &site.data_dir())?;
+            let native::Seen { hash, witness } = native::look(&history, &site.data_dir())?;
             let took = looking.elapsed();
-            Seen { is_same: hash == want, found: Vec::new(), took, witness, booted: false }
+            Seen {
+                is_same: hash == want,
+                found: Vec::new(),
+                took,
+                witness,
+                booted: false,
+                write: None,
+            }
         }
     };
     let report = Report { source: &source, want, restored, seen, all: began.elapsed() };
@@ -140,6 +161,8 @@ struct Seen {
     witness: Option<WitnessEntry>,
     /// An etcd has served it.
     booted: bool,
+    /// The result of the final write; `None` if it could not be tried.
+    write: Option<Result<(), String>>,
 }
 
 /// Asking the etcd that was started.
@@ -167,7 +190,7 @@ impl Trial<'_> {
         let took = starting.elapsed();
         let member =
             client.members().first().ok_or_else(|| Failure::new(Code::Failed, "no member"))?;
-        let got = calls.wait(member.hash_kv(want.revision.get()))?;
+        let got = calls.wait(member.hash_kv_at_head(want.revision.get()))?;
         let found = probes.iter().map(|probe| {
             let range = Range::new(Keys::prefix(probe.prefix.clone())).count_only();
             calls.wait(client.range(range)).map(|answer| answer.count)
@@ -175,7 +198,15 @@ impl Trial<'_> {
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let compact = want.compact_revision.map_or(-1, Revision::get);
         let is_same = (got.hash, got.compact_revision) == (want.hash, compact);
-        Ok(Seen { is_same, found, took, witness: None, booted: true })
+        let put = client.put(Put::new(TEST_KEY, ""));
+        let write = match calls.wait(async { Ok::<_, Failure>(put.await) })? {
+            Err(error) if error.etcd_fault() == Some(EtcdFault::PermissionDenied) => {
+                eprintln!("warning: writes were not tested: the user may not write {TEST_KEY}");
+                None
+            }
+            answer => Some(answer.map(drop).map_err(|error| error.to_string())),
+        };
+        Ok(Seen { is_same, found, took, witness: None, booted: true, write })
     }
 }
 
@@ -190,6 +221,11 @@ fn judge(
         return Err(Failure::new(Code::BadData, what).remedy(
             "rekindle archive verify --level proven says what is wrong; keep other backups",
         ));
+    }
+    if let Some(Err(error)) = &seen.write {
+        let what = format!("the restored etcd rejects writes: {error}");
+        return Err(Failure::new(Code::BadData, what)
+            .remedy("run rekindle status on the source to see its alarms and its size"));
     }
     let missing = probes.iter().zip(&seen.found).find(|(probe, found)| **found < probe.least);
     if let Some((probe, found)) = missing {
@@ -313,6 +349,7 @@ impl Report<'_> {
             .zip(&seen.found)
             .map(|(probe, found)| json!({ "prefix": probe.prefix, "least": probe.least, "keys": found }))
             .collect();
+        out.json.insert("writable".to_owned(), seen.write.as_ref().map(Result::is_ok).into());
         out.json.insert("probes".to_owned(), told.into());
         out.text = output::lines(&self.rows(probes, verdict));
         out
@@ -347,6 +384,9 @@ impl Report<'_> {
         if !seen.booted {
             rows.push(("witness", seen.witnessed()));
         }
+        if let Some(write) = &seen.write {
+            rows.push(("write", if write.is_ok() { "accepted" } else { "rejected" }.to_owned()));
+        }
         rows.push(("took", took));
         for (probe, found) in probes.iter().zip(&seen.found) {
             rows.push(("probe", format!("{}: {} keys", probe.prefix, grouped(found))));
@@ -374,11 +414,6 @@ impl Seen {
             None => "none: no member was asked for its HashKV at a revision of this".to_owned(),
         }
     }
-}
-
-fn hash_of(source: &Source) -> Result<HashKv, Failure> {
-    let hash = source.hash_kv(&HashRequest::default());
-    hash.map_err(|failure| source.with_what_remains(failure))
 }
 
 /// The newest point of an archive, also where nobody can tell which of its clusters is meant: a drill restores over none of
@@ -484,7 +519,7 @@ impl Site {
         self.directory.join("data")
     }
 
-    fn start(&self, program: &Path, client: &str, peer: &str) -> Result<Etcd, Failure> {
+    fn start(&self, program: &Path, client: &str, peer: &str, quota: i64) -> Result<Etcd, Failure> {
         let said = self.directory.join("etcd.log");
         let mut options = OpenOptions::new();
         let log = options.read(true).write(true).create(true).truncate(true).open(&said);
@@ -495,6 +530,7 @@ impl Site {
         command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         command.args(["--initial-cluster", &format!("drill={peer}")]);
+        command.arg(format!("--quota-backend-bytes={quota}"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
         let child = command.spawn().map_err(|error| {
             Failure::io("starting", program, &error)

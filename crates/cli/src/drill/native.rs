@@ -2,6 +2,7 @@
 //! by what a member has said of its own.
 
 use crate::failure::{Code, Failure};
+use crate::restore::History;
 use crate::source::{Kind, Source};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
@@ -16,11 +17,12 @@ pub(super) struct Seen {
 }
 
 /// Looks at what was restored from a source, without an etcd.
-pub(super) fn look(source: &Source, data_dir: &Path) -> Result<Seen, Failure> {
+pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failure> {
+    let source = history.source;
     let restored = Source::open(data_dir, None)?.reading_ahead();
     status::check_sound(&restored)?;
     check_log(&restored)?;
-    let hash = restored.hash_kv(&HashRequest::default())?;
+    let hash = restored.hash_kv(&history.hash_request())?;
     let witness = match &source.kind {
         // Whoever was asked had what was erased since.
         Kind::Base(base)
@@ -32,10 +34,15 @@ pub(super) fn look(source: &Source, data_dir: &Path) -> Result<Seen, Failure> {
                 let facts = &entry.facts;
                 facts.timeline == timeline
                     && facts.last <= hash.revision
-                    && facts.compact >= hash.compact_revision
+                    && facts.compact >= base.entry.header.facts.compact
             });
             let newest = witnesses.pop();
-            newest.map(|entry| hear(&restored, &base.archive, entry)).transpose()?.flatten()
+            let compare = |entry: WitnessEntry| {
+                // A member hash from before the last compaction needs the history in the archive.
+                let has_history = entry.facts.compact >= hash.compact_revision;
+                hear(if has_history { &restored } else { source }, &base.archive, entry)
+            };
+            newest.map(compare).transpose()?.flatten()
         }
         _ => None,
     };

@@ -165,6 +165,11 @@ impl Here {
         Some(flags)
     }
 
+    /// The quota in bytes, if its manifest or unit sets one.
+    pub(crate) fn quota(&self) -> Option<u64> {
+        crate::restore::quota::parse_setting(self.flags()?.get("quota-backend-bytes")?)
+    }
+
     /// What its manifest or unit says that it is; none where a command of the user's starts it.
     pub(crate) fn told(&self) -> Option<Claim> {
         let who = match &self.host {

@@ -12,6 +12,7 @@ use crate::time::parse_duration;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_recovery::host::Settings;
 use rekindle_recovery::replace::Local;
@@ -25,9 +26,6 @@ use std::time::{Duration, Instant};
 /// How long one that was started may take until its process is there.
 const STARTS_WITHIN: &str = "60s";
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-const QUOTA: &str = "quota-backend-bytes";
-/// Where it has no such flag (etcd `server/storage/quota.go`).
-const QUOTA_DEFAULT: u64 = 2 << 30;
 
 /// Take one step on this host: what rekindle recover runs, here and over ssh.
 #[derive(Debug, ClapArgs)]
@@ -175,7 +173,10 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
         }
         HostStep::Read { restore } => {
             let words = ["rekindle", "restore"].map(OsString::from).into_iter();
-            crate::restore::check_it_opens(&*restore_args(words.chain(restore.iter().cloned()))?)
+            crate::restore::check_it_opens(&*restore_args(
+                &here,
+                words.chain(restore.iter().cloned()),
+            )?)
         }
         HostStep::Send { id, etcd, serves_within } => {
             send(&here, id, etcd.as_deref(), *serves_within)
@@ -408,12 +409,12 @@ pub(crate) fn stage(
     if let Some(wal) = fence.staged_wal_dir() {
         add("--wal-dir", wal.as_os_str());
     }
-    crate::restore::run(&*restore_args(words)?)?;
+    crate::restore::run(&*restore_args(here, words)?)?;
     if !fence.set_aside().exists() {
         here.host.give(&fence.staged_data_dir())?;
         fence.staged_wal_dir().map(|wal| here.host.give(&wal)).transpose()?;
     }
-    let staged = staged(here, &fence)?;
+    let staged = staged(&fence)?;
     let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
     // What is restored is done once its source is noted.
     for (path, text) in [(proof(&fence), &*text), (note(&fence), from)] {
@@ -423,34 +424,30 @@ pub(crate) fn stage(
     Ok(staged)
 }
 
-fn restore_args(words: impl IntoIterator<Item = OsString>) -> Result<Box<RestoreArgs>, Failure> {
+/// Parses a coordinator's restore flags, and adds this host's quota.
+fn restore_args(
+    here: &Here,
+    words: impl IntoIterator<Item = OsString>,
+) -> Result<Box<RestoreArgs>, Failure> {
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     match parsed.command {
-        Command::Restore(args) => Ok(args),
+        Command::Restore(mut args) => {
+            let default = here.flags().map(|_| DEFAULT_QUOTA);
+            // A quota in etcd's own settings is the one that counts.
+            args.quota_backend_bytes = here.quota().or(args.quota_backend_bytes).or(default);
+            // All hosts must restore the same history, and older hosts do not compact.
+            args.compact_revision.get_or_insert(0);
+            Ok(args)
+        }
         _ => Err(Failure::usage("no restore")),
     }
 }
 
 /// Reads what was restored as etcd will, and says what it holds.
-fn staged(here: &Here, fence: &Fence<'_>) -> Result<Staged, Failure> {
+fn staged(fence: &Fence<'_>) -> Result<Staged, Failure> {
     let source = Source::open(&fence.staged_data_dir(), fence.staged_wal_dir().as_deref())?;
     let source = source.reading_ahead();
     let backend = Backend::open(&source).map_err(Failure::from)?;
-    let bytes = backend.db().size();
-    let quota = here.flags().map(|flags| {
-        let quota = flags.get(QUOTA).and_then(|quota| quota.parse().ok());
-        quota.filter(|quota| *quota > 0).unwrap_or(QUOTA_DEFAULT)
-    });
-    if let Some(quota) = quota.filter(|quota| bytes > *quota) {
-        let what = format!(
-            "{}: what was restored has {}, and its etcd's quota is {}: it would accept no writes",
-            here.name,
-            output::bytes(bytes),
-            output::bytes(quota),
-        );
-        return Err(Failure::refused(what)
-            .remedy("raise --quota-backend-bytes of the etcds of all hosts first"));
-    }
     let hash = source.hash_kv(&HashRequest::default())?;
     Ok(Staged {
         revision: hash.revision.get(),

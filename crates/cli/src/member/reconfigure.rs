@@ -42,6 +42,13 @@ pub(crate) struct ReconfigureArgs {
     /// Nobody knows whether there was a cluster, and you say that there was none.
     #[arg(long)]
     pub allow_fresh: bool,
+    /// In a restore, write only the current version of each key, and mark all history as compacted.
+    #[arg(long)]
+    pub compact: bool,
+    /// Quota that etcd will run with, in bytes. A restored database that does not fit is refused [default: the quota in
+    /// the manifest or unit, else etcd's default of 2 GiB unless the backup is larger]
+    #[arg(long, value_name = "BYTES")]
+    pub quota_backend_bytes: Option<u64>,
     /// Most time for the others to answer.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
     pub answer_within: Duration,
@@ -239,9 +246,11 @@ fn restore(
     for_words(&args.store, &args.keys, &mut words);
     words.extend(["--yes".into()]);
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
-    let Command::Restore(restore) = parsed.command else {
+    let Command::Restore(mut restore) = parsed.command else {
         return Err(Failure::usage("no restore"));
     };
+    restore.compact = args.compact;
+    restore.quota_backend_bytes = here.quota().or(args.quota_backend_bytes);
     // One that fails is tried again; whoever was restored once is not restored from the same again.
     meeting.say(&point.archive, &here.name, Said::Restoring(point.revision))?;
     crate::restore::run(&restore)?;

@@ -60,6 +60,9 @@ pub(crate) struct Seen {
     pub fault: Option<String>,
     /// Why it cannot be brought back as this host is told to: its etcd is somebody else, or has its data elsewhere.
     pub unfit: Option<String>,
+    /// Its `restore` accepts `--compact` and `--compact-revision`. The first release does not.
+    #[serde(default)]
+    pub compacts: bool,
 }
 
 /// What is looked at.
@@ -109,6 +112,7 @@ pub(super) fn look(here: &Here, what: Look<'_>) -> Result<Seen, Failure> {
         flags: here.flags(),
         etcd: in_path(Path::new("etcd")),
         fault,
+        compacts: true,
     })
 }
 

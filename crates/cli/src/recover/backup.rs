@@ -4,10 +4,11 @@ use super::RecoverArgs;
 use crate::archive::{Point, parse_source, shown};
 use crate::failure::Failure;
 use crate::member::voters;
+use crate::restore::Keep;
 use crate::source::{Access, Kind, Source, Users, database_in};
 use clap::ValueEnum;
 use rekindle_archive::format::header::Moment;
-use rekindle_etcd::Changed;
+use rekindle_etcd::{Changed, Revision};
 use rekindle_recovery::recover::{self, Voter};
 use std::ffi::OsString;
 use std::fs::File;
@@ -29,6 +30,8 @@ pub(super) struct Backup {
     pub time: Option<Moment>,
     /// What the archive itself has behind it; none where that is too much to look at, or it is no archive's.
     pub changed: Option<Changed>,
+    /// The compact revision that the change log has recorded for it, if that is above its base backup's.
+    pub compact_revision: Option<i64>,
     pub words: Vec<OsString>,
     /// Those that voted when it was so.
     pub voters: Vec<Voter>,
@@ -106,6 +109,9 @@ impl Backup {
                 time: Some(time),
                 // What it costs is good to know, and no condition.
                 changed: base.changed_since().ok().flatten(),
+                compact_revision: Keep::AsCluster
+                    .compact_revision(&source, &facts)?
+                    .map(Revision::get),
                 words,
                 voters,
                 file: None,
@@ -158,6 +164,7 @@ impl Backup {
             is_named,
             time,
             changed,
+            compact_revision: None,
             words,
             voters,
             file,

@@ -31,6 +31,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     let (source, wal) = directory.map_or((file, None), |(path, wal)| (Some(path), wal));
     words.extend(source.map(PathBuf::into_os_string));
     words.extend(wal.into_iter().flat_map(|wal| ["--source-wal-dir".into(), wal.into()]));
+    words.extend(super::compaction::user_flags(args));
     words.extend(backup.words.into_iter().filter(|word| word != "-"));
     words.extend(["--members".into(), folder.into(), "--initial-cluster".into(), wanted.into()]);
     words.extend(args.dry_run.then(|| "--dry-run".into()));

@@ -2,6 +2,7 @@
 
 mod backup;
 mod carried;
+mod compaction;
 mod hosts;
 mod left_out;
 mod log_alone;
@@ -107,6 +108,14 @@ pub(crate) struct RecoverArgs {
     /// Also where it serves: what it has now is set aside.
     #[arg(long)]
     pub although_it_serves: bool,
+    /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
+    /// restored this way. Use it if the database would exceed the quota (NOSPACE).
+    #[arg(long)]
+    pub compact: bool,
+    /// Quota that etcd will run with, in bytes. A database that does not fit is refused [default: the quota in each
+    /// host's manifest or unit, else etcd's default of 2 GiB unless the backup is larger]
+    #[arg(long, value_name = "BYTES")]
+    pub quota_backend_bytes: Option<u64>,
     /// Most time until all serve.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
     pub serves_within: Duration,
@@ -174,6 +183,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     recovery.opened.store(seen.iter().any(|it| it.opened), Ordering::Relaxed);
     check_no_other_was_begun(&seen)?;
     check_all_are_fit(&seen)?;
+    compaction::check_hosts(args, &seen, backup)?;
     recovery.check_it_does_not_serve(&seen, backup)?;
     let seen = recovery.stop_first(seen, backup);
     seen.and_then(|seen| recovery.bring_back(&seen, backup))
@@ -360,7 +370,8 @@ impl Recovery<'_> {
 
     fn bring_back(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<(), Failure> {
         let planned = self.plan(seen, backup).and_then(|planned| match (planned.0, backup) {
-            (From::Backup, Some(backup)) => self.check_all_can_read(backup).map(|()| planned),
+            (From::Backup, Some(backup)) => self.check_all_can_read(seen, backup).map(|()| planned),
+            (From::Start, _) if self.args.compact => Err(compaction::nothing_is_restored(seen)),
             _ => Ok(planned),
         });
         let (from, text) = planned.map_err(|failure| self.start_those_stopped(seen, failure))?;

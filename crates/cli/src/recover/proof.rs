@@ -45,7 +45,7 @@ impl Recovery<'_> {
         member: &ObservedMember,
         asked: &Member,
     ) -> Result<Result<(), String>, Failure> {
-        let hash = asked.hash_kv(staged.revision);
+        let hash = asked.hash_kv_at_head(staged.revision);
         let said = match self.calls.wait(async { Ok::<_, Failure>(hash.await) })? {
             Ok(said) => said,
             Err(error) => return Ok(Err(error.to_string())),

@@ -3,7 +3,7 @@
 use super::backup::Backup;
 use super::hosts::Reach;
 use super::log_alone::LogAlone;
-use super::{Recovery, text};
+use super::{Recovery, compaction, text};
 use crate::failure::{Code, Failure};
 use crate::member::{HostStepWords, Replayed, Seen, Staged, replay};
 use rekindle_etcd::restore::DEFAULT_BUMP;
@@ -53,6 +53,7 @@ impl Recovery<'_> {
             self.or_undo(self.say_on_all("has what is restored", receive))?;
         }
         let mut words = backup.words.clone();
+        words.extend(compaction::restore_flags(self.args, seen, backup));
         words.extend(["--highest-revision".into(), highest(seen, backup).to_string().into()]);
         // Whoever serves at a peer URL then is one that this has brought back before it was interrupted.
         if seen.iter().any(|host| host.opened) {
@@ -86,13 +87,14 @@ impl Recovery<'_> {
     }
 
     /// Whoever could not read it says so before anything is fenced: an identity is on no host but one, say.
-    pub(super) fn check_all_can_read(&self, backup: &Backup) -> Result<(), Failure> {
+    pub(super) fn check_all_can_read(&self, seen: &[Seen], backup: &Backup) -> Result<(), Failure> {
         if backup.file.is_some() {
             // It is brought to them.
             return Ok(());
         }
         let mut words = HostStepWords::new(["read", "--"]);
         words.0.extend(backup.words.iter().cloned());
+        words.0.extend(compaction::restore_flags(self.args, seen, backup));
         self.on_all(|_, host| host.take(&words, None)).map(drop)
     }
 

@@ -1,7 +1,9 @@
 //! `rekindle restore`: data directories for a new cluster.
 
 mod highest;
+mod history;
 mod peers;
+pub(crate) mod quota;
 mod request;
 mod text;
 
@@ -14,6 +16,8 @@ use crate::source::{Access, Kind, Source, Users, read_log};
 use crate::spool::Spool;
 use crate::{terminal, time};
 use clap::Parser;
+pub(crate) use history::{History, Keep};
+use quota::Quota;
 use rekindle_agent::capture::journals_of;
 use rekindle_archive::Kept;
 use rekindle_bolt::{Layout, check};
@@ -22,10 +26,8 @@ use rekindle_datadir::{
     plan_roll_back, restore, resume, roll_back,
 };
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
-use rekindle_etcd::restore::{
-    Plan, Records, Request, Source as Content, SourceFacts, default_token, plan,
-};
-use rekindle_etcd::{AlarmKind, Backend, Changed, Facts, wal};
+use rekindle_etcd::restore::{Plan, Request, SourceFacts, default_token, plan};
+use rekindle_etcd::{Backend, Changed, Facts, Revision, wal};
 use request::{Directories, Wanted};
 pub(crate) use request::{mount_points, real_path, resolve, unescape};
 use std::cell::RefCell;
@@ -80,9 +82,16 @@ fn open(args: &RestoreArgs) -> Result<Source, Failure> {
     Source::open_any(&path, args.source_wal_dir.as_deref(), &access)
 }
 
-/// Whether what is to be restored is there, and can be read here.
+/// Checks that this host can read the source, and that the result is expected to fit the quota.
 pub(crate) fn check_it_opens(args: &RestoreArgs) -> Result<(), Failure> {
-    open(args)?.backend()?.facts().map(drop).map_err(Failure::from)
+    let source = open(args)?;
+    let (backend, wanted) = (source.backend()?, Wanted::new(args, None)?);
+    let facts = backend.facts()?;
+    let (highest, kubernetes) = (facts.revision(), is_kubernetes(&source, &backend)?);
+    let own = SourceFacts { facts: &facts, kubernetes, highest };
+    let keep = if wanted.bump.amount(&own).is_some() { Keep::LiveOnly } else { wanted.keep };
+    let history = History::new(&source, keep.compact_revision(&source, &facts)?);
+    Quota::of(wanted.quota, &source, &facts).check_estimate(&history)
 }
 
 fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<(), Failure> {
@@ -107,6 +116,8 @@ fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<
         checks_digest: prepared.checks_digest,
         changed,
         reads,
+        history: &prepared.history,
+        quota: prepared.quota,
     };
     output::print(&text.text())?;
     let has_newer = tell_of_journal(args, source);
@@ -155,7 +166,14 @@ fn tell_of_journal(args: &RestoreArgs, source: &Source) -> bool {
 }
 
 /// Restores one member without a word, for a cluster of its own: nobody else knows its peer URL.
-pub(crate) fn into_directory(source: &Source, data_dir: &Path, peer: &str) -> Result<(), Failure> {
+/// Returns the size of the database.
+pub(crate) fn into_directory(
+    history: &History<'_>,
+    quota: u64,
+    data_dir: &Path,
+    peer: &str,
+) -> Result<u64, Failure> {
+    let source = history.source;
     let cluster = format!("drill={peer}");
     let words = ["rekindle", "restore", "-", "--name=drill", "--bump-revision=0", "--data-dir"];
     let mut words: Vec<_> = words.iter().map(OsStr::new).collect();
@@ -167,9 +185,13 @@ pub(crate) fn into_directory(source: &Source, data_dir: &Path, peer: &str) -> Re
     let Command::Restore(args) = parsed.command else {
         return Err(Failure::usage("no restore"));
     };
-    let wanted = Wanted::new(&args, None)?;
+    let keep = history.compact_revision.map_or(Keep::From(Revision::default()), Keep::From);
+    let wanted = Wanted { keep, quota: Some(quota), ..Wanted::new(&args, None)? };
     let prepared = Prepared::new(&args, source, &wanted)?;
-    prepared.carry_out(source, &time::for_names()).map(drop)
+    match prepared.refusal {
+        Some(refusal) => Err(refusal),
+        None => Ok(prepared.carry_out(source, &time::for_names())?.size),
+    }
 }
 
 /// The flags with which another run of this program reaches the same archive.
@@ -231,19 +253,21 @@ fn free_name(place: &Place, now: &str) -> String {
 }
 
 /// A restore that was found possible.
-struct Prepared {
+struct Prepared<'a> {
     facts: Facts,
     plan: Plan,
+    history: History<'a>,
+    quota: Quota,
     targets: Vec<Target>,
     /// Whether something is in each target.
     replaced: Vec<bool>,
     checks_digest: bool,
-    /// With what a dry run ends, after its plan.
+    /// Why the restore is refused after its plan is printed.
     refusal: Option<Failure>,
 }
 
-impl Prepared {
-    fn new(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<Self, Failure> {
+impl<'a> Prepared<'a> {
+    fn new(args: &RestoreArgs, source: &'a Source, wanted: &Wanted) -> Result<Self, Failure> {
         let at = |error| Failure::from(error).at(&source.path);
         let backend = source.backend()?;
         let checks_digest = match source.kind {
@@ -252,7 +276,13 @@ impl Prepared {
             Kind::Database | Kind::DataDir(_) | Kind::Base(_) => false,
         };
         let facts = backend.facts().map_err(at)?;
+        let quota = Quota::of(wanted.quota, source, &facts);
         let plan = decide(source, &backend, &facts, wanted)?;
+        let compact_revision = match plan.bump {
+            Some(bump) => Some(bump.to),
+            None => wanted.keep.compact_revision(source, &facts)?,
+        };
+        let history = History::new(source, compact_revision);
         let targets = targets(&plan, &wanted.directories)?;
         let mut refusal = None;
         for target in &targets {
@@ -266,12 +296,15 @@ impl Prepared {
             }
             check_took_no_part(&plan, target)?;
         }
-        if !args.allow_little_space {
-            check_space(&backend, &targets)?;
+        match quota.check_estimate(&history) {
+            Err(too_large) if too_large.code == Code::Refused => refusal = Some(too_large),
+            Err(failure) => return Err(failure),
+            Ok(()) if args.allow_little_space => {}
+            Ok(()) => check_space(&backend, &history, &targets)?,
         }
         let replaced = targets.iter().map(|target| holds_something(&target.place));
         let replaced = replaced.collect::<Result<_, _>>()?;
-        Ok(Self { facts, plan, targets, replaced, checks_digest, refusal })
+        Ok(Self { facts, plan, history, quota, targets, replaced, checks_digest, refusal })
     }
 
     /// Builds while another thread compares the digest: nothing is put in place before both are
@@ -285,12 +318,12 @@ impl Prepared {
         std::thread::scope(|threads| {
             let digest = Digest::start(threads, self.checks_digest, source, &progress.stop);
             let written = || progress.written.load(Ordering::Relaxed);
-            let mut records = source.records()?;
+            let prove =
+                || digest.verdict().and_then(|()| self.quota.check(written(), &self.history));
             let work = || {
-                let records = records.as_mut().map(|records| records as &mut dyn Records);
-                let leased_from = source.leased_from();
-                let content = Content { db, records, leased_from };
-                restore(&RealDisk, content, &job, &progress, || digest.verdict())
+                self.history.write(&backend, &progress.stop, |content| {
+                    restore(&RealDisk, content, &job, &progress, prove)
+                })
             };
             let result = terminal::watching("restoring", None, written, work);
             result.map_err(|failure: Failure| {
@@ -379,23 +412,21 @@ fn identity(source: &Source, backend: &Backend<&Source>) -> Sha256Digest {
     }
 }
 
+pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
+    match &source.kind {
+        Kind::Base(base) => Ok(base.base.kubernetes),
+        _ => backend.holds_kubernetes().map_err(|error| Failure::from(error).at(&source.path)),
+    }
+}
+
 fn decide(
     source: &Source,
     backend: &Backend<&Source>,
     facts: &Facts,
     wanted: &Wanted,
 ) -> Result<Plan, Failure> {
-    let at = |error: rekindle_etcd::Error| Failure::from(error).at(&source.path);
-    let kubernetes = match &source.kind {
-        Kind::Base(base) => base.base.kubernetes,
-        _ => backend.holds_kubernetes().map_err(at)?,
-    };
-    let has_nospace = facts.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-    let size_at_most = match has_nospace {
-        true => in_use(backend).map_err(at)?,
-        false => largest_size(backend),
-    };
-    let own = SourceFacts { facts, kubernetes, highest: facts.revision(), size_at_most };
+    let kubernetes = is_kubernetes(source, backend)?;
+    let own = SourceFacts { facts, kubernetes, highest: facts.revision() };
     // Where nothing is raised, nobody needs to know.
     let highest = match wanted.bump.amount(&own) {
         Some(_) => highest::known(source, facts, wanted)?,
@@ -416,8 +447,7 @@ fn decide(
         .initial_cluster
         .with_token(&token)
         .map_err(|fault| Failure::usage(format!("--initial-cluster: {fault}")))?;
-    let request =
-        Request { cluster, bump: wanted.bump, quota: wanted.quota, leases: wanted.leases };
+    let request = Request { cluster, bump: wanted.bump, leases: wanted.leases };
     let plan = plan(&source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
     highest::check_others_know(&plan, highest, wanted)?;
     Ok(plan)
@@ -527,7 +557,11 @@ fn holds_something(place: &Place) -> Result<bool, Failure> {
 }
 
 /// Old and new stand side by side for a while: there must be room for the new.
-fn check_space(backend: &Backend<&Source>, targets: &[Target]) -> Result<(), Failure> {
+fn check_space(
+    backend: &Backend<&Source>,
+    history: &History<'_>,
+    targets: &[Target],
+) -> Result<(), Failure> {
     let need = |size: u64| {
         let each = size.saturating_add(wal::SEGMENT_BYTES + SPACE_MARGIN);
         each.saturating_mul(targets.len() as u64)
@@ -542,7 +576,11 @@ fn check_space(backend: &Backend<&Source>, targets: &[Target]) -> Result<(), Fai
         if free >= need(largest_size(backend)) {
             continue;
         }
-        let need = need(in_use(backend)?);
+        let need = need(match history.compact_revision {
+            // Half of each leaf may stay empty.
+            Some(_) => history.leaf_bytes()?.saturating_mul(2),
+            None => in_use(backend)?,
+        });
         if free < need {
             let what = format!(
                 "{} has {} free, the restore needs up to {}",

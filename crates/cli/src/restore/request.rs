@@ -1,11 +1,12 @@
 //! The flags of `rekindle restore`, checked against each other and against a manifest.
 
+use super::history::Keep;
 use crate::args::{LeasesArg, RestoreArgs};
 use crate::failure::Failure;
 use crate::manifest::Manifest;
 use rekindle_client::TlsFiles;
 use rekindle_datadir::Place;
-use rekindle_etcd::restore::{BumpRequest, DEFAULT_QUOTA, LeaseFate};
+use rekindle_etcd::restore::{BumpRequest, LeaseFate};
 use rekindle_etcd::{InitialCluster, Revision, Url};
 use std::path::{Path, PathBuf};
 
@@ -24,7 +25,9 @@ pub(crate) struct Wanted {
     /// The highest revision that is known, where whoever restores several hosts has said it.
     pub highest: Option<Revision>,
     pub leases: LeaseFate,
-    pub quota: u64,
+    pub keep: Keep,
+    /// The quota from the flag or the manifest.
+    pub quota: Option<u64>,
     /// What the manifest's etcd presents to its peers.
     pub peer_identity: TlsFiles,
 }
@@ -130,8 +133,8 @@ impl Wanted {
                 LeasesArg::Expire => LeaseFate::Expire,
                 LeasesArg::Detach => LeaseFate::Detach,
             },
-            // 0 and less mean etcd's default there too.
-            quota: quota.filter(|quota| *quota > 0).unwrap_or(DEFAULT_QUOTA),
+            keep: Keep::from_flags(args.compact, args.compact_revision),
+            quota,
             peer_identity,
         })
     }
@@ -141,9 +144,8 @@ fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
     let Some(text) = manifest.and_then(|manifest| manifest.flag("quota-backend-bytes")) else {
         return Ok(None);
     };
-    let quota = text.parse::<i64>().map(|quota| u64::try_from(quota).unwrap_or(0));
     let fault = || Failure::usage(format!("the manifest's --quota-backend-bytes is \"{text}\""));
-    quota.map(Some).map_err(|_| fault())
+    super::quota::parse_setting(text).map(Some).ok_or_else(fault)
 }
 
 fn parse_cluster(text: &str) -> Result<InitialCluster, Failure> {
@@ -368,7 +370,7 @@ spec:
         std::fs::remove_file(&file).unwrap();
         let filled = wanted("", Some(&manifest)).unwrap();
         assert_eq!(filled.initial_cluster.to_string(), "cp=https://h:2380");
-        assert_eq!(filled.quota, 8 << 30);
+        assert_eq!(filled.quota, Some(8 << 30));
         let (name, data_dir) = ("cp".to_owned(), PathBuf::from("/var/lib/etcd"));
         assert_eq!(filled.directories, Directories::One { name, data_dir, wal_dir: None });
         assert!(wanted("--name cp", Some(&manifest)).is_ok());

@@ -1,6 +1,8 @@
 //! A restore's plan and its result, in words.
 
 use super::highest::seen_of;
+use super::history::History;
+use super::quota::Quota;
 use super::request::Wanted;
 use crate::archive::shown;
 use crate::output::{self, grouped};
@@ -29,6 +31,8 @@ pub(crate) struct PlanText<'a> {
     pub changed: Result<Option<Changed>, String>,
     /// What is read of an archive.
     pub reads: Option<String>,
+    pub history: &'a History<'a>,
+    pub quota: Quota,
 }
 
 impl PlanText<'_> {
@@ -58,6 +62,17 @@ impl PlanText<'_> {
             let users =
                 format!("with roles and passwords as of {}: the log has no later ones", shown(at));
             rows.insert(3, ("users", users));
+        }
+        if let Some(revision) = self.history.compact_revision {
+            rows.push((
+                "history",
+                match self.history.is_live_only() {
+                    true => "only the current version of each key will be restored".to_owned(),
+                    false => format!(
+                        "will start at revision {revision}, where the cluster had compacted it"
+                    ),
+                },
+            ));
         }
         match plan.leases {
             LeaseFate::Restore => {}
@@ -201,9 +216,9 @@ impl PlanText<'_> {
         for fate in &plan.alarms {
             warnings.push(match fate {
                 AlarmFate::Cleared(alarm) => format!(
-                    "alarm {} of the source is cleared: the database fits the quota of {}",
+                    "alarm {} of the source will be cleared if the database fits the quota of {}",
                     alarm_name(alarm.kind),
-                    output::bytes(self.wanted.quota)
+                    output::bytes(self.quota.bytes())
                 ),
                 AlarmFate::Kept(alarm) => format!(
                     "alarm {} stays and blocks the cluster; once its reason is gone: etcdctl alarm disarm",
@@ -211,6 +226,7 @@ impl PlanText<'_> {
                 ),
             });
         }
+        warnings.extend(self.quota.warning(self.facts, self.history));
         if let Some(target) = &plan.downgrade_dropped {
             warnings.push(format!("the source's downgrade to {target} is dropped"));
         }

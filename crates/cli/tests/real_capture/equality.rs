@@ -66,10 +66,14 @@ fn check_every_revision(version: Version) {
         let compact = bases.filter_map(|base| base["compactRevision"].as_i64());
         let compact = compact.fold(hash.compact_revision, i64::max);
         let (found, found_hash) = read(&sites, compact, work.tombstones);
+        // A compaction may also come while the cluster stays at this revision, but never a later one.
+        let next =
+            work.done.get(&(revision + 1)).map_or(i64::MAX, |next| next.hash.compact_revision);
+        assert!(found_hash.compact_revision <= next, "{revision}");
         let mut names = keys.keys().chain(found.keys());
         let another = names.find(|name| keys.get(*name) != found.get(*name));
         assert_eq!(another.map(|name| name.escape_ascii().to_string()), None, "{revision}");
-        if compact == hash.compact_revision {
+        if found_hash.compact_revision == hash.compact_revision {
             assert_eq!(found_hash, *hash, "{revision}");
         }
     }
@@ -108,7 +112,8 @@ fn read(sites: &Sites, compact: i64, tombstones: TombstonesAtCompaction) -> (Key
             keys.add(key, &kv);
         }
     }
-    let compact_revision = Revision::new(compact);
+    let compact_revision =
+        Revision::new(compact).max(backend.facts().unwrap().compaction.revision());
     let request = HashRequest { revision: None, compact_revision, tombstones };
     let hash = backend.hash_kv(&request).unwrap();
     let compact_revision = hash.compact_revision.map_or(-1, Revision::get);

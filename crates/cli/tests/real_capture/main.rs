@@ -3,6 +3,7 @@
 
 mod api_server;
 mod clusters;
+mod compactions;
 mod equality;
 mod faults;
 mod following;

@@ -66,8 +66,8 @@ fn what_does_not_fit_the_quota_is_not_put_in_place() {
     // What a host ends with, and says is to be done, reaches who typed it.
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     let said = told(&refused);
-    assert!(said.contains("it would accept no writes"), "{said}");
-    assert!(said.contains("\nwhat to do: raise --quota-backend-bytes"), "{said}");
+    assert!(said.contains("database space exceeded"), "{said}");
+    assert!(said.contains("\nwhat to do: add --compact"), "{said}");
     scene.has(7);
 }
 

@@ -1,6 +1,7 @@
 //! Finding out how real clusters are.
 
 mod check;
+mod compaction;
 mod doctor;
 mod harness;
 mod lies;

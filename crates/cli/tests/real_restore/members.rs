@@ -76,7 +76,7 @@ fn three_members_with_an_alarm_become_one_without() {
     let endpoints = source.client_urls().join(",");
     done(["save", snapshot.to_str().unwrap(), "--endpoints", &endpoints]);
     let plan = done(restore_alone(&snapshot, &sites, &[]));
-    assert!(plan.contains("alarm NOSPACE of the source is cleared"), "{plan}");
+    assert!(plan.contains("alarm NOSPACE of the source will be cleared"), "{plan}");
     assert!(plan.contains("the source's cluster was m0, m1, m2, the new one is m0"), "{plan}");
     let cluster = Cluster::with(Version::V3_6).on(sites).start();
     booted::check_members(&cluster, &[plan]);

@@ -1,12 +1,14 @@
 //! Restoring a database as a new cluster: deciding ([`plan()`]), the database written anew
 //! ([`rebuild()`]), and the files around it ([`directory()`]). [`copy()`] writes one without a change.
 
+mod compact;
 mod directory;
 mod hanging;
 mod plan;
 mod rebuild;
 
 pub use crate::records::{Records, RecordsFault};
+pub use compact::{Compactor, Survivors};
 pub use directory::{Content, Directory, PlannedFile, Root, directory};
 pub use hanging::UNKNOWN_LEASE_S;
 pub use plan::{

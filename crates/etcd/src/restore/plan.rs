@@ -24,8 +24,6 @@ pub struct Request {
     pub cluster: Cluster,
     /// Raising the revision.
     pub bump: BumpRequest,
-    /// The quota that the restored members will run with, in bytes.
-    pub quota: u64,
     /// What becomes of the leases.
     pub leases: LeaseFate,
 }
@@ -93,8 +91,6 @@ pub struct SourceFacts<'a> {
     pub kubernetes: bool,
     /// The highest revision that is known of any history of its cluster.
     pub highest: Revision,
-    /// The restored database will have at most about this many bytes.
-    pub size_at_most: u64,
 }
 
 /// A raised revision.
@@ -159,7 +155,8 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
     });
     let bump = bump.transpose()?;
     let fate = |alarm: &Alarm| match alarm.kind {
-        AlarmKind::NoSpace if source.size_at_most <= request.quota => AlarmFate::Cleared(*alarm),
+        // The caller refuses a database that exceeds the quota.
+        AlarmKind::NoSpace => AlarmFate::Cleared(*alarm),
         // A corrupt cluster's data may be what is being restored: nothing here proves otherwise.
         _ => AlarmFate::Kept(*alarm),
     };
@@ -255,17 +252,12 @@ mod tests {
 
     fn request(bump: BumpRequest) -> Request {
         let cluster = InitialCluster::parse("a=http://h:1,b=http://h:2,c=http://h:3").unwrap();
-        Request {
-            cluster: cluster.with_token("t").unwrap(),
-            bump,
-            quota: 1000,
-            leases: LeaseFate::Restore,
-        }
+        Request { cluster: cluster.with_token("t").unwrap(), bump, leases: LeaseFate::Restore }
     }
 
     fn planned(facts: &Facts, kubernetes: bool, bump: BumpRequest) -> Plan {
         let highest = facts.revision();
-        let source = SourceFacts { facts, kubernetes, highest, size_at_most: 1000 };
+        let source = SourceFacts { facts, kubernetes, highest };
         plan(&source, &request(bump)).unwrap()
     }
 
@@ -291,7 +283,7 @@ mod tests {
         let facts = facts();
         let check = |highest: i64, bump, want: u64, not_above: bool| {
             let highest = Revision::new(highest).unwrap();
-            let source = SourceFacts { facts: &facts, kubernetes: true, highest, size_at_most: 0 };
+            let source = SourceFacts { facts: &facts, kubernetes: true, highest };
             let plan = plan(&source, &request(bump)).unwrap();
             assert_eq!(plan.bump.map(|bump| bump.amount), Some(want), "{highest} {bump:?}");
             assert_eq!(plan.not_above, not_above.then_some(highest), "{highest} {bump:?}");
@@ -320,7 +312,7 @@ mod tests {
     fn a_revision_beyond_the_last_there_is_cannot_be() {
         let facts = facts();
         let highest = facts.revision();
-        let source = SourceFacts { facts: &facts, kubernetes: false, highest, size_at_most: 0 };
+        let source = SourceFacts { facts: &facts, kubernetes: false, highest };
         let error = plan(&source, &request(BumpRequest::By(u64::MAX))).unwrap_err();
         assert_eq!(error.from.get(), 42);
     }
@@ -330,13 +322,8 @@ mod tests {
         let alarm = |kind| Alarm { member: MemberId(1), kind };
         let (space, corrupt) = (alarm(AlarmKind::NoSpace), alarm(AlarmKind::Corrupt));
         let facts = Facts { alarms: vec![space, corrupt], ..facts() };
-        let fates = |size_at_most| {
-            let highest = facts.revision();
-            let source = SourceFacts { facts: &facts, kubernetes: false, highest, size_at_most };
-            plan(&source, &request(BumpRequest::Never)).unwrap().alarms
-        };
-        assert_eq!(fates(1000), [AlarmFate::Cleared(space), AlarmFate::Kept(corrupt)]);
-        assert_eq!(fates(1001), [AlarmFate::Kept(space), AlarmFate::Kept(corrupt)]);
+        let fates = planned(&facts, false, BumpRequest::Never).alarms;
+        assert_eq!(fates, [AlarmFate::Cleared(space), AlarmFate::Kept(corrupt)]);
     }
 
     #[test]

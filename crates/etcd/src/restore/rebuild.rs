@@ -10,10 +10,13 @@
 //! - `alarm`: without those that the plan clears;
 //! - `lease`: as the plan says; and where the records lie elsewhere, those that are missing ([`Source::leased_from`]);
 //! - `key`: with a raised revision one more record, empty, as etcdutl writes it.
+//!
+//! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
 
+use super::compact::Survivors;
 use super::hanging::{Hanging, LeaseKey, UNKNOWN_LEASE_S};
 use super::plan::{AlarmFate, LeaseFate, Plan};
-use crate::backend::Alarm;
+use crate::backend::{Alarm, AlarmKind};
 use crate::error::{Error, RecordDamage, RecordFault};
 use crate::lease::Lease;
 use crate::records::{Records, RecordsFault};
@@ -65,11 +68,13 @@ pub struct Source<'a, S> {
     /// Records from this revision on may hang on leases that `db` lacks although they were there: those of living keys are
     /// granted for [`UNKNOWN_LEASE_S`].
     pub leased_from: Option<Revision>,
+    /// The records that a compaction has selected from this source; `None` writes all records.
+    pub survivors: Option<&'a Survivors>,
 }
 
 impl<'a, S> From<&'a Db<S>> for Source<'a, S> {
     fn from(db: &'a Db<S>) -> Self {
-        Self { db, records: None, leased_from: None }
+        Self { db, records: None, leased_from: None, survivors: None }
     }
 }
 
@@ -109,7 +114,8 @@ pub fn rebuild<S: ReadAt, W: Write>(
     write(source, Some(plan), layout, out)
 }
 
-/// Writes a database with the very buckets and pairs of `source` into `out`.
+/// Writes a database with the very buckets and pairs of `source` into `out`. A compacted copy has no
+/// NOSPACE alarm: etcd raises it again if the database still exceeds the quota.
 ///
 /// # Errors
 /// [`RebuildError`]. What was written until then is no database.
@@ -131,6 +137,8 @@ fn write<S: ReadAt, W: Write>(
     let mut rebuild = Rebuild {
         plan,
         elsewhere: source.records,
+        survivors: source.survivors,
+        position: 0,
         hanging: source.leased_from.filter(|_| brings_leases).map(Hanging::new),
         missing_leases: BTreeSet::new(),
         unknown_leases: 0,
@@ -161,6 +169,9 @@ struct Rebuild<'a, 'r, W> {
     plan: Option<&'a Plan>,
     /// The records, where they lie elsewhere and have not come yet.
     elsewhere: Option<&'r mut dyn Records>,
+    survivors: Option<&'a Survivors>,
+    /// The position of the source's next record, counted from 0.
+    position: u64,
     /// What living keys hang on, until all records have come.
     hanging: Option<Hanging>,
     /// The same afterwards, without those that the source has, as far as its leases have come.
@@ -202,9 +213,13 @@ enum Treatment {
 }
 
 impl Treatment {
-    fn of(bucket: &[u8], plan: Option<&Plan>) -> Self {
+    fn of(bucket: &[u8], plan: Option<&Plan>, compacts: bool) -> Self {
         let Some(plan) = plan else {
-            return if bucket == schema::KEY { Self::Records } else { Self::Copy };
+            return match bucket {
+                schema::KEY => Self::Records,
+                schema::META | schema::ALARM if compacts => Self::Edit,
+                _ => Self::Copy,
+            };
         };
         match bucket {
             schema::KEY => Self::Records,
@@ -227,10 +242,21 @@ impl<W: Write> Visit for Rebuild<'_, '_, W> {
         self.end_bucket()?;
         self.write_needed(Some(name))?;
         self.begin_bucket(name)?;
-        match self.elsewhere.take_if(|_| name == schema::KEY) {
-            Some(records) => self.all_of(records),
-            None => Ok(()),
+        if name != schema::KEY {
+            return Ok(());
         }
+        match (self.survivors.and_then(Survivors::cached), self.elsewhere.take()) {
+            (Some(mut cached), _) => cached.try_for_each(|pair| self.record(pair, None))?,
+            (None, Some(records)) => {
+                while let Some(pair) = records.next_record().map_err(RebuildError::Records)? {
+                    self.record(pair, self.survivors)?;
+                }
+            }
+            (None, None) => return Ok(()),
+        }
+        // The records of the database that is walked are left out.
+        self.treatment = Treatment::Replace;
+        Ok(())
     }
 
     fn pair(&mut self, pair: Pair<'_>) -> Result<(), RebuildError> {
@@ -244,7 +270,7 @@ impl<W: Write> Visit for Rebuild<'_, '_, W> {
         match self.treatment {
             Treatment::Replace => Ok(()),
             Treatment::Copy => self.put(pair.key, pair.value),
-            Treatment::Records => self.record(pair),
+            Treatment::Records => self.record(pair, self.survivors),
             Treatment::Expire => match pair.key.try_into().map(i64::from_be_bytes) {
                 Ok(id) => self.put(pair.key, &Lease { id, ttl_s: SHORTEST_LEASE_S }.to_bytes()),
                 Err(_) => self.put(pair.key, pair.value),
@@ -275,7 +301,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
             self.writer = Writer::In(writer.bucket(name)?);
         }
         self.bucket = name.to_vec();
-        self.treatment = Treatment::of(name, self.plan);
+        self.treatment = Treatment::of(name, self.plan, self.survivors.is_some());
         self.edited.clear();
         self.edited_bytes = 0;
         Ok(())
@@ -288,18 +314,15 @@ impl<W: Write> Rebuild<'_, '_, W> {
         Ok(())
     }
 
-    /// These are the records; those of the database that is walked are left out.
-    fn all_of(&mut self, records: &mut dyn Records) -> Result<(), RebuildError> {
-        while let Some(pair) = records.next_record().map_err(RebuildError::Records)? {
-            self.record(pair)?;
-        }
-        self.treatment = Treatment::Replace;
-        Ok(())
-    }
-
-    fn record(&mut self, pair: Pair<'_>) -> Result<(), RebuildError> {
+    /// Writes the next record, unless `filter` leaves it out.
+    fn record(&mut self, pair: Pair<'_>, filter: Option<&Survivors>) -> Result<(), RebuildError> {
         let (key, kv) = read_record(pair)
             .map_err(|fault| Error::from(RecordDamage { key: pair.key.to_vec(), fault }))?;
+        let position = self.position;
+        self.position += 1;
+        if filter.is_some_and(|survivors| !survivors.contains(position, key.revision)) {
+            return Ok(());
+        }
         let unexpected = self.plan.is_some_and(|plan| plan.kubernetes_unexpected);
         if unexpected && schema::is_kubernetes(kv.key) {
             return Err(RebuildError::KubernetesAfterAll);
@@ -354,6 +377,9 @@ impl<W: Write> Rebuild<'_, '_, W> {
                 _ => {}
             }
         }
+        if let Some(survivors) = self.survivors {
+            self.mark_compacted(survivors.compact_revision());
+        }
         self.bucket.clear();
         for (key, value) in std::mem::take(&mut self.edited) {
             self.put(&key, &value)?;
@@ -402,6 +428,22 @@ impl<W: Write> Rebuild<'_, '_, W> {
         }
     }
 
+    /// Edits the open bucket as a finished compaction requires.
+    fn mark_compacted(&mut self, revision: Revision) {
+        match self.bucket.as_slice() {
+            schema::META => {
+                for key in [schema::meta::SCHEDULED_COMPACTION, schema::meta::FINISHED_COMPACTION] {
+                    self.edited.insert(key.to_vec(), RecordKey::first_of(revision).to_bytes());
+                }
+            }
+            // In a restore, the plan decides about alarms.
+            schema::ALARM if self.plan.is_none() => self.edited.retain(|key, _| {
+                !Alarm::parse(key).is_ok_and(|alarm| alarm.kind == AlarmKind::NoSpace)
+            }),
+            _ => {}
+        }
+    }
+
     fn clear_alarms(&mut self, plan: &Plan) {
         let cleared = |fate: &AlarmFate| match fate {
             AlarmFate::Cleared(alarm) => Some(*alarm),
@@ -425,7 +467,7 @@ mod tests {
     use crate::backend::{Backend, Facts};
     use crate::kv::KeyValue;
     use crate::membership::InitialCluster;
-    use crate::restore::{BumpRequest, DEFAULT_QUOTA, Request, SourceFacts, plan};
+    use crate::restore::{BumpRequest, Request, SourceFacts, plan};
     use crate::status::KeyCount;
     use rekindle_bolt::Scan;
 
@@ -467,7 +509,7 @@ mod tests {
             let whole_source = a_database(&[(schema::KEY, &[&own])]);
             let plan = a_plan(&Backend::open(whole_source).unwrap(), false, BumpRequest::Never);
             let mut records = Elsewhere((2..=6).rev().map(key).collect(), cut_off, Vec::new());
-            let source = Source { db: &db, records: Some(&mut records), leased_from: None };
+            let source = Source { records: Some(&mut records), ..Source::from(&db) };
             rebuild(source, &plan, layout(), Vec::new()).map(|rebuilt| rebuilt.records)
         };
         assert_eq!(check(&[(schema::KEY, &[&own])], false).unwrap(), 5);
@@ -491,7 +533,7 @@ mod tests {
         };
         let db = Db::open(buckets(&[&key(7)])).unwrap();
         let mut records = Elsewhere((2..=6).rev().map(key).collect(), false, Vec::new());
-        let source = Source { db: &db, records: Some(&mut records), leased_from: None };
+        let source = Source { records: Some(&mut records), ..Source::from(&db) };
         let copied = copy(source, layout(), Vec::new()).unwrap();
         assert_eq!(copied.records, 5);
         let records: Vec<_> = (2..=6).map(key).collect();
@@ -520,7 +562,7 @@ mod tests {
         let facts = source.facts().unwrap();
         let cluster = InitialCluster::parse("a=http://h:1").unwrap().with_token("t").unwrap();
         let leases = LeaseFate::Restore;
-        let request = Request { cluster, bump: BumpRequest::Never, quota: DEFAULT_QUOTA, leases };
+        let request = Request { cluster, bump: BumpRequest::Never, leases };
         let said = a_source(&facts, false);
         let plan = plan(&said, &request).unwrap();
         assert_eq!(plan.alarms.len(), 3);
@@ -549,12 +591,12 @@ mod tests {
         let cluster = InitialCluster::parse("a=http://h:1,b=http://i:1").unwrap();
         let cluster = cluster.with_token("t").unwrap();
         let leases = LeaseFate::Restore;
-        let request = Request { cluster, bump, quota: DEFAULT_QUOTA, leases };
+        let request = Request { cluster, bump, leases };
         plan(&a_source(&facts, kubernetes), &request).unwrap()
     }
 
     fn a_source(facts: &Facts, kubernetes: bool) -> SourceFacts<'_> {
-        SourceFacts { facts, kubernetes, highest: Revision::default(), size_at_most: 0 }
+        SourceFacts { facts, kubernetes, highest: Revision::default() }
     }
 
     /// Records that lie elsewhere, with their values.
@@ -596,7 +638,8 @@ mod tests {
             let a_plan = a_plan(&plain, false, BumpRequest::Never);
             let plan = fate.map(|leases| Plan { leases, ..a_plan });
             let leased_from = Revision::new(3);
-            let source = Source { db: &db, records: Some(&mut records), leased_from };
+            let source =
+                Source { db: &db, records: Some(&mut records), leased_from, survivors: None };
             let rebuilt = write(source, plan.as_ref(), layout(), Vec::new()).unwrap();
             assert_eq!(rebuilt.unknown_leases, unknown, "{fate:?}");
             let want = want.iter().map(|(id, ttl_s)| Lease { id: *id, ttl_s: *ttl_s });

@@ -1,0 +1,62 @@
+//! The cluster's compact revision at a restore point, as the change log has recorded it.
+
+use crate::archive::Archive;
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::index::notes_of;
+use crate::plan::cover::SegmentEntry;
+use crate::store::{Listed, StoreFaultKind};
+use crate::tail::Erased;
+use rekindle_etcd::Revision;
+
+/// How often the log is listed when a segment disappears: capture replaces its heartbeat regularly.
+const LISTINGS: usize = 3;
+
+impl Archive {
+    /// The highest compact revision that was observed while the cluster was at `revision` or below.
+    /// `None` if the log has recorded no compaction.
+    ///
+    /// A corrupt segment is skipped here. The restore reports it if it needs that segment's records.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn compact_revision_at(
+        &self,
+        timeline: TimelineId,
+        revision: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let mut highest = None;
+        for _ in 0..LISTINGS {
+            let mut has_vanished = false;
+            for notes in notes_of(self, self.segments_around(timeline, revision)?) {
+                match notes {
+                    Ok(notes) => highest = highest.max(notes.compact_revision_at(revision)),
+                    Err(Error::Store(fault)) if fault.kind == StoreFaultKind::NotFound => {
+                        has_vanished = true;
+                    }
+                    Err(error) if error.is_damage() => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if !has_vanished {
+                break;
+            }
+        }
+        Ok(highest)
+    }
+
+    /// The segments that contain `revision` or start right after it, including heartbeats. The
+    /// latter record a compaction that happened while the cluster stayed at `revision`.
+    fn segments_around(
+        &self,
+        timeline: TimelineId,
+        revision: Revision,
+    ) -> Result<Vec<Listed>, Error> {
+        let erased = Erased::read(self)?;
+        let log = erased.living_log(&self.stock(std::iter::once(timeline))?, timeline);
+        let next = revision.later(1).unwrap_or(revision);
+        let is_around = |segment: &SegmentEntry| segment.first <= next && segment.last >= revision;
+        let listed = |segment: SegmentEntry| Listed { name: segment.name, bytes: segment.bytes };
+        Ok(log.into_iter().filter(is_around).map(listed).collect())
+    }
+}

@@ -1,0 +1,59 @@
+//! The quota that a drill tests against, and the history that it restores.
+
+use super::DrillArgs;
+use crate::failure::Failure;
+use crate::manifest::Manifest;
+use crate::output;
+use crate::restore::quota::{Quota, parse_setting, sufficient};
+use crate::restore::{History, Keep, is_kubernetes};
+use crate::source::Source;
+use rekindle_etcd::restore::DEFAULT_QUOTA;
+
+/// The cluster's quota in bytes, if the flag or the configured manifest sets one.
+pub(super) fn of_cluster(args: &DrillArgs) -> Option<u64> {
+    let from_manifest = || {
+        let manifest = Manifest::read(crate::configured::cluster()?.manifest.as_ref()?).ok()?;
+        parse_setting(manifest.flag("quota-backend-bytes")?)
+    };
+    let given =
+        args.quota_backend_bytes.map(|bytes| if bytes == 0 { DEFAULT_QUOTA } else { bytes });
+    given.or_else(from_manifest)
+}
+
+/// A drill restores the cluster's history too, because that verifies more records. A real restore of
+/// Kubernetes data drops the history, so there a history that exceeds the quota is no failure.
+pub(super) fn history<'a>(
+    args: &DrillArgs,
+    source: &'a Source,
+    quota: Option<u64>,
+) -> Result<History<'a>, Failure> {
+    let backend = source.backend()?;
+    let facts = backend.facts()?;
+    let with =
+        |keep: Keep| Ok::<_, Failure>(History::new(source, keep.compact_revision(source, &facts)?));
+    let history = with(Keep::from_flags(args.compact, None))?;
+    match quota {
+        // Half the quota leaves room for partly filled pages.
+        Some(quota)
+            if is_kubernetes(source, &backend)?
+                && Quota::Known(quota / 2).check_estimate(&history).is_err() =>
+        {
+            with(Keep::LiveOnly)
+        }
+        _ => Ok(history),
+    }
+}
+
+/// The `--quota-backend-bytes` of the throwaway etcd, whose database has `size` bytes.
+pub(super) fn for_etcd(cluster_quota: Option<u64>, size: u64) -> i64 {
+    if cluster_quota.is_none() && size >= DEFAULT_QUOTA {
+        eprintln!(
+            "warning: the restored database has {}, more than etcd's default quota. Add \
+             --quota-backend-bytes to test it against the cluster's quota",
+            output::bytes(size)
+        );
+    }
+    let quota = cluster_quota.unwrap_or_else(|| sufficient(size).max(DEFAULT_QUOTA));
+    // A negative value disables the quota.
+    i64::try_from(quota).unwrap_or(-1)
+}
