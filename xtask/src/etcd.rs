@@ -125,6 +125,17 @@ impl Etcd {
         Ok(())
     }
 
+    /// Writes one key through etcd's JSON gateway.
+    pub fn put(&self) -> Result<()> {
+        // "bench" in base64.
+        let body = r#"{"key":"YmVuY2g="}"#;
+        let answer = request(&self.site.endpoint(), "POST", "/v3/kv/put", body)?;
+        if !is_ok(&answer) {
+            bail!("etcd {} rejected a write:\n{answer}", self.site.name);
+        }
+        Ok(())
+    }
+
     fn log_end(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -161,16 +172,26 @@ pub fn forget_settings(command: &mut Command) {
 
 /// What etcd's `/health` says, which does a linearizable read.
 fn is_healthy(port: u16) -> io::Result<bool> {
-    let answer = get(&format!("127.0.0.1:{port}"), "/health")?;
-    Ok(answer.lines().next().is_some_and(|status| status.contains(" 200 ")))
+    Ok(is_ok(&get(&format!("127.0.0.1:{port}"), "/health")?))
+}
+
+fn is_ok(answer: &str) -> bool {
+    answer.lines().next().is_some_and(|status| status.contains(" 200 "))
 }
 
 /// What a server on this machine answers to a GET: head and body.
 pub fn get(address: &str, path: &str) -> io::Result<String> {
+    request(address, "GET", path, "")
+}
+
+fn request(address: &str, method: &str, path: &str, body: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(head.as_bytes())?;
+    let text = format!(
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(text.as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)

@@ -130,6 +130,7 @@ impl Runner<'_> {
         let log = out.with_extension("log");
         let mut server = Etcd::start(site, etcd::command(&words), &log)?;
         server.wait_until_healthy(BOOT_WITHIN, self.interrupt)?;
+        server.put()?;
         Ok((output, Some(server)))
     }
 

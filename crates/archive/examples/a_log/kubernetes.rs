@@ -40,7 +40,7 @@ struct Capture {
 
 /// Writes the records of files, one a minute, into the log of an empty archive; what they come to there.
 pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result<String, Failure> {
-    let (writer, next) = start(archive, 1)?;
+    let (writer, next) = start(archive, super::PREFIX, 1)?;
     let (cutter, log) = (Cutter::new(next), Merged::new(spool)?);
     let (bytes, file) = (Bytes::default(), String::new());
     let mut capture = Capture { cutter, writer, log, bytes, file };

@@ -3,6 +3,7 @@
 //! - `a_log DIRECTORY KEYS UPDATES`: of values of 1 KB that do not compress, in segments as large as those that
 //!   a busy capture writes. With `--merged IDENTITY` behind it they are merged in an encrypted archive, and what they were
 //!   made of is pruned; it prints how many objects are left.
+//!   With `--registry` behind it, the keys are under `/registry/`, so that a restore takes them for Kubernetes'.
 //! - `a_log DIRECTORY --kubernetes SPOOL FILE...`: of records of Kubernetes, a minute in each file, as
 //!   `crates/client/examples/kubernetes` writes them down. Prints what they come to, as JSON: `updates`, and their
 //!   `recordBytes`; `flushedBytes`, as written every 5 s; `logBytes` and `logObjects`, when that was merged; `jsonBytes` and
@@ -29,6 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 type Failure = Box<dyn Error>;
 
+const PREFIX: &str = "/bench/";
 const PAGE: usize = 4096;
 const VALUE_BYTES: usize = 1000;
 /// As the capture cuts by default.
@@ -50,16 +52,17 @@ fn main() -> Result<(), Failure> {
             println!("{}", kubernetes::run(&open(directory)?, Path::new(spool), minutes)?);
             Ok(())
         }
-        [directory, keys, updates] => {
+        [directory, keys, updates, flag @ ..] if flag.is_empty() || flag == ["--registry"] => {
+            let prefix = if flag.is_empty() { PREFIX } else { "/registry/configmaps/bench/" };
             let append = |writer: &mut LogWriter, cut: &Cut| Ok(writer.append(cut, cut.state).map(drop)?);
-            updates_of(&open(directory)?, keys.parse()?, updates.parse()?, append).map(drop)
+            updates_of(&open(directory)?, prefix, keys.parse()?, updates.parse()?, append).map(drop)
         }
         [directory, keys, updates, flag, identity] if flag == "--merged" => {
             let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
  let (archive, spool) = (open(directory)?.with_identities(&identities)?, tempfile::tempdir()?);
             let mut log = Merged::new(spool.path())?;
             let append = |writer: &mut LogWriter, cut: &Cut| log.append(writer, cut, cut.state).map(drop);
-            let writer = updates_of(&archive, keys.parse()?, updates.parse()?, append)?;
+            let writer = updates_of(&archive, PREFIX, keys.parse()?, updates.parse()?, append)?;
             let (_, objects) = log.finish(&archive, &writer)?;
 println!("{objects}");
             Ok(())
@@ -72,7 +75,7 @@ println!("{objects}");
 }
 
 /// A base of so many keys; who writes behind it, and the next revision.
-fn start(archive: &Archive, keys: i64) -> Result<(LogWriter, Revision), Failure> {
+fn start(archive: &Archive, prefix: &str, keys: i64) -> Result<(LogWriter, Revision), Failure> {
     let origin = Origin {
         cluster: CLUSTER,
         member: MEMBER,
@@ -83,7 +86,7 @@ fn start(archive: &Archive, keys: i64) -> Result<(LogWriter, Revision), Failure>
     let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let now = || Moment(1);
     let request = BaseRequest::new(archive, &origin, &now, progress);
-    let base = prepare_base(&request, &backend(keys)?)?.publish(now())?;
+    let base = prepare_base(&request, &backend(prefix, keys)?)?.publish(now())?;
     let writer = archive.claim(base.facts.timeline, ObjectId([7; 16]), "bench", now())?;
     Ok((writer, revision(keys + 2)?))
 }
@@ -91,14 +94,15 @@ fn start(archive: &Archive, keys: i64) -> Result<(LogWriter, Revision), Failure>
 /// Keys are updated, one after the other.
 fn updates_of(
     archive: &Archive,
+    prefix: &str,
     keys: i64,
     updates: i64,
     mut append: impl FnMut(&mut LogWriter, &Cut) -> Result<(), Failure>,
 ) -> Result<LogWriter, Failure> {
-    let (mut writer, next) = start(archive, keys)?;
+    let (mut writer, next) = start(archive, prefix, keys)?;
     let mut cutter = Cutter::new(next);
     for number in 0..updates {
-        let (key, value) = (name(number % keys), value(keys + number));
+        let (key, value) = (name(prefix, number % keys), value(keys + number));
         let kv = KeyValue {
             key: &key,
             value: &value,
@@ -117,11 +121,11 @@ fn updates_of(
 }
 
 /// A database of keys of one version each.
-fn backend(keys: i64) -> Result<Backend<Vec<u8>>, Failure> {
+fn backend(prefix: &str, keys: i64) -> Result<Backend<Vec<u8>>, Failure> {
     let mut writer = BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).ok_or("a page size")?)?;
     let mut bucket = writer.bucket(schema::KEY)?;
     for number in 0..keys {
-        let (key, value) = (name(number), value(number));
+        let (key, value) = (name(prefix, number), value(number));
         let revision = revision(number + 2)?;
         let kv = KeyValue {
             key: &key,
@@ -147,8 +151,8 @@ fn revision(number: i64) -> Result<Revision, Failure> {
     Revision::new(number).ok_or_else(|| format!("{number} is no revision").into())
 }
 
-fn name(number: i64) -> Vec<u8> {
-    format!("/bench/{number:09}").into_bytes()
+fn name(prefix: &str, number: i64) -> Vec<u8> {
+    format!("{prefix}{number:09}").into_bytes()
 }
 
 fn value(seed: i64) -> Vec<u8> {
