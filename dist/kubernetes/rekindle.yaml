@@ -83,7 +83,7 @@ spec:
                     type: string
                 type: object
               encryption:
-                description: Who can read archives.
+                description: Who can read archives and remote snapshots.
                 nullable: true
                 properties:
                   identitySecretRef:
@@ -103,14 +103,25 @@ spec:
                     type: object
                   recipients:
                     description: |-
-                      Public keys of age, `age1…`, of those who can: two at least, for one may be lost. It counts when an archive is made;
-                      `rekindle archive rekey` changes it later.
+                      Public keys of age, `age1…`, of those who can: two at least, for one may be lost. Each new snapshot is
+                      encrypted to this list. An archive takes it when it is created; `rekindle archive rekey` changes it there.
                     items:
                       maxLength: 120
                       pattern: ^age1[a-z0-9]+$
                       type: string
                     maxItems: 20
                     type: array
+                  snapshots:
+                    description: |-
+                      Which snapshots are encrypted to `recipients`: `Remote` (the default) for those in object storage, `All` for those in
+                      `localStorage` too, or `None`. An unencrypted snapshot exposes every Secret of the cluster, including the one that
+                      `identitySecretRef` names.
+                    enum:
+                    - Remote
+                    - All
+                    - None
+                    nullable: true
+                    type: string
                   unencrypted:
                     default: false
                     description: Whoever reads the storage can.
@@ -549,7 +560,9 @@ spec:
               retention:
                 description: |-
                   Which backups stay. Without it all snapshots do that no `ttl` takes away, and of archives the log of 7 days, and of 7
-                  days, 4 weeks and 6 months one restore point each.
+                  days, 4 weeks and 6 months one restore point each. Rules given here replace those daily, weekly and monthly
+                  defaults. An encrypted archive is pruned only with `encryption.identitySecretRef`. The last snapshot from before the
+                  cluster went back is kept in spite of all rules.
                 nullable: true
                 properties:
                   daily:
@@ -574,7 +587,8 @@ spec:
                     nullable: true
                     type: integer
                   log:
-                    description: 'Of archives: every second of so long, such as `7d`.'
+                    description: How long archives keep the change log for point-in-time
+                      recovery. The default is `7d`, also when other rules are given.
                     maxLength: 20
                     nullable: true
                     pattern: ^([0-9]+(s|m|h|d))+$

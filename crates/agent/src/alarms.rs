@@ -282,11 +282,24 @@ impl Judge<'_> {
             .is_some_and(|it| [Phase::AtWork, Phase::Asks].contains(&it.phase) || is_over(it));
         self.health(&state.health, is_brought_back);
         self.certificates(state);
+        self.snapshot_histories(state);
         self.muted = state.paused.is_some();
         for (name, job) in &state.jobs {
             self.job(name, job, state.resumed);
         }
         self.muted = false;
+    }
+
+    fn snapshot_histories(&mut self, state: &ClusterState) {
+        for (name, job) in &state.jobs {
+            if let Some(since) = job.went_back.filter(|since| self.ago(*since) < HISTORY_FOR) {
+                let summary = "the cluster went back: a snapshot does not continue the previous one, which is kept";
+                let remedy = "if the cluster was not restored on purpose, check its data; the agent log names the snapshot \
+                              to restore";
+                let kind = ("AnotherHistory", Severity::Warning);
+                self.raise(kind, name, summary.to_owned(), remedy, since);
+            }
+        }
     }
 
     fn capture(&mut self, capture: &CaptureState, state: &ClusterState) {

@@ -177,6 +177,8 @@ pub struct JobState {
     pub failing: Option<(Timestamp, Record)>,
     /// When a verification first found that the archive has lost something, until one finds that it has not.
     pub lost: Option<Timestamp>,
+    /// When a snapshot last showed that the cluster went back.
+    pub went_back: Option<Timestamp>,
     /// Certificates that its last run has seen.
     pub certificates: Vec<Certificate>,
     /// Runs that this agent made, by how they ended.
@@ -407,6 +409,9 @@ impl JobState {
         self.remember(&record);
         if record.outcome == Outcome::Done {
             self.succeeded = self.succeeded.max(Some(record.ended));
+        }
+        if record.went_back() {
+            self.went_back = self.went_back.max(Some(record.ended));
         }
         if self.last.as_ref().is_some_and(|last| last.ended > record.ended) {
             return;

@@ -206,7 +206,9 @@ fn of_snapshots(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
             0 => format!("snapshot-{}", snapshots.name),
             number => format!("snapshot-{}-{}", snapshots.name, number + 1),
         };
-        let mut commands = vec![words(&["save", to])];
+        let mut save = words(&["save", to]);
+        save.extend(snapshots.recipients.iter().map(|key| format!("--recipient={key}")));
+        let mut commands = vec![save];
         if !snapshots.keep.is_empty() && is_dated(to) {
             let mut command = words(&["prune-snapshots", to, "--yes"]);
             command.extend(rules(&snapshots.keep));

@@ -168,6 +168,11 @@ impl Record {
         text("file").or_else(revision).or_else(verdict).or_else(removed)
     }
 
+    /// Whether a snapshot showed that the cluster went back since the previous one.
+    pub(crate) fn went_back(&self) -> bool {
+        self.output.as_ref().is_some_and(|output| output.get("previousKept").is_some())
+    }
+
     /// What a verification says of an archive: the worst word, or OK.
     pub(crate) fn verdict(&self) -> Option<&str> {
         self.output.as_ref()?.get("verdict")?.as_str()

@@ -50,8 +50,8 @@ pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, Forgot, Forgotten, plan
 pub use format::segment::{AtMoment, last_certain};
 pub use host::FilesEntry;
 pub use keys::{
-    Closed, Identity, KeyFault, Protection, Recipient, RekeyFault, RekeyPlan, RekeyRequest,
-    Sealing, Signer, SigningKey, open_sealed, stated,
+    Closed, EncryptedHeader, Identity, KeyFault, Protection, Recipient, RekeyFault, RekeyPlan,
+    RekeyRequest, Sealing, Signer, SigningKey, SnapshotEncryptor, open_sealed, stated,
 };
 pub use log::{
     Activity, Change, Claim, Cut, Cutter, Journal, Kept, LogEnd, LogView, LogWriter, Merge, Merger,
@@ -62,6 +62,7 @@ pub use names::Epoch;
 pub use prune::{GRACE, Policy, PrunePlan, PruneRequest, Pruned, Reason, plan_prune, store_time};
 pub use read::{BaseRecords, objects_of, read_base};
 pub use stats::{AgeUse, KindUse, Stats, dead, stats};
+pub use store::RangedObject;
 pub use store::{
     Finding as ProbeFinding, Listed, Place, Probe, Provider, Reader, Retention, RetentionMode,
     Store, StoreFault, StoreFaultKind, StoreOptions, Upload, Wanted,

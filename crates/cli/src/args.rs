@@ -571,6 +571,12 @@ pub(crate) struct SaveArgs {
     /// Save what a member has although the cluster has no quorum: it may be behind.
     #[arg(long)]
     pub without_quorum: bool,
+    /// Replace the file or object even if the cluster went back since it was saved. By default it is then kept as
+    /// NAME.kept-TIME-rREVISION.
+    #[arg(long)]
+    pub allow_history_loss: bool,
+    #[command(flatten)]
+    pub encryption: crate::archive::EncryptArgs,
     #[command(flatten)]
     pub keys: WriteKeys,
     #[command(flatten)]

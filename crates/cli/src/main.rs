@@ -50,6 +50,7 @@ mod recover;
 mod restore;
 mod runbook;
 mod save;
+mod snapshots;
 mod source;
 mod spool;
 mod status;

@@ -4,15 +4,15 @@ use crate::archive::{Rules, now, shown};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
+use crate::snapshots::{Dated, Listing, Markers, Series, Storage, keep_abandoned_histories};
 use crate::terminal;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::config::{date_in, fill_pattern};
-use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Error, Place, Reason, Store, store_time};
+use rekindle_archive::{Error, Reason, store_time};
 use serde_json::{Value, json};
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 /// Remove old snapshots that rekindle save has written under a name with a date.
@@ -20,12 +20,18 @@ use std::time::{Duration, SystemTime};
 /// Looked at is nothing but files, or objects of a store, whose whole name the pattern could have given. One stays that any
 /// --keep rule keeps; --ttl and --max-backups take away whatever keeps it; the newest one always stays. Periods
 /// are in UTC. What saves that were killed have left beside them goes after a day.
+///
+/// If the cluster went back (etcd was emptied, restored or replaced), the last snapshot from before is kept in spite of all
+/// rules: for a week, and then until a later snapshot reaches its revision. Encrypted snapshots need no private key.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PruneSnapshotsArgs {
     /// The name as rekindle save has it, such as /backup/etcd-%Y%m%dT%H%M%SZ.db; a path or a URL.
     pub pattern: String,
     #[command(flatten)]
     pub rules: Rules,
+    /// Apply the rules without reading the snapshots, even if that removes the last one from before the cluster went back.
+    #[arg(long)]
+    pub allow_history_loss: bool,
     /// Print the plan and stop.
     #[arg(long)]
     pub dry_run: bool,
@@ -36,13 +42,6 @@ pub(crate) struct PruneSnapshotsArgs {
     pub store: StoreArgs,
     #[command(flatten)]
     pub output: OutputArgs,
-}
-
-/// A snapshot that was found.
-struct Found {
-    name: String,
-    bytes: u64,
-    at: Moment,
 }
 
 /// So long a save that is at work may be silent, where a file system tells of no locks.
@@ -83,20 +82,7 @@ fn abandoned(path: &Path) -> Option<(File, u64)> {
     (age > LEFT).then_some((file, found.len()))
 }
 
-/// What was found.
-struct Looked {
-    place: Where,
-    found: Vec<Found>,
-    left: Vec<Left>,
-}
-
-/// Where they are.
-enum Where {
-    Files,
-    Objects(Store),
-}
-
-pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
+fn check_usage(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     if !rekindle_agent::jobs::is_dated(&args.pattern) {
         return Err(Failure::usage(format!("{} has no date in it", args.pattern))
             .remedy("name them as rekindle save does, such as /backup/etcd-%Y%m%dT%H%M%SZ.db"));
@@ -113,10 +99,22 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     if args.rules.keep_log.is_some() {
         return Err(Failure::usage("--keep-log: snapshots have no log"));
     }
-    let Looked { place, mut found, left } = find(&args.pattern, &args.store)?;
-    found.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
+    Ok(())
+}
+
+pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
+    check_usage(args)?;
+    let Series { storage, snapshots: found, parts } =
+        Series::find(&args.pattern, &args.store, Listing::Complete)?;
+    let left: Vec<_> = parts.iter().filter_map(|name| Left::find(name)).collect();
     let moments: Vec<_> = found.iter().map(|it| it.at).collect();
-    let reasons = args.rules.policy().judge(&moments, now());
+    let mut reasons = args.rules.policy().judge(&moments, now());
+    let markers = match args.allow_history_loss {
+        true => Markers::default(),
+        false => {
+            keep_abandoned_histories(&storage, &found, &mut reasons, now()).map_err(unchecked)?
+        }
+    };
     let going: Vec<_> = found
         .iter()
         .zip(&reasons)
@@ -132,19 +130,25 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
         eprint!("{}", out.text);
         terminal::confirm(&format!("{} files are removed.", grouped(count)))?;
     }
-    if let Where::Objects(store) = &place {
+    if let Storage::Objects(store) = &storage {
         // Where nothing can be created, nothing tells.
         if let Err(error @ Error::ClockAhead { .. }) = store_time(store, now()) {
             return Err(error.into());
         }
     }
+    for name in &markers.missing {
+        // A full disk must not prevent the prune that frees it. The next prune compares the snapshots again.
+        if let Err(failure) = storage.mark(name) {
+            eprintln!("warning: {}", failure.what);
+        }
+    }
     let left = left.iter().filter_map(|it| it.remove().err().map(|cause| (&it.name, cause)));
     let mut held: Vec<_> = left.map(|(name, cause)| format!("{name}: {cause}")).collect();
     for found in going {
-        let removed = match &place {
-            Where::Files => std::fs::remove_file(&found.name).map_err(|error| error.to_string()),
-            Where::Objects(store) => store.remove(&found.name).map_err(|fault| fault.to_string()),
-        };
+        let mut removed = storage.remove(&found.name);
+        if markers.expired.contains(&&*found.name) {
+            removed = removed.and_then(|()| storage.unmark(&found.name));
+        }
         held.extend(removed.err().map(|cause| format!("{}: {cause}", found.name)));
     }
     out.add("held", "Held", held.len());
@@ -158,8 +162,18 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     }
 }
 
-fn plan(found: &[Found], reasons: &[Reason], left: &[Left]) -> Output {
-    let is_going = |(_, reason): &(&Found, &Reason)| !reason.stays();
+/// Reports that nothing was removed because a snapshot could not be read.
+fn unchecked(failure: Failure) -> Failure {
+    let what = format!(
+        "cannot check whether the cluster went back, so nothing was removed: {}",
+        failure.what
+    );
+    Failure::new(failure.code, what)
+        .remedy("make the snapshots readable, or add --allow-history-loss to prune by name only")
+}
+
+fn plan(found: &[Dated], reasons: &[Reason], left: &[Left]) -> Output {
+    let is_going = |(_, reason): &(&Dated, &Reason)| !reason.stays();
     let going = found.iter().zip(reasons).filter(is_going).count();
     let bytes: u64 = found.iter().zip(reasons).filter(is_going).map(|(it, _)| it.bytes).sum();
     let simple = format!("{going}, {}", found.len() - going);
@@ -167,7 +181,7 @@ fn plan(found: &[Found], reasons: &[Reason], left: &[Left]) -> Output {
     out.add("removed", "Removed", going);
     out.add("removedBytes", "Removed bytes", bytes);
     out.add("kept", "Kept", found.len() - going);
-    let told = |(found, reason): (&Found, &Reason)| {
+    let told = |(found, reason): (&Dated, &Reason)| {
         json!({
             "name": found.name, "time": shown(found.at), "bytes": found.bytes,
             "stays": reason.stays(), "reason": reason.to_string(),
@@ -175,7 +189,7 @@ fn plan(found: &[Found], reasons: &[Reason], left: &[Left]) -> Output {
     };
     let snapshots: Vec<Value> = found.iter().zip(reasons).map(told).collect();
     out.json.insert("snapshots".to_owned(), snapshots.into());
-    let row = |(found, reason): (&Found, &Reason)| {
+    let row = |(found, reason): (&Dated, &Reason)| {
         let fate = if reason.stays() { "stays" } else { "goes" };
         vec![shown(found.at), found.name.clone(), fate.to_owned(), reason.to_string()]
     };
@@ -195,104 +209,11 @@ fn plan(found: &[Found], reasons: &[Reason], left: &[Left]) -> Output {
     out
 }
 
-/// All whose names the pattern could have given.
-fn find(pattern: &str, store: &StoreArgs) -> Result<Looked, Failure> {
-    if let Some((scheme, _)) = pattern.split_once("://").filter(|(scheme, _)| *scheme != "file") {
-        let fixed = fixed_part(pattern);
-        let place = Place::parse(fixed.trim_end_matches('/'))?;
-        let (store, root) = (store.open(&place)?, place.to_string());
-        let rest = pattern.strip_prefix(&format!("{root}/")).ok_or_else(|| {
-            Failure::usage(format!(
-                "{pattern}: write {scheme}://BUCKET/PREFIX/NAME, with dates in the name"
-            ))
-        })?;
-        let listed = store.list("")?;
-        let found = listed.into_iter().filter_map(|it| {
-            let at = date_of(rest, &it.name)?;
-            Some(Found { name: it.name, bytes: it.bytes, at })
-        });
-        // Objects are there as a whole or not at all.
-        let (found, left) = (found.collect(), Vec::new());
-        return Ok(Looked { place: Where::Objects(store), found, left });
-    }
-    let pattern = pattern.strip_prefix("file://").unwrap_or(pattern);
-    let mut looked = Looked { place: Where::Files, found: Vec::new(), left: Vec::new() };
-    walk(Path::new(fixed_part(pattern)), pattern, &mut looked)?;
-    Ok(looked)
-}
-
-/// The folders that have no date.
-fn fixed_part(pattern: &str) -> &str {
-    let date = pattern.find('%').unwrap_or(pattern.len());
-    let end = pattern.get(..date).and_then(|fixed| fixed.rfind('/')).map_or(0, |slash| slash + 1);
-    match pattern.get(..end).unwrap_or_default() {
-        "" => ".",
-        fixed => fixed,
-    }
-}
-
-fn walk(folder: &Path, pattern: &str, looked: &mut Looked) -> Result<(), Failure> {
-    let failure = |error| Failure::io("reading directory", folder, &error);
-    let entries = match std::fs::read_dir(folder) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(failure)?,
-    };
-    let depth = |path: &Path| {
-        path.components().filter(|it| !matches!(it, std::path::Component::CurDir)).count()
-    };
-    for entry in entries {
-        let entry = entry.map_err(failure)?;
-        let (path, kind) = (entry.path(), entry.file_type().map_err(failure)?);
-        if kind.is_dir() && depth(&path) < depth(Path::new(pattern)) {
-            walk(&path, pattern, looked)?;
-        } else if kind.is_file() {
-            let name = match path.strip_prefix(".") {
-                Ok(rest) if !pattern.starts_with("./") => rest.to_owned(),
-                _ => PathBuf::from(&path),
-            };
-            let name = name.display().to_string();
-            if let Some(at) = date_of(pattern, &name) {
-                let bytes = entry.metadata().map_err(failure)?.len();
-                looked.found.push(Found { name, bytes, at });
-            } else if name.strip_suffix(".part").is_some_and(|it| date_of(pattern, it).is_some()) {
-                looked.left.extend(Left::find(&name));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The date in a name, as archives tell time.
-fn date_of(pattern: &str, name: &str) -> Option<Moment> {
-    date_in(pattern, name).map(|at| Moment(at.as_millisecond()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::args::{Args, Command};
     use clap::Parser;
-
-    #[test]
-    fn only_what_the_pattern_has_named_is_found() {
-        let date = |pattern, name| date_of(pattern, name).map(shown);
-        let pattern = "/b/etcd-%Y%m%dT%H%M%SZ.db";
-        let found = date(pattern, "/b/etcd-20261120T090503Z.db");
-        assert_eq!(found.as_deref(), Some("2026-11-20T09:05:03.000Z"));
-        for other in [
-            "/b/etcd-20261120T090503Z.db.part",
-            "/b/etcd-2026.db",
-            "/b/notes",
-            "/b/etcd-20261320T000000Z.db",
-        ] {
-            assert_eq!(date(pattern, other), None, "{other}");
-        }
-        let daily = date("/b/%Y/%m/%d.db", "/b/2026/11/20.db");
-        assert_eq!(daily.as_deref(), Some("2026-11-20T00:00:00.000Z"));
-        assert_eq!(date("/b/%Y-%j.db", "/b/2026-999.db"), None);
-        assert_eq!(date("/b/%s.db", "/b/60.db").as_deref(), Some("1970-01-01T00:01:00.000Z"));
-        assert_eq!(date("/b/%H.db", "/b/09.db"), None);
-    }
 
     #[test]
     fn what_killed_saves_have_left_goes_and_nothing_that_is_being_written() {
@@ -327,13 +248,5 @@ mod tests {
         drop(written);
         run_with("--yes");
         assert_eq!((count(), path("a-20261105.db.part").exists()), (5, false));
-    }
-
-    #[test]
-    fn where_they_are_looked_for() {
-        assert_eq!(fixed_part("/b/%Y/%m.db"), "/b/");
-        assert_eq!(fixed_part("/b/x-%Y.db"), "/b/");
-        assert_eq!(fixed_part("x-%Y.db"), ".");
-        assert_eq!(fixed_part("s3://bucket/a/x-%Y.db"), "s3://bucket/a/");
     }
 }

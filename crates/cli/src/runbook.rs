@@ -258,14 +258,28 @@ impl<'a> Known<'a> {
     }
 
     fn snapshots(&self) -> String {
-        let places: Vec<_> = self.cluster.snapshots.iter().flat_map(|job| &job.to).collect();
-        if places.is_empty() {
-            return String::new();
+        let (plain, encrypted): (Vec<_>, Vec<_>) =
+            self.cluster.snapshots.iter().partition(|job| job.recipients.is_empty());
+        let mut text = String::new();
+        if !plain.is_empty() {
+            text += "\n## Plain snapshots\n\nFor `rekindle restore` and etcd's own `etcdutl snapshot restore`, without \
+                     any key:\n\n";
+            plain
+                .iter()
+                .flat_map(|job| &job.to)
+                .for_each(|place| _ = writeln!(text, "- `{place}`"));
         }
-        let mut text = "\n## Plain snapshots\n\nFor `rekindle restore` and etcd's own `etcdutl snapshot restore`, without \
-                        any key:\n\n"
-            .to_owned();
-        places.iter().for_each(|place| _ = writeln!(text, "- `{place}`"));
+        if !encrypted.is_empty() {
+            let _ = writeln!(
+                text,
+                "\n## Encrypted snapshots\n\nRestore with `rekindle restore --identity={IDENTITY}`. For `etcdutl`, first run \
+                 `age -d -i {IDENTITY}`.\nThe private key is kept at: {BLANK}\n"
+            );
+        }
+        for job in encrypted {
+            let keys = job.recipients.join(", ");
+            job.to.iter().for_each(|place| _ = writeln!(text, "- `{place}`, encrypted to {keys}"));
+        }
         text
     }
 
@@ -363,7 +377,13 @@ impl<'a> Known<'a> {
             })
             .collect();
         if all.is_empty() {
-            all.push(("a snapshot".to_owned(), "SNAPSHOT-FILE".to_owned(), String::new()));
+            for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
+                if self.cluster.snapshots.iter().any(|job| job.recipients.is_empty() == is_plain) {
+                    let identity =
+                        if is_plain { String::new() } else { format!(" --identity={IDENTITY}") };
+                    all.push((name.to_owned(), "SNAPSHOT-FILE".to_owned(), identity));
+                }
+            }
         }
         for (number, (name, from, identity)) in all.iter().enumerate() {
             let word = if number == 0 { "From" } else { "\n   Or, if that cannot be had, from" };

@@ -5,8 +5,8 @@
 
 use crate::places;
 use crate::resources::{
-    Azure, ConfigurationSpec, Etcd, EtcdBackupConfiguration, Gcs, NamedSecret, RemoteStorage,
-    Retention, S3,
+    Azure, ConfigurationSpec, EncryptedSnapshots, Etcd, EtcdBackupConfiguration, Gcs, NamedSecret,
+    RemoteStorage, Retention, S3,
 };
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -185,7 +185,8 @@ impl Orders {
 
 /// The field that a person wrote, of one in an agent's configuration.
 fn field_of(path: &str) -> &'static str {
-    const FIELDS: [(&str, &str); 10] = [
+    const FIELDS: [(&str, &str); 11] = [
+        (".recipients", "encryption.recipients"),
         (".hostFiles", "hostFiles"),
         (".capture.bases", "capture.bases"),
         (".capture.flushInterval", "capture.flushInterval"),
@@ -230,6 +231,16 @@ fn snapshots(storage: &Storage, schedule: &str, spec: &ConfigurationSpec, node: 
     }
     put(&mut keep, "ttl", storage.ttl);
     job["keep"] = keep;
+    if let Some(encryption) = spec.encryption.as_ref().filter(|it| !it.recipients.is_empty()) {
+        let is_remote = storage.place.contains("://");
+        match encryption.snapshots.unwrap_or_default() {
+            EncryptedSnapshots::None => job["unencrypted"] = true.into(),
+            EncryptedSnapshots::Remote if !is_remote => {}
+            EncryptedSnapshots::Remote | EncryptedSnapshots::All => {
+                job["recipients"] = json!(encryption.recipients);
+            }
+        }
+    }
     job
 }
 

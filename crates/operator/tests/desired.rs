@@ -279,6 +279,26 @@ fn further_stores_and_files_of_nodes() {
     );
 }
 
+#[test]
+fn remote_snapshots_are_encrypted_unless_the_field_opts_out() {
+    const KEY: &str = "age1c2v8jz95s0megt42hqwswmfy97tjg52atvx0m8flptye37v8x9hq4aq7qx";
+    let verdict = |encryption: &str| {
+        let yaml = KUBEADM.replace("unencrypted: true", encryption).replace("log: 3d, ", "");
+        wanted(&a_world([a_configuration(&yaml)])).verdicts.remove("etcd").unwrap()
+    };
+    // Whether the local and the remote snapshots are encrypted.
+    let encrypted = |encryption: &str| {
+        let cluster = verdict(encryption).cluster;
+        [0, 1].map(|job| cluster["snapshots"][job]["recipients"] == json!([KEY]))
+    };
+    assert_eq!(encrypted(&format!("recipients: [{KEY}]")), [false, true]);
+    assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: All")), [true, true]);
+    assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: None")), [false, false]);
+    assert_eq!(verdict("recipients: [age1typo]").faults[0].field, "encryption.recipients");
+    // Unlike the agent's own rules, `retention: {daily: 7}` keeps the default log window.
+    assert_eq!(verdict("unencrypted: true").cluster["archives"][1]["prune"]["keep"]["log"], "7d");
+}
+
 /// What Prometheus' operator is given has the very rules that are tested.
 #[test]
 fn monitoring_has_the_rules_and_the_dashboard() {

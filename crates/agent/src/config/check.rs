@@ -358,6 +358,15 @@ impl Check {
             let what = "no name in to has a date: each run replaces the one before";
             self.fault(&format!("{at}.keep"), what);
         }
+        if let Err(what) = job.parsed_recipients() {
+            self.fault(&format!("{at}.recipients"), what);
+        }
+        if job.unencrypted && !job.recipients.is_empty() {
+            self.fault(
+                &format!("{at}.unencrypted"),
+                "conflicts with recipients: remove one of them",
+            );
+        }
         if job.keep.log.is_some() {
             self.fault(&format!("{at}.keep.log"), "snapshots have no log");
         }

@@ -6,18 +6,20 @@
 mod check;
 mod load;
 mod reference;
+mod retention;
 mod serving;
 mod unattended;
 mod units;
 
 pub use load::Fault;
 pub use reference::{reference, schema};
+pub use retention::EffectiveRetention;
 pub use serving::{Access, Http, Role, ServerTls};
 pub use unattended::{Unattended, UnattendedHost};
 pub use units::{Bytes, Period, Secret, date_in, fill_pattern, parse_bytes, parse_duration};
 
 use rekindle_archive::format::Fingerprint;
-use rekindle_archive::{Place, Policy, Retention, RetentionMode, StoreOptions};
+use rekindle_archive::{Place, Policy, Recipient, Retention, RetentionMode, StoreOptions};
 use rekindle_client::{Credentials, TlsFiles};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -91,7 +93,7 @@ pub struct Cluster {
     /// How it is followed into them.
     #[serde(default)]
     pub capture: Capture,
-    /// Plain snapshots, as etcd's own tools read them.
+    /// Single snapshots. etcd's own tools read them, after `age -d` if they are encrypted.
     #[serde(default)]
     pub snapshots: Vec<Snapshots>,
     /// Bring the cluster back unasked once its quorum is lost; without this a human does.
@@ -275,9 +277,29 @@ pub struct Snapshots {
     /// How the stores of URLs are reached.
     #[serde(default)]
     pub store: Store,
-    /// Which of the dated ones stay; without rules all do.
+    /// Which of the dated ones stay; without rules all do. The last one from before the cluster went back is kept in spite of
+    /// the rules: for a week, and then until a later snapshot reaches its revision.
     #[serde(default)]
     pub keep: Keep,
+    /// Public age keys (`age1...`) to encrypt these snapshots to. Keep a private key outside the cluster: a restore needs one.
+    #[serde(default)]
+    pub recipients: Vec<String>,
+    /// States that these snapshots are meant to be unencrypted, so that `rekindle agent --check` does not warn about them.
+    #[serde(default)]
+    pub unencrypted: bool,
+}
+
+impl Snapshots {
+    /// The public keys to encrypt to.
+    ///
+    /// # Errors
+    /// Why one is invalid. The text is not repeated, because it may be a private key.
+    pub fn parsed_recipients(&self) -> Result<Vec<Recipient>, String> {
+        let parse = |(index, text): (usize, &String)| {
+            text.parse().map_err(|fault| format!("invalid recipient {}: {fault}", index + 1))
+        };
+        self.recipients.iter().enumerate().map(parse).collect()
+    }
 }
 
 /// Which backups stay: those that any rule keeps, less those that `ttl` and `maxBackups` take away. The newest always
@@ -350,7 +372,8 @@ pub struct Prune {
     pub schedule: String,
     /// Zone of the cron.
     pub time_zone: Option<String>,
-    /// What stays; without it the log of 7 days, and of 7 days, 4 weeks and 6 months one base each.
+    /// What is kept. The default is `{log: 7d, daily: 7, weekly: 4, monthly: 6}`. Any rule given here replaces the whole
+    /// default: without `log`, no change log is kept for point-in-time recovery.
     #[serde(default = "Keep::usual")]
     pub keep: Keep,
 }
@@ -686,6 +709,13 @@ impl Cluster {
     #[must_use]
     pub fn archive(&self, place: &str) -> Option<&Archive> {
         self.archives.iter().find(|archive| is_same(&archive.place, place))
+    }
+
+    /// The snapshot job that writes to `target`, which is a date pattern or a name that one produces.
+    #[must_use]
+    pub fn snapshots_to(&self, target: &str) -> Option<&Snapshots> {
+        let matches = |to: &String| is_same(to, target) || date_in(to, target).is_some();
+        self.snapshots.iter().find(|job| job.to.iter().any(matches))
     }
 
     /// How the store at a place is reached: that of the archive there, or of snapshots that go there.

@@ -13,6 +13,7 @@ mod rekey;
 mod seal;
 mod secrets;
 mod sign;
+mod snapshot;
 mod statement;
 mod stream;
 
@@ -24,6 +25,7 @@ pub(crate) use seal::{SealedBody, Unopened, seal_in_place, unseal_body};
 pub use secrets::Closed;
 pub(crate) use secrets::{Secret, Secrets, check_key_object, create_key_object};
 pub use sign::{Signer, SigningKey};
+pub use snapshot::{EncryptedHeader, SnapshotEncryptor};
 pub use statement::stated;
 
 use crate::error::Error;

@@ -62,7 +62,7 @@ pub enum KeyFault {
 
 /// Whom something is sealed to: a public X25519 key of age.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Recipient(age::x25519::Recipient);
+pub struct Recipient(pub(super) age::x25519::Recipient);
 
 impl FromStr for Recipient {
     type Err = KeyFault;

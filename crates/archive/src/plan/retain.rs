@@ -71,6 +71,8 @@ pub enum Reason {
     /// It stays: it is the newest of a history that the cluster has left within the last week. What was lost with that may not
     /// be missed yet.
     Left,
+    /// The snapshot is kept because no later one can be read.
+    NewestReadable,
     /// It stays: there is no rule but limits.
     NoRule,
     /// It stays: it is among the last ones.
@@ -105,6 +107,21 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Why the last snapshot of a history that the cluster has left is kept in spite of all rules and limits, if it is.
+    /// `highest_later` is the highest revision of the later snapshots, and `noticed` is when the change was first seen.
+    #[must_use]
+    pub fn of_abandoned(
+        revision: Revision,
+        highest_later: Revision,
+        noticed: Moment,
+        now: Moment,
+    ) -> Option<Self> {
+        if revision > highest_later {
+            return Some(Self::Further);
+        }
+        (now.0.saturating_sub(noticed.0) < WEEK).then_some(Self::Left)
+    }
+
     /// Whether it stays.
     #[must_use]
     pub fn stays(&self) -> bool {
@@ -121,6 +138,7 @@ impl fmt::Display for Reason {
             Self::Read => f.write_str("the newest that was read and found good"),
             Self::Further => f.write_str("its history got further than all later ones"),
             Self::Left => f.write_str("the last before the cluster went back, within a week"),
+            Self::NewestReadable => f.write_str("the newest that can be read"),
             Self::NoRule => f.write_str("within the limits"),
             Self::Last => f.write_str("one of the last"),
             Self::Within => f.write_str("young"),

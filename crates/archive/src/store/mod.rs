@@ -11,7 +11,9 @@ mod lock;
 mod open;
 mod pace;
 mod place;
+mod prefix;
 mod probe;
+mod ranged;
 mod reader;
 mod root;
 mod staged;
@@ -24,6 +26,7 @@ pub use lock::{Retention, RetentionMode};
 pub use open::StoreOptions;
 pub use place::{Place, Provider};
 pub use probe::{Finding, Probe, Wanted};
+pub use ranged::RangedObject;
 pub use reader::Reader;
 pub use upload::Upload;
 

@@ -5,7 +5,9 @@ use crate::connect;
 use crate::drill::{NOT_BOOTED, find_etcd};
 use crate::failure::{Code, Failure};
 use jiff::Timestamp;
-use rekindle_agent::config::{Archive, Cluster, Config, Secret, Store as StoreConfig};
+use rekindle_agent::config::{
+    Archive, Cluster, Config, EffectiveRetention, Secret, Snapshots, Store as StoreConfig,
+};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -42,6 +44,9 @@ fn plan(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
     if cluster.is_followed() {
         let places: Vec<_> = cluster.archives.iter().map(|it| &*it.place).collect();
         text += &format!("  followed into {}\n", places.join(", "));
+    }
+    for retention in cluster.retention() {
+        text += &format!("  retention of {}: {}\n", retention.subject, retention.summary);
     }
     for job in jobs {
         let next = job.schedule.next(Timestamp::now());
@@ -122,11 +127,19 @@ impl Check {
         {
             self.fault(&about, failure.what);
         }
+        let mut has_encrypted_archive = false;
         for archive in &cluster.archives {
-            self.archive(&format!("{about}: archive {}", archive.name), archive);
+            has_encrypted_archive |=
+                self.archive(&format!("{about}: archive {}", archive.name), archive);
+        }
+        for EffectiveRetention { subject, warning, .. } in cluster.retention() {
+            self.warnings.extend(warning.map(|warning| format!("{about}: {subject}: {warning}")));
         }
         for job in &cluster.snapshots {
             let about = format!("{about}: snapshots {}", job.name);
+            if has_encrypted_archive {
+                self.plain_snapshots(&about, job);
+            }
             self.store(&about, &job.store);
             let files = job.to.iter().map(|to| to.strip_prefix("file://").unwrap_or(to));
             let folders = files.filter(|to| !to.contains("://")).filter_map(|to| {
@@ -141,13 +154,28 @@ impl Check {
         }
     }
 
+    /// Warns about unencrypted remote snapshots, which expose everything that an encrypted archive protects.
+    fn plain_snapshots(&mut self, about: &str, job: &Snapshots) {
+        if job.unencrypted || !job.recipients.is_empty() {
+            return;
+        }
+        for to in job.to.iter().filter(|to| to.contains("://") && !to.starts_with("file://")) {
+            self.warnings.push(format!(
+                "{about}: unencrypted snapshots go to {to}, although the cluster has an encrypted archive. Anyone who \
+                 can read them has all of the cluster's secrets. Add \"recipients: [age1...]\" to encrypt them, or \
+                 \"unencrypted: true\" if this is intended"
+            ));
+        }
+    }
+
     fn store(&mut self, about: &str, store: &StoreConfig) {
         if let Err(fault) = store.options(crate::stores::variables()) {
             self.fault(about, fault);
         }
     }
 
-    fn archive(&mut self, about: &str, archive: &Archive) {
+    /// Returns whether the archive is encrypted. One that cannot be opened is assumed to be, which is the default.
+    fn archive(&mut self, about: &str, archive: &Archive) -> bool {
         self.store(about, &archive.store);
         self.file(about, archive.identities.iter().chain(&archive.signing_key));
         if let Some(drill) = &archive.drill
@@ -156,11 +184,15 @@ impl Check {
             self.fault(about, format!("drill: {}", failure.what));
         }
         match open_configured(archive) {
-            Ok(opened) => self.keys(about, archive, &opened),
+            Ok(opened) => {
+                self.keys(about, archive, &opened);
+                return opened.is_sealed();
+            }
             // That is told already.
             Err(failure) if failure.code == Code::Usage => {}
             Err(failure) => self.warnings.push(format!("{about}: {}", failure.what)),
         }
+        true
     }
 
     /// What is to be done with the archive can be done with these keys.

@@ -292,7 +292,11 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
     let listen = config.listen().map_err(Failure::usage)?;
     let log: Log = Arc::new(move |line| say(format, &line));
     let path = file.clone();
-    let load = Box::new(move || configured::read_text(&path).map_err(|failure| failure.what));
+    let load = Box::new(move || {
+        let loaded = configured::read_text(&path).map_err(|failure| failure.what)?;
+        log_retention(&loaded.0, format);
+        Ok(loaded)
+    });
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let open: OpenArchive = Arc::new(open_pinned);
     let own = Program { path: program.clone(), also: Vec::new() };
@@ -318,6 +322,21 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
     });
     log(note("ended".to_owned()));
     Ok(())
+}
+
+/// Logs the effective retention, at the start and after each reload.
+fn log_retention(config: &Config, format: LogFormat) {
+    for cluster in &config.clusters {
+        let log = |level, text| {
+            say(format, &LogLine { level, cluster: Some(cluster.name.clone()), job: None, text });
+        };
+        for config::EffectiveRetention { subject, summary, warning } in cluster.retention() {
+            log(Level::Info, format!("retention of {subject}: {summary}"));
+            if let Some(warning) = warning {
+                log(Level::Warning, format!("{subject}: {warning}"));
+            }
+        }
+    }
 }
 
 /// Begins to serve the dashboard, the API and metrics.

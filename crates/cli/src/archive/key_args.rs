@@ -31,6 +31,18 @@ pub(crate) struct ProtectArgs {
     pub generate_signing_key: Option<PathBuf>,
 }
 
+/// The public keys to which a single snapshot is encrypted.
+#[derive(Clone, Debug, Default, ClapArgs)]
+#[command(next_help_heading = "Encryption of a file or object")]
+pub(crate) struct EncryptArgs {
+    /// Encrypt the snapshot to this age public key (age1...); can be repeated. Decrypt it with --identity, or with age -d.
+    #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = recipient)]
+    pub recipients: Vec<Recipient>,
+    /// Encrypt the snapshot to the public keys in this file, one on each line.
+    #[arg(long = "recipients-file", value_name = "FILE")]
+    pub recipients_files: Vec<PathBuf>,
+}
+
 /// What reading an encrypted archive needs.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]

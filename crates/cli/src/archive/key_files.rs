@@ -112,7 +112,7 @@ pub(super) fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
 }
 
 /// The public keys in a file, one a line.
-pub(super) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
+pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
     let text = read(path, |_| Ok(()))?;
     let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

@@ -21,9 +21,9 @@ mod succession;
 mod verify;
 
 pub(crate) use forget::ForgetArgs;
-pub(crate) use key_args::{FollowKeys, ProtectArgs, ReadKeys, RekeyArgs, WriteKeys};
+pub(crate) use key_args::{EncryptArgs, FollowKeys, ProtectArgs, ReadKeys, RekeyArgs, WriteKeys};
 pub(crate) use key_files::{
-    identities, make_signing_key, read_signing_key, unlock, with_signing_key,
+    identities, make_signing_key, read_recipients, read_signing_key, unlock, with_signing_key,
 };
 pub(crate) use pin::Pin;
 pub(crate) use place::{find, open, open_at, open_configured, parse_source};

@@ -18,7 +18,8 @@ use std::time::Duration;
 /// A restore point stays that any --keep rule keeps; --ttl and --max-backups take away whatever keeps
 /// it; the newest one of a cluster always stays, and so does the newest of which nothing is missing.
 /// Without any of them no restore point goes. Data that no restore point needs any more are marked, and
-/// go with a prune that comes 24 hours later or after that. Periods are in UTC.
+/// go with a prune that comes 24 hours later or after that. Periods are in UTC. With any rule, the
+/// change log between base backups is kept only as long as --keep-log says.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PruneArgs {
     /// The archive.
@@ -104,6 +105,12 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     if args.rules == Rules::default() || args.rules.policy() == Policy::default() {
         eprintln!(
             "no rule was given that anything goes by, so every restore point stays: see --keep-daily and the like"
+        );
+    }
+    if args.rules != Rules::default() && args.rules.keep_log.is_none() {
+        eprintln!(
+            "warning: these rules keep no change log, so the restore points between base backups will be deleted. Add \
+             --keep-log 7d to keep a week of point-in-time recovery"
         );
     }
     if args.dry_run {

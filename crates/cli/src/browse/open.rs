@@ -5,6 +5,7 @@ use crate::archive::{ReadKeys, parse_source};
 use crate::args::{ConnectArgs, SpoolArgs, StoreArgs};
 use crate::failure::Failure;
 use crate::output::Halt;
+use crate::snapshots::is_encrypted;
 use crate::source::{Access, ArchivedBase, Kind, Source, Users};
 use clap::Args as ClapArgs;
 use rekindle_archive::FoundRecord;
@@ -48,6 +49,9 @@ impl Reach {
         };
         match is_archive {
             true => self.open(source, store),
+            false if !self.keys.identities.is_empty() && is_encrypted(source, store) => {
+                self.open_with(&ReadKeys { fingerprint: None, ..self.keys.clone() }, source, store)
+            }
             false => self.open_with(&ReadKeys::default(), source, store),
         }
     }

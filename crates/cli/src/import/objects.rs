@@ -6,6 +6,7 @@ use crate::failure::{Code, Failure};
 use crate::fetch::unnamed;
 use crate::output;
 use crate::restore::free_space;
+use crate::snapshots::configured_identities;
 use crate::source::Access;
 use crate::spool::Spool;
 use rekindle_archive::{Place, Reader, Store, open_sealed};
@@ -135,7 +136,7 @@ pub(crate) fn unsealed(
         let what = format!("{name} is no archive, and has no fingerprint");
         return Err(Failure::usage(what).remedy("leave --fingerprint away"));
     }
-    let identities = identities(&name, access.keys, Vec::new())?;
+    let identities = identities(&name, access.keys, configured_identities())?;
     let failed = |fault: &str| {
         Failure::new(Code::BadData, format!("{name}: {fault}"))
             .remedy("name the identity that it was sealed for, or use another copy")

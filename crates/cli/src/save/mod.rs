@@ -2,23 +2,29 @@
 //! an archive, or is seen in a store.
 
 mod base;
+mod encrypted;
 mod mounts;
 mod object;
+mod previous;
+mod publish;
 
 use crate::archive::{Pin, now};
 use crate::args::SaveArgs;
 use crate::connect::{connect, explain};
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
+use crate::snapshots::Storage;
 use crate::spool::Spool;
 use crate::status::SOUND;
 use crate::terminal::{self, Calls};
 use crate::time;
+use previous::Previous;
+use publish::Unpublished;
 use rekindle_agent::snapshot::{
     self, NoMember, ReceiveFault, Received, Sinks, ask_all, complaints, next_batch, receive,
 };
-use rekindle_archive::Origin;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::{EncryptedHeader, Origin, Recipient};
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
 use rekindle_datadir::{Disk, FileSource, NewSnapshot, RealDisk};
 use rekindle_etcd::digest::Sha256Digest;
@@ -30,8 +36,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
-    let target = Target::new(args)?;
+    let pattern = args.store.place(args.target.as_deref())?;
+    let recipients = encrypted::recipients(args, &pattern)?;
+    let target = Target::new(args, pattern.clone(), &recipients)?;
     let connection = connect(&args.connect)?;
+    let previous = target.previous(&pattern, args)?;
     let calls = Calls::new(terminal::stop_flag()?)?;
     let client = match connection.all_members {
         true => calls.wait(all_members(connection.client))?,
@@ -41,7 +50,13 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
     let mut chosen = calls.wait(pick(&client, args.without_quorum, patience))?;
     loop {
         let member = chosen.members.remove(0);
-        let attempt = Attempt { target: &target, floor: chosen.floor, calls: &calls };
+        let attempt = Attempt {
+            target: &target,
+            recipients: &recipients,
+            previous: previous.as_ref(),
+            floor: chosen.floor,
+            calls: &calls,
+        };
         match attempt.save(member) {
             // Another member may do what this one did not, and have what this one has lost.
             Err(failure)
@@ -72,6 +87,8 @@ enum Target {
         file: PathBuf,
         /// Where is remembered what was mounted.
         known: PathBuf,
+        /// Holds the plaintext if the file is encrypted.
+        spool: Option<Spool>,
     },
     /// It becomes a base.
     Archive(Box<base::Place>),
@@ -80,8 +97,11 @@ enum Target {
 }
 
 impl Target {
-    fn new(args: &SaveArgs) -> Result<Self, Failure> {
-        let mut pattern = args.store.place(args.target.as_deref())?;
+    fn new(
+        args: &SaveArgs,
+        mut pattern: String,
+        recipients: &[Recipient],
+    ) -> Result<Self, Failure> {
         if args.target.is_none() {
             // etcdbrctl's flags name a folder.
             pattern.push('/');
@@ -89,6 +109,11 @@ impl Target {
         let is_url = pattern.contains("://");
         let text = if is_url { filled(&pattern)? } else { pattern.clone() };
         if let Some(archive) = crate::archive::find(&text, &args.store)? {
+            if !recipients.is_empty() {
+                let what =
+                    format!("{text} is an archive, whose encryption was set when it was created");
+                return Err(Failure::usage(what).remedy("remove --recipient and --recipients-file"));
+            }
             crate::archive::keep_to_ourselves();
             return Ok(Self::Archive(Box::new(base::Place::new(archive, args)?)));
         }
@@ -107,37 +132,50 @@ impl Target {
             return Err(Failure::usage(format!("{text} is no archive, and has no keys"))
                 .remedy("leave --fingerprint and --signing-key away"));
         }
+        let spool =
+            (!recipients.is_empty()).then(|| object::spool_for(&pattern, args)).transpose()?;
         match text.strip_prefix("file://") {
-            Some(path) => Self::of_file(path, args),
+            Some(path) => Self::of_file(path, spool, args),
             None if is_url => {
                 crate::archive::keep_to_ourselves();
                 Ok(Self::Object(Box::new(object::Object::new(&text, &pattern, args)?)))
             }
-            None => Self::of_file(&text, args),
+            None => Self::of_file(&text, spool, args),
         }
     }
 
-    fn of_file(text: &str, args: &SaveArgs) -> Result<Self, Failure> {
+    fn of_file(text: &str, spool: Option<Spool>, args: &SaveArgs) -> Result<Self, Failure> {
         let file = target(text)?;
         let known = Spool::new(args.spool.directory(), "any")?.directory().to_owned();
         mounts::check(&known, &file)?;
-        Ok(Self::File { file, known })
+        Ok(Self::File { file, known, spool })
+    }
+
+    /// The snapshot with which the new one is compared: the one it replaces, or else the newest of the pattern.
+    fn previous(&self, pattern: &str, args: &SaveArgs) -> Result<Option<Previous>, Failure> {
+        let (storage, name) = match self {
+            Self::File { file, .. } => (Storage::Files, file.display().to_string()),
+            Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
+            Self::Archive(_) => return Ok(None),
+        };
+        if args.allow_history_loss {
+            return Ok(None);
+        }
+        Ok(Previous::at(storage, &name)?.or_else(|| Previous::in_series(pattern, &args.store)))
     }
 
     /// The file that is written first.
     fn file(&self) -> &Path {
         match self {
-            Self::File { file, .. } => file,
-            Self::Archive(_) | Self::Object(_) => {
-                self.spool().map_or(Path::new(""), |spool| &spool.file)
-            }
+            Self::File { file, spool: None, .. } => file,
+            _ => self.spool().map_or(Path::new(""), |spool| &spool.file),
         }
     }
 
     /// Where the snapshot lies meanwhile, if not where it stays.
     fn spool(&self) -> Option<&Spool> {
         match self {
-            Self::File { .. } => None,
+            Self::File { spool, .. } => spool.as_ref(),
             Self::Archive(place) => Some(&place.spool),
             Self::Object(object) => Some(&object.spool),
         }
@@ -177,21 +215,26 @@ fn target(text: &str) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(what).remedy("name the archive itself, or a file beside it"));
     }
     replaceable(&path)?;
-    if path.exists() && !is_database_or_empty(&path)? {
+    if path.exists() && !is_snapshot_or_empty(&path)? {
         let what = format!("{filled} is neither a snapshot nor empty, and would be replaced");
         return Err(Failure::refused(what).remedy("name another file, or remove this one first"));
     }
     Ok(path)
 }
 
-/// Whether a file begins as bbolt's do (`common/meta.go`), or not at all.
-fn is_database_or_empty(path: &Path) -> Result<bool, Failure> {
+/// Whether a file is empty, begins as bbolt's do (`common/meta.go`), or is a snapshot that `save` encrypted.
+fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
     const MAGIC_AT: usize = 16;
     const MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
     let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(20).read_to_end(&mut start));
+    let read = File::open(path)
+        .and_then(|file| file.take(EncryptedHeader::BYTES as u64).read_to_end(&mut start));
     read.map_err(|error| Failure::io("reading", path, &error))?;
-    Ok(start.is_empty() || start.get(MAGIC_AT..) == Some(&MAGIC))
+    let is_encrypted =
+        EncryptedHeader::parse(&start).is_some_and(|header| header.lineage.is_some());
+    Ok(start.is_empty()
+        || is_encrypted
+        || start.get(MAGIC_AT..MAGIC_AT + MAGIC.len()) == Some(&MAGIC))
 }
 
 /// Refuses what is no file, and a file that is at work: an etcd locks its database.
@@ -281,6 +324,9 @@ async fn pick(
 /// One try, from one member.
 struct Attempt<'a> {
     target: &'a Target,
+    /// Public keys to encrypt a file or object to; empty for no encryption.
+    recipients: &'a [Recipient],
+    previous: Option<&'a Previous>,
     floor: i64,
     calls: &'a Calls,
 }
@@ -309,7 +355,7 @@ impl Attempt<'_> {
             Err(failure) => return Ok(Err(failure)),
         };
         let mut upload = match self.target {
-            Target::Object(object) => Some(object.upload()),
+            Target::Object(object) if self.recipients.is_empty() => Some(object.upload()),
             _ => None,
         };
         let received = AtomicU64::new(0);
@@ -346,29 +392,18 @@ impl Attempt<'_> {
         let version = member_status.version;
         let size = received.into_inner();
         let saved = Saved { digest, checked, size, streamed, endpoint, role, version };
-        match (self.target, base) {
-            (Target::File { file, known }, _) => {
-                snapshot.publish()?;
-                mounts::remember(known, file);
-                Ok(Ok(saved.done(&file.display().to_string())))
-            }
-            (Target::Object(object), _) => {
-                let completed = upload.map_or(Ok(()), rekindle_archive::Upload::complete);
-                Ok(completed.map(|()| saved.done(&object.shown)).map_err(Failure::from))
-            }
-            (Target::Archive(_), base) => Ok(base.map_or_else(
-                || Err(Failure::new(Code::Failed, "there is no base")),
-                |base| Ok(Done { output: base.output(&saved), alarm: base.alarm() }),
-            )),
-        }
+        Ok(match base {
+            Some(base) => Ok(Done { output: base.output(&saved), alarm: base.alarm() }),
+            None => self.publish(Unpublished { snapshot, upload, crc }, saved),
+        })
     }
 
     /// Begins the file, and the directories above it.
     fn begin(&self) -> Result<NewSnapshot<'static>, Failure> {
         let missing = missing_directories(self.target.file());
-        let begin = match self.target {
-            Target::File { .. } => NewSnapshot::create,
-            Target::Archive(_) | Target::Object(_) => NewSnapshot::passing,
+        let begin = match self.target.spool() {
+            None => NewSnapshot::create,
+            Some(_) => NewSnapshot::passing,
         };
         let snapshot = begin(&RealDisk, self.target.file())?;
         for directory in missing {
@@ -401,10 +436,10 @@ impl Attempt<'_> {
         let part = snapshot.part().to_owned();
         let (checked, synced) = std::thread::scope(|threads| {
             let checked = threads.spawn(|| read_back(&part));
-            let synced = match self.target {
-                Target::File { .. } => snapshot.sync(),
+            let synced = match self.target.spool() {
+                None => snapshot.sync(),
                 // It goes as soon as the base or the object is there.
-                Target::Archive(_) | Target::Object(_) => Ok(()),
+                Some(_) => Ok(()),
             };
             let panicked = |_| Err(Failure::new(Code::Failed, "the checking thread has panicked"));
             (checked.join().unwrap_or_else(panicked), synced)
@@ -491,10 +526,6 @@ struct Saved {
 }
 
 impl Saved {
-    fn done(&self, target: &str) -> Done {
-        Done { output: self.output(target.to_owned()), alarm: None }
-    }
-
     fn output(&self, target: String) -> Output {
         let status = &self.checked.status;
         let simple = format!("Snapshot saved at {target}\nServer version {}", self.version);

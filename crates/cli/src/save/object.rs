@@ -13,12 +13,19 @@ const NAME_MAX: usize = 100;
 
 /// Where a snapshot goes.
 pub(super) struct Object {
-    store: Store,
-    name: String,
+    pub store: Store,
+    pub name: String,
     /// With the place.
     pub shown: String,
     /// The snapshot while it is checked.
     pub spool: Spool,
+}
+
+/// The spool file for a target. Its name is stable, so the next run replaces what a killed run left.
+pub(super) fn spool_for(pattern: &str, args: &SaveArgs) -> Result<Spool, Failure> {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let spooled: String = pattern.chars().map(plain).take(NAME_MAX).collect();
+    Spool::new(args.spool.directory(), &format!("{spooled}.db"))
 }
 
 impl Object {
@@ -34,10 +41,7 @@ impl Object {
             )
         })?;
         let store = args.store.open(&place)?;
-        // What a killed run has left makes way for the next one to the same target.
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-        let spooled: String = pattern.chars().map(plain).take(NAME_MAX).collect();
-        let spool = Spool::new(args.spool.directory(), &format!("{spooled}.db"))?;
+        let spool = spool_for(pattern, args)?;
         let shown = store.full_name(&name);
         Ok(Self { store, name, shown, spool })
     }

@@ -14,4 +14,5 @@ mod runbook;
 mod samples;
 mod schedules;
 mod several;
+mod snapshots;
 mod told;

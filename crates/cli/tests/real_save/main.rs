@@ -5,3 +5,4 @@ mod clusters;
 mod command;
 mod errors;
 mod faults;
+mod history;

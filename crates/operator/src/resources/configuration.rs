@@ -71,7 +71,7 @@ pub struct ConfigurationSpec {
     /// The cluster is followed, revision by revision, into an archive in each storage: any second can be brought back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capture: Option<Capture>,
-    /// Who can read archives.
+    /// Who can read archives and remote snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
     /// Certificates, keys and manifests of each control-plane node, all of `/etc/kubernetes`, are kept in each archive whenever they
@@ -79,7 +79,9 @@ pub struct ConfigurationSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_files: Option<HostFiles>,
     /// Which backups stay. Without it all snapshots do that no `ttl` takes away, and of archives the log of 7 days, and of 7
-    /// days, 4 weeks and 6 months one restore point each.
+    /// days, 4 weeks and 6 months one restore point each. Rules given here replace those daily, weekly and monthly
+    /// defaults. An encrypted archive is pruned only with `encryption.identitySecretRef`. The last snapshot from before the
+    /// cluster went back is kept in spite of all rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
     /// Archives are read, and compared with what the cluster said.
@@ -262,14 +264,14 @@ pub struct Capture {
     pub bases: Option<String>,
 }
 
-/// Who can read archives. Snapshots are never encrypted: etcd's own tools read them.
+/// Who can read archives and snapshots. Keep the private key of a recipient outside the cluster: a restore needs it.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = ("self.unencrypted != (has(self.recipients) && self.recipients.size() > 0)",
     "give recipients, or unencrypted: true"))]
 #[serde(rename_all = "camelCase")]
 pub struct Encryption {
-    /// Public keys of age, `age1…`, of those who can: two at least, for one may be lost. It counts when an archive is made;
-    /// `rekindle archive rekey` changes it later.
+    /// Public keys of age, `age1…`, of those who can: two at least, for one may be lost. Each new snapshot is
+    /// encrypted to this list. An archive takes it when it is created; `rekindle archive rekey` changes it there.
     #[schemars(length(max = 20), inner(length(max = 120), regex(pattern = r"^age1[a-z0-9]+$")))]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
@@ -280,6 +282,23 @@ pub struct Encryption {
     /// reads the Secret can read the archives, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity_secret_ref: Option<NamedSecret>,
+    /// Which snapshots are encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<EncryptedSnapshots>,
+}
+
+/// Which snapshots are encrypted to `recipients`: `Remote` (the default) for those in object storage, `All` for those in
+/// `localStorage` too, or `None`. An unencrypted snapshot exposes every Secret of the cluster, including the one that
+/// `identitySecretRef` names.
+#[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EncryptedSnapshots {
+    /// Those in object storage.
+    #[default]
+    Remote,
+    /// Those in object storage and in `localStorage`.
+    All,
+    /// No snapshot is encrypted.
+    None,
 }
 
 /// Files of control-plane nodes.
@@ -296,7 +315,7 @@ pub struct HostFiles {
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// Of archives: every second of so long, such as `7d`.
+    /// How long archives keep the change log for point-in-time recovery. The default is `7d`, also when other rules are given.
     #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,

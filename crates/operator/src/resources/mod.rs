@@ -9,9 +9,9 @@ mod runs;
 mod status;
 
 pub use configuration::{
-    Azure, Capture, ConfigurationSpec, Drill, Encryption, Etcd, EtcdBackupConfiguration,
-    FurtherStorage, Gcs, HostFiles, LocalStorage, NamedSecret, RemoteStorage, Retention, S3,
-    Verify, first,
+    Azure, Capture, ConfigurationSpec, Drill, EncryptedSnapshots, Encryption, Etcd,
+    EtcdBackupConfiguration, FurtherStorage, Gcs, HostFiles, LocalStorage, NamedSecret,
+    RemoteStorage, Retention, S3, Verify, first,
 };
 pub use runs::{EtcdBackup, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus};
 pub use status::{Condition, ConfigurationStatus, RestorePoints, Run};

@@ -1,0 +1,72 @@
+//! Encrypted snapshots. The plaintext is received and checked in the spool, and only ciphertext reaches the target.
+
+use crate::archive::read_recipients;
+use crate::args::SaveArgs;
+use crate::configured;
+use crate::failure::{Code, Failure};
+use crate::snapshots::Encryption;
+use crate::terminal::Calls;
+use bytes::Bytes;
+use rekindle_archive::Recipient;
+use rekindle_etcd::Crc32c;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+/// Bytes that are read from the spool at once.
+const PIECE: u64 = 1 << 20;
+
+/// The public keys to encrypt to: those of the flags, or else those that the configuration has for the target. An empty
+/// list means no encryption.
+pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>, Failure> {
+    let mut recipients = args.encryption.recipients.clone();
+    for file in &args.encryption.recipients_files {
+        let listed = read_recipients(file)?;
+        if listed.is_empty() {
+            return Err(Failure::usage(format!("{} contains no public key", file.display()))
+                .remedy("write one age public key (age1...) on each line"));
+        }
+        recipients.extend(listed);
+    }
+    let job = configured::cluster().and_then(|cluster| cluster.snapshots_to(target));
+    match job.filter(|_| recipients.is_empty()) {
+        Some(job) => job.parsed_recipients().map_err(Failure::usage),
+        None => Ok(recipients),
+    }
+}
+
+/// A checked snapshot in the spool.
+pub(super) struct Spooled<'a> {
+    pub path: &'a Path,
+    /// CRC-32C of the bytes that the member sent.
+    pub crc: u32,
+}
+
+impl Spooled<'_> {
+    /// Encrypts the snapshot into `write`, and returns the number of bytes written.
+    pub(super) fn encrypt(
+        &self,
+        encryption: Encryption<'_>,
+        calls: &Calls,
+        write: impl FnMut(Bytes) -> Result<(), Failure>,
+    ) -> Result<u64, Failure> {
+        let failed = |error| Failure::io("reading", self.path, &error);
+        let file = File::open(self.path).map_err(failed)?;
+        let mut crc = Crc32c::new();
+        let mut next = || {
+            calls.go_on()?;
+            let mut piece = Vec::new();
+            (&file).take(PIECE).read_to_end(&mut piece).map_err(failed)?;
+            crc.update(&piece);
+            Ok((!piece.is_empty()).then(|| Bytes::from(piece)))
+        };
+        let size = encryption.copy(std::iter::from_fn(|| next().transpose()), write)?;
+        if crc.value() != self.crc {
+            let what =
+                format!("checksum mismatch: {} changed after it was written", self.path.display());
+            return Err(Failure::new(Code::BadData, what)
+                .remedy("check that disk, or choose another one with --spool"));
+        }
+        Ok(size)
+    }
+}

@@ -1,0 +1,76 @@
+//! The last step of saving to a file or an object: the checked snapshot gets its name.
+
+use super::encrypted::Spooled;
+use super::{Attempt, Done, Saved, Target, mounts};
+use crate::failure::{Code, Failure};
+use crate::snapshots::Encryption;
+use rekindle_archive::Upload;
+use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
+use rekindle_etcd::{Backend, Lineage};
+use std::path::Path;
+
+/// A snapshot that was received and checked, but is not visible yet.
+pub(super) struct Unpublished {
+    pub snapshot: NewSnapshot<'static>,
+    /// The upload that ran while an unencrypted snapshot was received.
+    pub upload: Option<Upload>,
+    /// CRC-32C of the bytes that the member sent.
+    pub crc: u32,
+}
+
+impl Attempt<'_> {
+    /// Encrypts the snapshot if there are recipients, protects the previous one, and gives the new one its name.
+    pub(super) fn publish(&self, new: Unpublished, mut saved: Saved) -> Result<Done, Failure> {
+        let Unpublished { mut snapshot, upload, crc } = new;
+        let part = snapshot.part().to_owned();
+        let lineage = self.lineage(&part)?;
+        let spooled = Spooled { path: &part, crc };
+        let encryption = Encryption { recipients: self.recipients, lineage: &lineage };
+        let is_encrypted = !self.recipients.is_empty();
+        let keep_previous = || match self.previous {
+            Some(previous) => previous.keep_if_abandoned(&lineage, self.recipients),
+            None => Ok(None),
+        };
+        let (location, kept) = match self.target {
+            Target::File { file, known, .. } => {
+                if is_encrypted {
+                    let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
+                    let write = |bytes| Ok(encrypted.write(&[bytes])?);
+                    saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                    snapshot = encrypted;
+                }
+                let kept = keep_previous()?;
+                snapshot.publish()?;
+                mounts::remember(known, file);
+                (file.display().to_string(), kept)
+            }
+            Target::Object(object) => {
+                let mut upload = upload.unwrap_or_else(|| object.upload());
+                if is_encrypted {
+                    let write = |bytes| Ok(upload.write(bytes)?);
+                    saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                }
+                let kept = keep_previous()?;
+                upload.complete()?;
+                (object.shown.clone(), kept)
+            }
+            Target::Archive(_) => return Err(Failure::new(Code::Failed, "there is no base")),
+        };
+        let mut output = saved.output(location);
+        output.add("encrypted", "Encrypted", is_encrypted);
+        if is_encrypted {
+            let recipients: Vec<_> = self.recipients.iter().map(ToString::to_string).collect();
+            eprintln!("encrypted to {}", recipients.join(", "));
+        }
+        if let Some(kept) = kept {
+            output.add("previousKept", "Previous kept", kept);
+        }
+        Ok(Done { output, alarm: None })
+    }
+
+    fn lineage(&self, part: &Path) -> Result<Lineage, Failure> {
+        let file = FileSource::open(part).map_err(|error| Failure::io("opening", part, &error))?;
+        let earlier = self.previous.and_then(super::Previous::lineage);
+        Ok(Lineage::of(&Backend::open(file)?, earlier)?)
+    }
+}

@@ -1,0 +1,11 @@
+//! Single snapshots in a directory or an object store, as `save` and `prune-snapshots` both see them.
+
+mod encrypt;
+mod retention;
+mod series;
+mod storage;
+
+pub(crate) use encrypt::{Encryption, configured_identities, is_encrypted};
+pub(crate) use retention::{Markers, keep_abandoned_histories};
+pub(crate) use series::{Dated, Listing, Series};
+pub(crate) use storage::{Storage, Stored};
