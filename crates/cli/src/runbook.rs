@@ -310,7 +310,7 @@ impl<'a> Known<'a> {
         }
         let _ = writeln!(
             text,
-            "\n   {POINT} below is `latest`, a revision, a time such as `2026-11-20T10:00:00Z`, or an age such as `10m`: {BLANK}"
+            "\n   {POINT} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
         );
         text += "3. Stop etcd on every host, and what writes into it:\n\n";
         match &self.manifest {
