@@ -56,6 +56,65 @@ struct Run<'a> {
     supervised: bool,
     certificates: Option<&'a Certificates>,
     network: Option<&'a Network>,
+    flags: &'a [String],
+}
+
+/// The description of a cluster of [`Hosts`]. [`HostsSetup::start`] starts it.
+#[derive(Debug)]
+pub struct HostsSetup<'a> {
+    version: Version,
+    members: Members,
+    supervised: bool,
+    through_learners: bool,
+    certificates: Option<Certificates>,
+    network: Option<&'a Network>,
+    flags: Vec<String>,
+}
+
+impl HostsSetup<'_> {
+    /// Restarts a member whenever it ends, until its stop script runs.
+    #[must_use]
+    pub fn supervised(self) -> Self {
+        Self { supervised: true, ..self }
+    }
+
+    /// Grows the cluster as kubeadm does: the first member starts alone, and each other one joins as a learner and is promoted.
+    #[must_use]
+    pub fn through_learners(self) -> Self {
+        Self { through_learners: true, ..self }
+    }
+
+    /// Adds a flag to every member's command line. It overrides a default of the test kit, such as the quota.
+    #[must_use]
+    pub fn flag(mut self, flag: impl Into<String>) -> Self {
+        self.flags.push(flag.into());
+        self
+    }
+
+    /// Starts the cluster and waits until every member serves.
+    ///
+    /// # Panics
+    /// If a member does not serve in time.
+    #[must_use]
+    pub fn start(self) -> Hosts {
+        let Self { version, members, supervised, certificates, network, .. } = self;
+        let directory = scratch("rekindle-hosts-");
+        let (etcd, flags) = (version.binary("etcd"), &self.flags);
+        let run = Run { etcd, supervised, certificates: certificates.as_ref(), network, flags };
+        let hosts = (0..members.0).map(|number| Host::new(directory.path(), number, &run));
+        let hosts = hosts.collect();
+        let cluster = Hosts { version, hosts, certificates, _directory: directory };
+        if self.through_learners {
+            cluster.grow();
+        } else {
+            let initial: Vec<_> = cluster.iter().map(Host::initial).collect();
+            for host in cluster.iter() {
+                host.begin_with(&[("ETCD_INITIAL_CLUSTER", &initial.join(","))]);
+            }
+        }
+        cluster.wait_until_they_serve();
+        cluster
+    }
 }
 
 /// A host: two scripts, and a data directory.
@@ -98,18 +157,64 @@ impl Hosts {
         certificates: Option<Certificates>,
         network: Option<&Network>,
     ) -> Self {
-        let directory = scratch("rekindle-hosts-");
-        let etcd = version.binary("etcd");
-        let run = Run { etcd, supervised, certificates: certificates.as_ref(), network };
-        let hosts = (0..members.0).map(|number| Host::new(directory.path(), number, &run));
-        let hosts = hosts.collect();
-        let this = Self { version, hosts, certificates, _directory: directory };
-        let initial: Vec<_> = this.hosts.iter().map(Host::initial).collect();
-        for host in &this.hosts {
-            host.run(&host.start, &[("ETCD_INITIAL_CLUSTER", &initial.join(","))]);
+        HostsSetup { supervised, certificates, network, ..Self::with(version, members) }.start()
+    }
+
+    /// Begins the description of a cluster: unsupervised members that start together, over plain HTTP.
+    #[must_use]
+    pub fn with(version: Version, members: Members) -> HostsSetup<'static> {
+        HostsSetup {
+            version,
+            members,
+            supervised: false,
+            through_learners: false,
+            certificates: None,
+            network: None,
+            flags: Vec::new(),
         }
-        this.wait_until_they_serve();
-        this
+    }
+
+    /// Starts the first member alone, then adds and promotes the others one by one.
+    fn grow(&self) {
+        let mut initial = Vec::new();
+        for (number, host) in self.hosts.iter().enumerate() {
+            initial.push(host.initial());
+            let learner = (number > 0).then(|| self.add_learner(host));
+            host.begin_with(&[
+                ("ETCD_INITIAL_CLUSTER", &initial.join(",")),
+                ("ETCD_INITIAL_CLUSTER_STATE", if number > 0 { "existing" } else { "new" }),
+                // The strict check accepts a new member only five seconds after the previous one.
+                ("ETCD_STRICT_RECONFIG_CHECK", "false"),
+            ]);
+            if let Some(id) = learner {
+                self.promote(&id);
+            }
+            self.wait_until_healthy(&host.client_url);
+        }
+    }
+
+    /// Returns the learner's ID.
+    fn add_learner(&self, host: &Host) -> String {
+        let peer_urls = format!("--peer-urls={}", host.peer_url);
+        let add = ["member", "add", &host.name, "--learner", &peer_urls, "-w=json"];
+        let added = self.try_etcdctl_at(&self.hosts[0].client_url, &add);
+        let added = added.unwrap_or_else(|error| panic!("adding {}: {error}", host.name));
+        let added: Value = serde_json::from_str(&added).expect("etcdctl prints JSON");
+        format!("{:x}", added["member"]["ID"].as_u64().expect("a member ID"))
+    }
+
+    /// etcd refuses the promotion until the learner has caught up.
+    fn promote(&self, id: &str) {
+        let deadline = Instant::now() + START_DEADLINE;
+        let first = &self.hosts[0].client_url;
+        while let Err(error) = self.try_etcdctl_at(first, &["member", "promote", id]) {
+            // An earlier attempt can have timed out and still succeeded.
+            if error.trim_end().ends_with("can only promote a learner member") {
+                return;
+            }
+            assert!(Instant::now() < deadline, "promoting {id}: {error}");
+            std::thread::park_timeout(Duration::from_millis(50));
+        }
     }
 
     /// One of them.
@@ -277,8 +382,9 @@ impl Host {
         let flags = format!(
             "--name {name} --data-dir {data} --listen-client-urls {client_url} --advertise-client-urls {client_url} \
              --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 8589934592 --backend-batch-interval 2s --heartbeat-interval 50 \
-             --election-timeout 500{}",
-            run.certificates.map(flags).unwrap_or_default()
+             --election-timeout 500{} {}",
+            run.certificates.map(flags).unwrap_or_default(),
+            run.flags.join(" ")
         );
         let run = match run.supervised {
             false => format!("exec {etcd} {flags}"),
