@@ -24,7 +24,7 @@ fuzz_target!(|bytes: &[u8]| {
         status.revision,
         facts.last_record.map_or_else(Revision::default, |key| key.revision)
     );
-    assert!(!kubernetes.expect("no damage") || status.kubernetes.records > 0);
+    assert!(!kubernetes.expect("no damage") || status.records > 0);
     let revision = request.revision.unwrap_or(facts.revision());
     let own = facts.compaction.revision();
     let compact_revision = request.compact_revision.or(own);

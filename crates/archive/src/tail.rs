@@ -21,7 +21,7 @@ use crate::read::read_base;
 use crate::stand_in::{Whose, others};
 use crate::store::Listed;
 use rekindle_bolt::Pair;
-use rekindle_etcd::schema::{self, is_kubernetes};
+use rekindle_etcd::schema::{self, is_kubernetes_record};
 use rekindle_etcd::{KeyValue, Lease, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -608,7 +608,7 @@ impl End {
             let value = records.value();
             let kv =
                 KeyValue::parse(value).map_err(|_| FormatFault::Senseless { what: "a record" })?;
-            kubernetes |= is_kubernetes(kv.key);
+            kubernetes |= is_kubernetes_record(&kv);
             if key.revision == to {
                 last = Some((key, value.to_vec()));
             }

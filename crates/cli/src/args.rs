@@ -652,7 +652,7 @@ pub(crate) struct RestoreArgs {
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// Name of this member [default: default]
+    /// Name of this member [default: the member of --initial-cluster at --initial-advertise-peer-urls, else default]
     #[arg(long)]
     pub name: Option<String>,
     /// All members as NAME=PEER-URL,... [default: <name>=<initial-advertise-peer-urls>]

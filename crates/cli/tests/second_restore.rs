@@ -17,6 +17,10 @@ const SEEN: i64 = 1_000_009_000;
 
 /// A database of Kubernetes' with that revision, which has applied some entries. With users it asks for passwords.
 fn a_database(revision: i64, users: &[&str]) -> Vec<u8> {
+    a_database_under("/registry", b"v", revision, users)
+}
+
+fn a_database_under(prefix: &str, value: &[u8], revision: i64, users: &[&str]) -> Vec<u8> {
     let layout = Layout::new(4096, 4096).unwrap();
     let mut writer = BulkWriter::new(Vec::new(), layout).unwrap();
     let buckets = [
@@ -33,15 +37,15 @@ fn a_database(revision: i64, users: &[&str]) -> Vec<u8> {
     for name in buckets {
         let mut bucket = writer.bucket(name).unwrap();
         if name == schema::KEY {
-            let keys = [&b"/registry/pods/default/o"[..], b"/registry/pods/default/p"];
-            for (key, revision) in keys.into_iter().zip([revision - 1, revision]) {
+            let keys = ["o", "p"].map(|name| format!("{prefix}/pods/default/{name}"));
+            for (key, revision) in keys.iter().map(String::as_bytes).zip([revision - 1, revision]) {
                 let record = RecordKey::first_of(Revision::new(revision).unwrap());
                 let kv = KeyValue {
                     key,
                     create_revision: revision,
                     mod_revision: revision,
                     version: 1,
-                    value: b"v",
+                    value,
                     lease: 0,
                 };
                 bucket.put(&record.to_bytes(), &kv.to_bytes()).unwrap();
@@ -67,7 +71,10 @@ fn a_database(revision: i64, users: &[&str]) -> Vec<u8> {
 }
 
 fn a_snapshot(revision: i64, users: &[&str]) -> Vec<u8> {
-    let mut bytes = a_database(revision, users);
+    with_digest(a_database(revision, users))
+}
+
+fn with_digest(mut bytes: Vec<u8>) -> Vec<u8> {
     let mut digest = SnapshotDigest::new();
     digest.update(&bytes);
     bytes.extend(digest.of_all().0);
@@ -303,4 +310,64 @@ fn a_later_cluster_with_the_same_users_does_not_change_the_id() {
     host.archive(&[(4, 2, 60, &["root"])]);
     let second = cluster_of(&host.restore(0, "archive@1:latest", &["--dry-run"]));
     assert_eq!(first, second);
+}
+
+#[test]
+fn kubernetes_under_another_prefix_is_bumped() {
+    for (value, want) in [(&b"k8s\0\x0a\x00"[..], SAVED + 1_000_000_000), (b"other", SAVED)] {
+        let host = Host::new();
+        let snapshot = with_digest(a_database_under("/tenant-a", value, SAVED, &[]));
+        fs::write(host.path("saved.db"), snapshot).unwrap();
+        host.archive(&[]);
+        host.run(
+            0,
+            &["archive", "import", "saved.db", "archive", "--cluster-id=1", "--spool=spool"],
+        );
+        for source in ["saved.db", "archive"] {
+            host.restore(0, source, &[]);
+            let status = host.run(0, &["status", "data", "-w=json"]);
+            let status: Value = serde_json::from_str(&status).unwrap();
+            assert_eq!(status["revision"], want, "{source}");
+            fs::remove_dir_all(host.path("data")).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_relative_time_is_refused_for_one_member_of_several() {
+    let host = Host::new();
+    host.archive(&[(2, 1, 40, &[]), (0, 1, 50, &[])]);
+    let members = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
+    for (source, flags) in
+        [("archive@1h", &[][..]), ("archive@1:1h", &[]), ("archive", &["--to-time=1h"])]
+    {
+        let told = host.restore(4, source, &[&[members], flags].concat());
+        assert!(!host.path("data").exists());
+        let advice = told.split_whitespace().skip_while(|word| *word != "--to-revision");
+        let advice: Vec<_> = advice.collect();
+        assert_eq!(advice[1], "40");
+        host.restore(0, "archive", &[&[members, "--dry-run"], &advice[..]].concat());
+    }
+    // One command for all members resolves it once.
+    host.run(0, &["restore", "archive@1h", "--members=all", members, "--allow-live-peers"]);
+}
+
+#[test]
+fn a_manifest_that_does_not_determine_the_member_needs_flags() {
+    let host = Host::new();
+    let flags = ["--name=a", "--data-dir=data", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
+    let restore =
+        ["restore", "saved.db", "--from-manifest=etcd.yaml", "--allow-live-peers", "--yes"];
+    for container in [
+        "command: [etcd, --config-file=/etcd.yml]",
+        "command: [sh, -c, 'exec etcd --name=a'], env: [{name: ETCD_DATA_DIR, value: /proc/none}]",
+        "command: [etcd, --name=a, '--initial-advertise-peer-urls=http://$(POD_IP):2380']",
+        "command: [etcd]",
+    ] {
+        let yaml = format!("kind: Pod\nspec: {{containers: [{{name: etcd, {container}}}]}}");
+        fs::write(host.path("etcd.yaml"), yaml).unwrap();
+        host.run(4, &restore);
+        assert_eq!(fs::read_dir(host.path("")).unwrap().count(), 2, "{container}");
+        host.run(0, &[&restore[..], &flags, &["--dry-run"]].concat());
+    }
 }

@@ -199,7 +199,7 @@ impl<S: ReadAt> Backend<S> {
                 cluster: cluster.version(schema::cluster::VERSION)?,
                 has_term,
             },
-            members: self.members()?,
+            members: self.roster()?.members,
             alarms: self.alarms()?,
             auth: Auth {
                 enabled: auth.get(schema::auth::ENABLED) == Some(&[1]),
@@ -243,7 +243,7 @@ impl<S: ReadAt> Backend<S> {
         .transpose()
     }
 
-    fn members(&self) -> Result<Vec<Member>, Error> {
+    pub(crate) fn members_bucket(&self) -> Result<Vec<Member>, Error> {
         let small = Small::read(self, schema::MEMBERS, "members")?;
         let parse = |(key, value): &(Vec<u8>, Vec<u8>)| {
             let what = "a member with id and peerURLs";
@@ -269,7 +269,7 @@ fn leaf_holds_kubernetes<S: ReadAt>(scan: &mut Scan<'_, S>) -> Result<bool, Erro
     for pair in leaf.pairs() {
         let (_, kv) =
             read_record(pair).map_err(|fault| RecordDamage { key: pair.key.to_vec(), fault })?;
-        if schema::is_kubernetes(kv.key) {
+        if schema::is_kubernetes_record(&kv) {
             return Ok(true);
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::crc::Crc32c;
 use crate::ids::{RaftIndex, RaftTerm};
-use crate::raft::{Entry, EntryKind, HardState, Metadata, SnapshotMark};
+use crate::raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Metadata, SnapshotMark};
 use crate::wal::Record;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,9 +19,9 @@ pub struct LogState {
     pub first_entry: Option<RaftIndex>,
     marks: Vec<SnapshotMark>,
     /// Entries that change the members; no more than [`CHANGES_MAX`], the newest.
-    changes: VecDeque<RaftIndex>,
+    changes: VecDeque<(RaftIndex, Option<ConfChange>)>,
     /// Entries that say nothing: a leader begins its term with one. No more than [`CHANGES_MAX`], the newest.
-    empty: VecDeque<RaftIndex>,
+    empty: VecDeque<(RaftIndex, ())>,
     prints: BTreeMap<RaftIndex, u32>,
 }
 
@@ -41,8 +41,12 @@ impl LogState {
                 self.first_entry.get_or_insert(entry.index);
                 self.print(entry);
                 let changes = matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
-                note(&mut self.changes, entry.index, changes);
-                note(&mut self.empty, entry.index, !changes && entry.data.is_empty());
+                // etcd never proposes the newer form, so that one is only counted.
+                let is_readable = entry.kind == EntryKind::ConfChange;
+                let read = || is_readable.then(|| ConfChange::parse(entry.data)).flatten();
+                note(&mut self.changes, entry.index, changes.then(read));
+                let is_empty = !changes && entry.data.is_empty();
+                note(&mut self.empty, entry.index, is_empty.then_some(()));
             }
             Record::HardState(state) => self.hard_state = *state,
             Record::Snapshot(mark) => self.marks.push(mark.clone()),
@@ -82,10 +86,21 @@ impl LogState {
         valid.max_by_key(|mark| mark.index)
     }
 
-    /// How many entries change the members that a database which has applied `index` does not know of, committed or not.
-    #[must_use]
-    pub fn changes_beyond(&self, index: RaftIndex) -> usize {
-        self.changes.iter().filter(|change| **change > index).count()
+    /// The raft configuration that etcd would start from, and its index. `None` if the WAL does not record one, as in 3.4.
+    pub(crate) fn base_configuration(&self) -> Option<(RaftIndex, ConfState)> {
+        match self.snapshot().filter(|mark| mark.index.0 > 0) {
+            Some(mark) => Some((mark.index, mark.conf_state.clone()?)),
+            None => (self.first_entry?.0 == 1).then(Default::default),
+        }
+    }
+
+    /// The membership changes after `index`, committed or not; `None` for one that cannot be read.
+    pub(crate) fn conf_changes(
+        &self,
+        index: RaftIndex,
+    ) -> impl Iterator<Item = (RaftIndex, Option<&ConfChange>)> {
+        let later = self.changes.iter().filter(move |(at, _)| *at > index);
+        later.map(|(at, change)| (*at, change.as_ref()))
     }
 
     /// How many entries say something that a database which has applied `index` lacks, whether this member has heard that they
@@ -94,16 +109,16 @@ impl LogState {
     pub fn beyond(&self, index: RaftIndex) -> u64 {
         let snapshot = self.snapshot().map_or(RaftIndex(0), |mark| mark.index);
         let last = self.last_entry.map_or(snapshot, |(_, last)| last.max(snapshot));
-        let empty = self.empty.iter().filter(|empty| **empty > index).count() as u64;
+        let empty = self.empty.iter().filter(|(empty, ())| *empty > index).count() as u64;
         last.0.saturating_sub(index.0).saturating_sub(empty)
     }
 }
 
-/// Keeps the index of an entry, where `is_it`; those from there on are replaced.
-fn note(noted: &mut VecDeque<RaftIndex>, index: RaftIndex, is_it: bool) {
-    while noted.pop_back_if(|noted| *noted >= index).is_some() {}
-    if is_it {
-        noted.push_back(index);
+/// Records `value` for the entry at `index`, which replaces all entries from that index on.
+fn note<T>(noted: &mut VecDeque<(RaftIndex, T)>, index: RaftIndex, value: Option<T>) {
+    while noted.pop_back_if(|(noted, _)| *noted >= index).is_some() {}
+    if let Some(value) = value {
+        noted.push_back((index, value));
         if noted.len() > CHANGES_MAX {
             noted.pop_front();
         }
@@ -163,7 +178,7 @@ mod tests {
         let mut add = |kind, index| {
             let (term, index) = (RaftTerm(1), RaftIndex(index));
             state.add(&Record::Entry(Entry { kind, term, index, data: &[] }));
-            [0, 2].map(|index| state.changes_beyond(RaftIndex(index)))
+            [0, 2].map(|index| state.conf_changes(RaftIndex(index)).count())
         };
         assert_eq!(add(EntryKind::ConfChange, 1), [1, 0]);
         assert_eq!(add(EntryKind::ConfChangeV2, 2), [2, 0]);

@@ -262,6 +262,12 @@ pub struct Member {
 }
 
 impl Member {
+    /// A voter of which only the ID is known.
+    pub(crate) fn with_id(id: MemberId) -> Self {
+        let (peer_urls, client_urls) = (Vec::new(), Vec::new());
+        Self { id, name: String::new(), peer_urls, client_urls, is_learner: false }
+    }
+
     /// The JSON of Go's encoder: field order of the struct, empty optional fields left out.
     #[must_use]
     pub fn to_json(&self) -> String {

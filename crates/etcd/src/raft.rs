@@ -6,6 +6,7 @@
 use crate::ids::{ClusterId, MemberId, RaftIndex, RaftTerm};
 use crate::membership::Member;
 use crate::wire::{self, Fields, WireFault};
+use serde_json::Value;
 
 /// Who writes this WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +150,58 @@ pub(crate) fn add_member(member: &Member) -> Vec<u8> {
     out
 }
 
+/// Size limit of a membership change that is read, in bytes. Real ones have a few hundred.
+const CONF_CHANGE_MAX: usize = 16 << 10;
+
+/// A membership change in the raft log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ConfChange {
+    pub kind: ConfChangeKind,
+    /// The affected member. A promotion or removal has only its ID.
+    pub member: Member,
+}
+
+/// The operation of a [`ConfChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConfChangeKind {
+    AddVoter,
+    AddLearner,
+    Promote,
+    Remove,
+    Update,
+}
+
+impl ConfChange {
+    /// Reads a raftpb.ConfChange, whose context is the member as JSON.
+    pub(crate) fn parse(message: &[u8]) -> Option<Self> {
+        if message.len() > CONF_CHANGE_MAX {
+            return None;
+        }
+        let (mut kind, mut id, mut context) = (0, None, [].as_slice());
+        for field in Fields::of(message) {
+            let field = field.ok()?;
+            match field.number {
+                2 => kind = field.uint64().ok()?,
+                3 => id = Some(MemberId(field.uint64().ok()?)),
+                4 => context = field.bytes().ok()?,
+                _ => {}
+            }
+        }
+        let json: Value = serde_json::from_slice(context).unwrap_or_default();
+        let kind = match kind {
+            0 if json.get("isPromote") == Some(&Value::Bool(true)) => ConfChangeKind::Promote,
+            0 => ConfChangeKind::AddVoter,
+            1 => ConfChangeKind::Remove,
+            2 => ConfChangeKind::Update,
+            3 => ConfChangeKind::AddLearner,
+            _ => return None,
+        };
+        let id = id?;
+        let member = Member::parse_json(context).filter(|member| member.id == id);
+        Some(Self { kind, member: member.unwrap_or_else(|| Member::with_id(id)) })
+    }
+}
+
 /// Who votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
@@ -186,6 +239,16 @@ impl ConfState {
         self.learners.iter().for_each(|id| wire::put_uint64(&mut out, 2, id.0));
         wire::put_uint64(&mut out, 5, 0);
         out
+    }
+
+    /// Reads the JSON of `confState`; `None` if it is invalid or has no voter.
+    pub(crate) fn parse_json(json: &[u8]) -> Option<Self> {
+        let value: Value = serde_json::from_slice(json).ok()?;
+        let ids = |field: &str| -> Option<Vec<MemberId>> {
+            value.get(field)?.as_array()?.iter().map(|id| id.as_u64().map(MemberId)).collect()
+        };
+        let voters = ids("voters").filter(|voters| !voters.is_empty())?;
+        Some(Self { voters, learners: ids("learners").unwrap_or_default() })
     }
 
     /// The JSON of `confState` in bucket `meta`.

@@ -3,6 +3,8 @@
 //! Source: etcd `server/storage/schema/*.go`; 3.4: `mvcc/kvstore.go`, `auth/store.go`. The names
 //! are the same in 3.4 to 3.7, and any bucket may be missing.
 
+use crate::kv::KeyValue;
+
 /// Records by revision.
 pub const KEY: &[u8] = b"key";
 /// Raft index, compaction, storage version.
@@ -63,4 +65,49 @@ pub const KUBERNETES_PREFIXES: [&[u8]; 2] = [b"/registry/", b"/kubernetes.io/"];
 #[must_use]
 pub fn is_kubernetes(key: &[u8]) -> bool {
     KUBERNETES_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// The key that the API server's compactor writes, outside any `--etcd-prefix`.
+const KUBERNETES_COMPACTOR_KEY: &[u8] = b"compact_rev_key";
+/// How the API server's values start: protobuf, and encryption at rest.
+const KUBERNETES_VALUE_PREFIXES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
+
+/// Whether a Kubernetes API server wrote the record, under any `--etcd-prefix`.
+#[must_use]
+pub fn is_kubernetes_record(kv: &KeyValue<'_>) -> bool {
+    is_kubernetes(kv.key)
+        || kv.key == KUBERNETES_COMPACTOR_KEY
+        || KUBERNETES_VALUE_PREFIXES.iter().any(|prefix| kv.value.starts_with(prefix))
+        || is_core_object_as_json(kv.value)
+}
+
+/// Only the core group counts: other programs, such as Calico, store objects of their own groups in the same form.
+fn is_core_object_as_json(value: &[u8]) -> bool {
+    value.strip_prefix(b"{\"kind\":\"").is_some_and(|rest| {
+        let kind = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+        rest.get(kind..)
+            .is_some_and(|rest| rest.starts_with(b"\",\"apiVersion\":\"v1\",\"metadata\""))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubernetes_is_recognised_by_keys_and_by_values() {
+        for (key, value, want) in [
+            ("/registry/pods/a/b", "", true),
+            ("compact_rev_key", "7", true),
+            ("/tenant/pods/a/b", "k8s\0\n\t", true),
+            ("/tenant/secrets/a/b", "k8s:enc:aescbc:v1:key:", true),
+            ("/tenant/pods/a/b", r#"{"kind":"Pod","apiVersion":"v1","metadata":{}}"#, true),
+            ("/calico/a", r#"{"kind":"Node","apiVersion":"projectcalico.org/v3"}"#, false),
+            ("/service/platform", "k8s", false),
+        ] {
+            let kv =
+                KeyValue { key: key.as_bytes(), value: value.as_bytes(), ..KeyValue::default() };
+            assert_eq!(is_kubernetes_record(&kv), want, "{key}");
+        }
+    }
 }

@@ -22,20 +22,26 @@ pub struct HostFacts {
 pub struct Voter {
     /// Its id.
     pub id: u64,
-    /// Its name; empty where it has never started.
+    /// Its name; empty if it has never started, or if etcd did not record it (3.5.1 to 3.5.19).
     pub name: String,
     /// Where peers reach it.
     pub peer_urls: Vec<String>,
 }
 
 impl Voter {
-    /// What it is called.
+    /// The name, else the first peer URL, else the ID.
     #[must_use]
-    pub fn label(&self) -> &str {
-        match self.name.is_empty() {
-            true => self.peer_urls.first().map_or("a member without a name", String::as_str),
-            false => &self.name,
-        }
+    pub fn label(&self) -> String {
+        let name = Some(&self.name).filter(|name| !name.is_empty());
+        name.or(self.peer_urls.first()).cloned().unwrap_or_else(|| format!("{:x}", self.id))
+    }
+
+    /// Whether `word` is this voter's name, one of its peer URLs, or its hexadecimal ID.
+    #[must_use]
+    pub fn is_called(&self, word: &str) -> bool {
+        word == self.label()
+            || word == format!("{:x}", self.id)
+            || self.peer_urls.iter().any(|url| url == word)
     }
 
     fn is_on(&self, host: &HostFacts) -> bool {
@@ -63,9 +69,9 @@ pub struct Data {
     pub cluster: u64,
     /// Whose they are.
     pub member: u64,
-    /// Members that voted in it, as its database has them.
+    /// The voters, including the committed membership changes in its WAL.
     pub voters: Vec<u64>,
-    /// So many entries of its log change them, and are not in its database.
+    /// Number of membership changes in its WAL that `voters` does not include.
     pub changes: usize,
     /// Term and index of the last entry of its log.
     pub last: (u64, u64),

@@ -153,12 +153,41 @@ impl Trial {
         fs::remove_dir_all(self.machine.path(&data_of(site)).join("member"))?;
         let seen = self.typed(first, &format!("{check} || test $? = 10"))?;
         ensure!(seen.contains("degraded: 2 of 3 voting members serve"), "{seen}");
+        self.refuses_units_that_cannot_join(first, site, replace)?;
         let planned = self.typed(site, plan)?;
         ensure!(planned.contains("as a learner"), "{planned}");
         let printed = self.typed(site, &format!("{replace} --yes"))?;
         ensure!(printed.contains("+ ExecStart=/usr/local/bin/etcd"), "{printed}");
         self.wait_for_member(site)?;
         self.is_as_it_was(site)
+    }
+
+    /// `replace` exits with 4 and leaves the member in the cluster, if its unit would not pass the flags to etcd.
+    fn refuses_units_that_cannot_join(
+        &self,
+        other: &Site,
+        site: &Site,
+        replace: &str,
+    ) -> Result<()> {
+        let members = self.etcdctl(other, &["member", "list"])?;
+        let command = |line: &str| format!("ExecStart=\nExecStart={line}");
+        for (file, text) in [
+            ("10-own.conf", command("/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/local/bin/etcd\"")),
+            ("10-own.conf", command("/usr/local/bin/etcd --config-file /etc/etcd.yml")),
+            ("10-own.conf", "Environment=ETCD_CONFIG_FILE=/etc/etcd.yml".to_owned()),
+            ("10-own.conf", command("/usr/local/bin/k3s server")),
+            ("override.conf", command("/usr/local/bin/etcd")),
+        ] {
+            let path = format!("/etc/systemd/system/{}.d/{file}", unit_of(site));
+            self.machine.write(&path, &format!("[Service]\n{text}\n"))?;
+            self.machine.run(&["systemctl", "daemon-reload"])?;
+            self.typed(site, &format!("{replace} --yes; test $? = 4"))
+                .with_context(|| format!("replace did not refuse a unit with {text}"))?;
+            let now = self.etcdctl(other, &["member", "list"])?;
+            ensure!(now == members, "a refused replace changed the members: {now}");
+            fs::remove_file(self.machine.path(&path))?;
+        }
+        self.machine.run(&["systemctl", "daemon-reload"]).map(drop)
     }
 
     /// Its data belong to whom it runs as, and nothing is left beside its unit.
@@ -169,6 +198,8 @@ impl Trial {
         let left = format!("/etc/systemd/system/{}.d", unit_of(site));
         let left = self.machine.output(&["ls", &left])?;
         ensure!(left.trim().is_empty(), "drop-ins are left: {left}");
+        let ignored = format!("/etc/systemd/system/etcd-{}.d", site.name);
+        ensure!(!self.machine.path(&ignored).exists(), "systemd does not read {ignored}");
         Ok(())
     }
 
@@ -184,7 +215,8 @@ impl Trial {
              ExecStart=/usr/local/bin/etcd {words}\n"
         );
         self.machine.write(&format!("/etc/systemd/system/{}", unit_of(site)), &unit)?;
-        self.configure_host(site, all, &data, &unit_of(site))?;
+        // Without the suffix, as people type it.
+        self.configure_host(site, all, &data, unit_of(site).trim_end_matches(".service"))?;
         self.machine.run(&["install", "-d", "-o", USER, "-m", "700", &data])?;
         self.machine.run(&["systemctl", "daemon-reload"])?;
         self.machine.run(&["systemctl", "start", "--no-block", &unit_of(site)]).map(drop)
@@ -244,7 +276,7 @@ impl Trial {
 
     fn on_member(&self, site: &Site, words: &[&str]) -> Result<String> {
         let flags = [
-            format!("--unit={UNIT}"),
+            format!("--unit={}", UNIT.trim_end_matches(".service")),
             format!("--name={}", site.name),
             format!("--data-dir={DATA_DIR}"),
             format!("--initial-advertise-peer-urls={}", site.peer_url()),

@@ -1,11 +1,12 @@
 //! What lies in a member's data directory, as far as it can be told while its etcd may run.
 
+use super::voters::Voters;
 use crate::failure::{Code, Failure};
 use crate::source::{Kind, Source};
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
-use rekindle_etcd::{Backend, Changed, KeyCount, Member, Revision, kind_of};
+use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
 use rekindle_recovery::recover::{Data, Voter};
 use rekindle_recovery::replace::Local;
 use serde::{Deserialize, Serialize};
@@ -111,8 +112,11 @@ pub(crate) struct SeenData {
     pub beyond: u64,
     pub revision: i64,
     sound: bool,
-    /// Those that voted, as its database has them.
+    /// The voters according to its database and its WAL.
     pub members: Vec<Voter>,
+    /// Other sets of voters that the evidence allows. `None` from an older binary, whose `members` can lack promoted learners.
+    #[serde(default)]
+    pub alternatives: Option<Vec<Vec<Voter>>>,
     /// What it has changed behind the revision that was asked for.
     pub newer: Option<Newer>,
 }
@@ -213,11 +217,12 @@ fn facts_of(
     let newer = since.filter(|since| *since <= revision && fault.is_none());
     let newer = newer.map(|since| backend.changed_behind(since)).transpose();
     let newer = newer.map_err(Failure::from)?.map(Newer::from);
-    let members = voters(&facts.members);
+    let roster = backend.roster_with_log(&log.state, applied).map_err(Failure::from)?;
+    let Voters { likely: members, alternatives } = Voters::of(&roster);
     let data = SeenData {
         cluster: metadata.cluster.0,
         member: metadata.member.0,
-        changes: log.state.changes_beyond(applied),
+        changes: roster.pending_changes,
         first: log.state.first_entry.unwrap_or_default().0,
         prints: log.state.prints().map(|(index, print)| (index.0, print)).collect(),
         last_term: term.0,
@@ -227,20 +232,10 @@ fn facts_of(
         revision: revision.get(),
         sound: fault.is_none(),
         members,
+        alternatives: Some(alternatives),
         newer,
     };
     Ok((data, fault))
-}
-
-/// Those of a database's members that vote.
-pub(crate) fn voters(members: &[Member]) -> Vec<Voter> {
-    let voters = members.iter().filter(|member| !member.is_learner);
-    let voter = |member: &Member| Voter {
-        id: member.id.0,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-    };
-    voters.map(voter).collect()
 }
 
 /// Whether what is in it is good.

@@ -8,19 +8,23 @@ mod reconfigure;
 mod replace;
 mod replay;
 mod seen;
+mod started;
+mod voters;
 
-pub(crate) use local::{Newer, SeenData, voters};
+pub(crate) use local::{Newer, SeenData};
 pub(crate) use on_host::{OnHostArgs, Staged, Then, run as on_host};
 pub(crate) use process::{Process, etcds};
 pub(crate) use reconfigure::{ReconfigureArgs, run as reconfigure};
 pub(crate) use replace::{ReplaceArgs, run as replace};
 pub(crate) use replay::{Replayed, replay};
 pub(crate) use seen::{Asked, Seen};
+pub(crate) use started::Identity;
+pub(crate) use voters::{Voters, VotersAt};
 
 use crate::args::ConnectArgs;
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::manifest::{KUBEADM, Manifest};
+use crate::manifest::{KUBEADM, Manifest, USE_COMMANDS};
 use crate::restore::{real_path, resolve};
 use clap::Args as ClapArgs;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
@@ -92,8 +96,7 @@ pub(crate) struct Here {
     pub peer_urls: Vec<String>,
     pub place: Place,
     pub host: Host,
-    /// Flags that its manifest has, if it has one.
-    manifest: Option<Flags>,
+    manifest: Option<Manifest>,
 }
 
 impl MemberArgs {
@@ -116,23 +119,30 @@ impl MemberArgs {
         let path = connect.from_manifest.clone();
         let path = path.or_else(|| configured?.manifest.clone()).or_else(implied);
         let manifest = path.as_deref().map(Manifest::read).transpose()?;
-        let flag = |name: &str| manifest.as_ref()?.flag(name).map(str::to_owned);
+        let text = |given: Option<String>, name: &str| match (given, &manifest) {
+            (None, Some(manifest)) => Ok(manifest.setting(name)?.map(str::to_owned)),
+            (given, _) => Ok::<_, Failure>(given),
+        };
+        let directory = |given: Option<PathBuf>, name: &str| match (given, &manifest) {
+            (None, Some(manifest)) => manifest.directory(name),
+            (given, _) => Ok(given),
+        };
         let missing = |what: &str, flag: &str| {
             Failure::usage(format!("nothing says {what} of this host's member"))
                 .remedy(format!("give {flag}, or member in the configuration, or --from-manifest"))
         };
         let name = self.name.clone().or_else(|| Some(member?.name.clone()));
-        let name = name.or_else(|| flag("name")).ok_or_else(|| missing("the name", "--name"))?;
+        let name = text(name, "name")?.ok_or_else(|| missing("the name", "--name"))?;
         let given = self.initial_advertise_peer_urls.clone();
         let given = given.or_else(|| Some(member?.peer_urls.join(",")));
-        let urls = given.or_else(|| flag("initial-advertise-peer-urls"));
+        let urls = text(given, "initial-advertise-peer-urls")?;
         let urls = urls.ok_or_else(|| missing("the peer URLs", "--initial-advertise-peer-urls"))?;
-        let listed = |name| manifest.as_ref().and_then(|manifest| manifest.path_flag(name));
         let data_dir = self.data_dir.clone().or_else(|| Some(member?.data_dir.clone()));
-        let data_dir = data_dir.or_else(|| listed("data-dir"));
+        let data_dir = directory(data_dir, "data-dir")?;
         let data_dir = data_dir.ok_or_else(|| missing("the data directory", "--data-dir"))?;
         let wal_dir = self.wal_dir.clone().or_else(|| member?.wal_dir.clone());
-        let wal_dir = wal_dir.or_else(|| listed("wal-dir"));
+        let shows_wal_dir = manifest.as_ref().is_some_and(|it| it.flag("wal-dir").is_some());
+        let wal_dir = if shows_wal_dir { directory(wal_dir, "wal-dir")? } else { wal_dir };
         let unit = self.unit.clone().or_else(|| member?.unit.clone());
         let commands = self.start_command.clone().zip(self.stop_command.clone());
         let commands = commands.or_else(|| {
@@ -141,7 +151,7 @@ impl MemberArgs {
         });
         let host = match (commands, unit, path) {
             (Some((start, stop)), ..) => Host::Command { start, stop },
-            (None, Some(unit), _) => Host::Systemd { unit },
+            (None, Some(unit), _) => Host::systemd(&unit),
             (None, None, Some(manifest)) => Host::StaticPod { manifest },
             (None, None, None) => {
                 return Err(Failure::usage(
@@ -152,7 +162,6 @@ impl MemberArgs {
         };
         let peer_urls = urls.split(',').map(|url| url.trim().to_owned()).collect();
         let place = resolve(&data_dir, wal_dir.as_deref())?;
-        let manifest = manifest.map(|manifest| manifest.flags_on_host());
         Ok(Here { name, peer_urls, place, host, manifest })
     }
 }
@@ -177,8 +186,8 @@ impl Here {
             Host::Command { .. } | Host::StaticPod { .. } => "its manifest".to_owned(),
         };
         let mut flags = match (&self.host, &self.manifest) {
-            (Host::Systemd { .. }, _) => self.host.flags(),
-            (_, manifest) => manifest.clone()?,
+            (Host::Systemd { .. }, _) => self.host.flags()?,
+            (_, manifest) => manifest.as_ref()?.flags_on_host(),
         };
         for name in ["data-dir", "wal-dir"] {
             // As those of the place are.
@@ -249,6 +258,13 @@ impl Here {
     /// One whose files are gone holds no lock, and serves until it has ended. Who still answers then is somebody else.
     fn wait_until_silent(&self) {
         let until = Instant::now() + SILENT_WITHIN;
+        while self.is_listening() && Instant::now() < until {
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
+    /// Whether anything accepts connections at a peer URL.
+    fn is_listening(&self) -> bool {
         let answers = |url: &String| {
             let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
             let found = address.trim_end_matches('/').to_socket_addrs();
@@ -256,9 +272,7 @@ impl Here {
                 found.any(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok())
             })
         };
-        while self.peer_urls.iter().any(answers) && Instant::now() < until {
-            std::thread::sleep(LOOK_EVERY);
-        }
+        self.peer_urls.iter().any(answers)
     }
 }
 
@@ -270,6 +284,7 @@ impl From<Fault> for Failure {
             Fault::Command { .. } => failure.remedy(
                 "mend what it says; then run the same command again: it goes on where it was",
             ),
+            Fault::Unsupported(what) => Self::refused(what).remedy(USE_COMMANDS),
             _ => failure,
         }
     }

@@ -25,6 +25,8 @@ use std::time::{Duration, Instant};
 
 /// How long one that was started may take until its process is there.
 const STARTS_WITHIN: &str = "60s";
+/// How long an undo waits to check the identity of a member that it has started. The caller waits until the cluster serves.
+const IDENTIFIED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Take one step on this host: what rekindle recover runs, here and over ssh.
@@ -162,7 +164,7 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
         }
         HostStep::Compare { initial_cluster } => {
             here.check_it_is_told_so()?;
-            say(&here.host.difference(&existing(initial_cluster))?)
+            say(&here.ensure_can_start(&existing(initial_cluster))?)
         }
         HostStep::Fence { id } => {
             let why = format!(
@@ -186,7 +188,8 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
             say(&stage(&here, id, from, initial_cluster, restore)?)
         }
         HostStep::Open { id, initial_cluster, serves_within } => {
-            open(&here, id, initial_cluster, *serves_within)
+            open(&here, id, initial_cluster, *serves_within)?;
+            say(&here.identity())
         }
         HostStep::Start { serves_within } => start_again(&here, *serves_within),
         HostStep::Finish { id } => finish(&here, id),
@@ -207,7 +210,7 @@ pub(crate) fn open(
 }
 
 /// What a member is told that was restored with all others.
-fn existing(initial_cluster: &str) -> Settings {
+pub(crate) fn existing(initial_cluster: &str) -> Settings {
     Settings::from([
         ("initial-cluster", initial_cluster.to_owned()),
         ("initial-cluster-state", "existing".to_owned()),
@@ -461,16 +464,25 @@ fn start(here: &Here, settings: &Settings, within: Duration) -> Result<(), Failu
     if local::runs(&here.place)? {
         return Ok(());
     }
+    if start_and_identify(here, settings, within)? {
+        return Ok(());
+    }
+    let what = format!("{}: its etcd did not start within {within:?}", here.name);
+    Err(here.stop_if_unidentified(Failure::new(Code::Failed, what).remedy("look at its log")))
+}
+
+/// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
+fn start_and_identify(here: &Here, settings: &Settings, within: Duration) -> Result<bool, Failure> {
+    let expected = here.identity();
     here.host.start(settings)?;
     let until = Instant::now() + within;
-    while !local::runs(&here.place)? {
+    while !expected.map_or_else(|| local::runs(&here.place), |it| here.runs_as(it))? {
         if Instant::now() >= until {
-            let what = format!("{}: its etcd did not start within {within:?}", here.name);
-            return Err(Failure::new(Code::Failed, what).remedy("look at its log"));
+            return Ok(false);
         }
         std::thread::sleep(LOOK_EVERY);
     }
-    Ok(())
+    Ok(true)
 }
 
 pub(crate) fn start_again(here: &Here, within: Duration) -> Result<(), Failure> {
@@ -532,7 +544,11 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
     let has_data = matches!(local::look(&here.place)?, Local::Member(_) | Local::Unreadable);
     if runs && has_data {
         no_longer_left_out(&here.place)?;
-        here.host.start(&Settings::new())?;
+        match then {
+            Then::Started => _ = start_and_identify(here, &Settings::new(), IDENTIFIED_WITHIN)?,
+            // The unit or manifest is as it was, and so is what it starts.
+            Then::AsBefore | Then::Stopped => here.host.start(&Settings::new())?,
+        }
         here.host.finish()?;
     } else if runs {
         // One that is started on nothing would be a cluster of its own, unless something decides before each start.

@@ -1,7 +1,7 @@
 //! `rekindle replace`: this host's member by a new one, while the others serve.
 
 use super::on_host::no_longer_left_out;
-use super::{Here, MemberArgs, local};
+use super::{Here, Identity, MemberArgs, local};
 use crate::args::ConnectArgs;
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
@@ -10,12 +10,12 @@ use crate::terminal::{self, Calls, confirm};
 use crate::time::{self, parse_duration};
 use crate::unattended;
 use clap::Args as ClapArgs;
-use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role};
+use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
-use rekindle_recovery::health::{Observed, observe};
+use rekindle_recovery::health::{Observed, ObservedMember, observe};
 use rekindle_recovery::host::Settings;
 use rekindle_recovery::replace::{Listed, Refusal, Situation, Step};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
@@ -66,11 +66,12 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let _hand = unattended::hold()?;
     let calls = Calls::new(terminal::stop_flag()?)?;
     let (client, begun) = (connect(&args.connect)?.client, RefCell::default());
-    let replacing = Replacing { here, calls, client, args, begun };
+    let replacing = Replacing { here, calls, client, args, begun, cluster: OnceCell::new() };
     if args.undo {
         return replacing.undo();
     }
     let situation = replacing.look()?;
+    let replacing = replacing.without_other_clusters()?;
     if let (Err(Refusal::Serves), true) = (situation.plan(), replacing.here.host.is_unfinished()) {
         replacing.here.host.finish()?;
         return output::print("it serves; whoever was stopped with it runs again\n");
@@ -98,11 +99,40 @@ struct Replacing<'a> {
     args: &'a ReplaceArgs,
     /// The last step that was begun.
     begun: RefCell<Option<String>>,
+    /// The ID of the cluster that answered first. No other cluster is used afterwards.
+    cluster: OnceCell<u64>,
 }
 
 impl Replacing<'_> {
     fn members(&self) -> Result<Vec<MemberInfo>, Failure> {
-        Ok(self.calls.wait(self.client.member_list())?.members)
+        let list = self.calls.wait(self.client.member_list())?;
+        let (first, now) =
+            (*self.cluster.get_or_init(|| list.header.cluster_id), list.header.cluster_id);
+        if first != now {
+            let what = format!("the endpoints answer as two clusters, {first:x} and {now:x}");
+            return Err(
+                Failure::refused(what).remedy("give only this member's cluster in --endpoints")
+            );
+        }
+        Ok(list.members)
+    }
+
+    /// Drops the given endpoints that answer as another cluster, so that no change fails over to them.
+    fn without_other_clusters(self) -> Result<Self, Failure> {
+        let observed = self.observe(PROMOTED_WITHIN)?;
+        let seen = observed.members.iter().flat_map(|member| &member.seen);
+        let others = seen.filter(|seen| seen.status.as_ref().is_ok_and(|it| self.is_foreign(it)));
+        let others: Vec<_> = others.map(|seen| &seen.endpoint).collect();
+        let client = self.client.only(|endpoint| !others.contains(&&endpoint.to_string()))?;
+        Ok(Self { client, ..self })
+    }
+
+    fn is_foreign(&self, status: &Status) -> bool {
+        self.cluster.get() != Some(&status.header.cluster_id)
+    }
+
+    fn serves(&self, member: &ObservedMember) -> bool {
+        member.serves() && !member.status().is_some_and(|status| self.is_foreign(status))
     }
 
     fn look(&self) -> Result<Situation, Failure> {
@@ -113,7 +143,7 @@ impl Replacing<'_> {
             _ => failure,
         })?;
         let observed = self.observe(OBSERVE_WITHIN)?;
-        let serving = observed.members.iter().filter(|member| member.serves());
+        let serving = observed.members.iter().filter(|member| self.serves(member));
         let members = list.into_iter().map(|it| Listed {
             id: it.id,
             started: !it.client_urls.is_empty(),
@@ -187,15 +217,15 @@ impl Replacing<'_> {
                     |members| members.iter().any(|it| it.peer_urls == *urls),
                 )
             }
-            Step::Start(_) => {
+            Step::Start(id) => {
                 // First, for it may fail: without its fence an etcd would start on nothing.
                 unattended::joins(here)?;
                 Fence::new(&here.place, &self.fence_id()?)?.open_empty(&RealDisk)?;
-                self.start(situation)
+                self.start(id, situation)
             }
-            Step::StartAgain(_) => {
+            Step::StartAgain(id) => {
                 unattended::joins(here)?;
-                self.start(situation)
+                self.start(id, situation)
             }
             Step::Promote(id) => {
                 self.promote(id)?;
@@ -257,10 +287,10 @@ impl Replacing<'_> {
     }
 
     /// Starts it, and goes on at once: whoever asks all members how they are waits for one that takes a snapshot in.
-    fn start(&self, situation: &Situation) -> Result<(), Failure> {
+    fn start(&self, id: u64, situation: &Situation) -> Result<(), Failure> {
         no_longer_left_out(&self.here.place)?;
         self.here.host.start(&self.settings(situation))?;
-        self.wait_until_it_runs()?;
+        self.wait_until_it_runs(id).map_err(|failure| self.fence_other_data(id, failure))?;
         let members = self.members()?;
         let own = members.iter().find(|it| it.peer_urls == self.here.peer_urls);
         match own.filter(|own| own.role == Role::Learner).map(|own| Step::Promote(own.id)) {
@@ -269,18 +299,38 @@ impl Replacing<'_> {
         }
     }
 
-    fn wait_until_it_runs(&self) -> Result<(), Failure> {
-        self.wait_until(self.args.serves_within, "it did not start", || {
-            Ok(local::runs(&self.here.place)?
-                && local::metadata(&local::log_directory(&self.here.place)).is_some())
+    fn expected(&self, member: u64) -> Identity {
+        Identity { cluster: self.cluster.get().copied().unwrap_or_default(), member }
+    }
+
+    fn wait_until_it_runs(&self, id: u64) -> Result<(), Failure> {
+        let runs = || self.here.runs_as(self.expected(id));
+        self.wait_until(self.args.serves_within, "it did not start", runs).map_err(|failure| {
+            match failure.code {
+                Code::Interrupted => failure,
+                _ => self.here.stop_if_unidentified(failure),
+            }
         })
+    }
+
+    /// If etcd has begun a cluster of its own in the data directory, fences that, so that a restart does not serve it either.
+    fn fence_other_data(&self, id: u64, failure: Failure) -> Failure {
+        if self.here.identity().is_none_or(|found| found == self.expected(id)) {
+            return failure;
+        }
+        let why =
+            format!("Its etcd started as another member than the one that was added. {GO_ON}");
+        match self.here.fence(&format!("{FENCE}{}-wrong", time::for_names()), &why) {
+            Ok(()) => failure,
+            Err(fence) => failure.and(&format!("fencing its data failed: {}", fence.what)),
+        }
     }
 
     fn wait_until_it_serves(&self, id: u64) -> Result<(), Failure> {
         self.wait_until(self.args.serves_within, "it was promoted, and does not serve", || {
             // Whatever comes to it too early hangs, and what comes next is answered.
             let observed = self.observe(PROMOTED_WITHIN)?;
-            Ok(observed.members.iter().any(|member| member.id == Some(id) && member.serves()))
+            Ok(observed.members.iter().any(|member| member.id == Some(id) && self.serves(member)))
         })
     }
 
@@ -379,7 +429,7 @@ impl Replacing<'_> {
         fence.undo(&RealDisk)?;
         host.restore_settings()?;
         host.start(&Settings::new())?;
-        self.wait_until_it_runs()?;
+        self.wait_until_it_runs(own.unwrap_or_default())?;
         host.finish()?;
         output::print(&format!("{name} runs again with what it had\n"))
     }
@@ -388,10 +438,13 @@ impl Replacing<'_> {
         let Here { name, place, .. } = &self.here;
         let mut text = format!("Replace member {name} ({}):\n", place.data_dir.display());
         self.here.check_it_is_told_so()?;
+        if plan.iter().any(|step| matches!(step, Step::Start(_))) {
+            self.here.ensure_can_join()?;
+        }
         for (number, step) in plan.iter().enumerate() {
             let _ = writeln!(text, "  {}. {}", number + 1, self.words(*step, situation)?);
             if let Step::Start(_) | Step::StartAgain(_) = step {
-                for line in self.here.host.difference(&self.settings(situation))? {
+                for line in self.here.ensure_can_start(&self.settings(situation))? {
                     let _ = writeln!(text, "       {line}");
                 }
             }

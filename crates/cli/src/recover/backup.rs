@@ -3,13 +3,13 @@
 use super::RecoverArgs;
 use crate::archive::{Point, parse_source, shown};
 use crate::failure::Failure;
-use crate::member::voters;
+use crate::member::VotersAt;
 use crate::restore::Keep;
 use crate::source::{Access, Kind, Source, Users, database_in};
 use clap::ValueEnum;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Changed, Revision};
-use rekindle_recovery::recover::{self, Voter};
+use rekindle_recovery::recover;
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -33,8 +33,8 @@ pub(super) struct Backup {
     /// The compact revision that the change log has recorded for it, if that is above its base backup's.
     pub compact_revision: Option<i64>,
     pub words: Vec<OsString>,
-    /// Those that voted when it was so.
-    pub voters: Vec<Voter>,
+    /// The voters at the restore point, and at the archive's newest base backup.
+    pub voters: Vec<VotersAt>,
     /// It is a file, which other hosts have not got.
     pub file: Option<PathBuf>,
     /// The data directory that the file lies in, if it does.
@@ -87,8 +87,11 @@ impl Backup {
         };
         let wal = args.source_wal_dir.clone();
         let source = Source::open_any(&path, wal.as_deref(), &access)?;
+        if !args.skip_hash_check {
+            source.require_hash()?;
+        }
         let facts = source.backend()?.facts().map_err(Failure::from)?;
-        let voters = voters(&facts.members);
+        let voters = VotersAt::of_source(&source)?;
         let name = path.display().to_string();
         let mut words: Vec<OsString> = Vec::new();
         if let Kind::Base(base) = &source.kind {
@@ -100,6 +103,7 @@ impl Backup {
             if let Some(which) = args.accept_auth_from.and_then(|it| it.to_possible_value()) {
                 words.extend(["--accept-auth-from".into(), which.get_name().into()]);
             }
+            words.extend(args.skip_hash_check.then(|| "--skip-hash-check".into()));
             crate::restore::for_words(&args.store, &args.keys, &mut words);
             return Ok(Self {
                 name: format!("{place}@{revision} of {}", shown(time)),
@@ -135,7 +139,7 @@ impl Backup {
         if log.segments == 0 {
             let what = format!("{name} has no log, and what only that has would be lost");
             return Err(Failure::refused(what).remedy(
-                "name the log's directory with --source-wal-dir; where it is gone, name the database alone: DIR/member/snap/db",
+                "name the log's directory with --source-wal-dir; where it is gone, name the database alone: DIR/member/snap/db --skip-hash-check",
             ));
         }
         let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());

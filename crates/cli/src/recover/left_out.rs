@@ -1,58 +1,102 @@
 //! Members whose hosts nobody reaches: as long as they may write on, nothing is restored beside them.
 
 use super::backup::Backup;
-use super::{Recovery, facts};
+use super::{Recovery, facts, quoted};
 use crate::failure::Failure;
-use crate::member::Seen;
+use crate::member::{Seen, SeenData, Voters, VotersAt};
 use rekindle_recovery::recover::{Voter, fit, left_out, may_write_on};
+use std::collections::BTreeSet;
 
 impl Recovery<'_> {
     /// Before anything is stopped: what the members themselves list.
     pub(super) fn check_who_lists_others(&self, seen: &[Seen]) -> Result<(), Failure> {
         let (observed, _) = self.observe()?;
-        let voters =
-            observed.members.into_iter().filter(|member| member.id.is_some() && member.votes);
+        let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());
+        let voters = listed.filter(|member| member.votes);
         let voters = voters.map(|it| Voter {
             id: it.id.unwrap_or_default(),
             name: it.name,
             peer_urls: it.peer_urls,
         });
-        self.check_voters(seen, &voters.collect::<Vec<_>>()).map(drop)
+        let voters = self.listed.get_or_init(|| voters.collect());
+        self.check_voters(seen, std::slice::from_ref(voters)).map(drop)
     }
 
-    /// Once it is known what is there: the last that anybody knows of who votes. Who is left out, where they may be.
+    /// Checks every set of voters that the hosts' data and the backup allow. Returns the labels of the voters that are left out.
     pub(super) fn check_who_is_left_out(
         &self,
         seen: &[Seen],
         backup: Option<&Backup>,
     ) -> Result<Vec<String>, Failure> {
         let fit = fit(&facts(seen));
-        let data = fit.iter().filter_map(|at| seen.get(*at)?.data.as_ref());
-        let last = data.filter(|data| !data.members.is_empty()).max_by_key(|it| it.facts().last);
-        let voters = last.map(|data| &data.members).or(backup.map(|backup| &backup.voters));
-        self.check_voters(seen, voters.map_or(&[], Vec::as_slice))
+        let good = fit.iter().filter_map(|at| seen.get(*at)?.data.as_ref());
+        let last = good.filter(|data| !data.members.is_empty()).max_by_key(|it| it.facts().last);
+        // The best data directory overrules only what is not newer: its host may have been emptied, or down for a long time.
+        let overrules_until = last.filter(|data| data.alternatives.is_some()).map(|it| it.revision);
+        let of_hosts = seen.iter().filter_map(|host| host.data.as_ref()).map(voters_of);
+        let of_backup = backup.into_iter().flat_map(|backup| backup.voters.iter().cloned());
+        let newer = of_hosts.chain(of_backup).filter(|at| Some(at.revision) > overrules_until);
+        let evidence: Vec<_> = last.map(voters_of).into_iter().chain(newer).collect();
+        let sets = evidence.iter().flat_map(|at| at.voters.sets());
+        let sets: Vec<_> = sets.map(|voters| self.with_listed_names(voters)).collect();
+        self.check_voters(seen, &sets)
     }
 
-    fn check_voters(&self, seen: &[Seen], voters: &[Voter]) -> Result<Vec<String>, Failure> {
-        let left_out = left_out(&facts(seen), voters);
-        let is_off = |voter: &&Voter| self.args.without.iter().any(|name| name == voter.label());
-        let (off, running): (Vec<_>, Vec<_>) = left_out.into_iter().partition(is_off);
-        if !may_write_on(running.len(), voters.len()) {
-            return Ok(off.iter().chain(&running).map(|voter| voter.label().to_owned()).collect());
+    /// Fills in the names that a database lacks and the running cluster has listed.
+    fn with_listed_names(&self, voters: &[Voter]) -> Vec<Voter> {
+        let named = |voter: &Voter| {
+            let listed = self.listed.get().into_iter().flatten().find(|it| it.id == voter.id);
+            listed.filter(|_| voter.name.is_empty()).unwrap_or(voter).clone()
+        };
+        voters.iter().map(named).collect()
+    }
+
+    fn check_voters(&self, seen: &[Seen], sets: &[Vec<Voter>]) -> Result<Vec<String>, Failure> {
+        let (hosts, mut labels) = (facts(seen), BTreeSet::new());
+        let is_off = |voter: &Voter| self.args.without.iter().any(|word| voter.is_called(word));
+        for voters in sets {
+            let mut running = left_out(&hosts, voters);
+            labels.extend(running.iter().map(|voter| voter.label()));
+            running.retain(|voter| !is_off(voter));
+            if may_write_on(running.len(), voters.len()) {
+                let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
+                let conflicts = sets.iter().any(|other| ids(other) != ids(voters));
+                return Err(self.second_cluster(&running, voters.len(), conflicts));
+            }
         }
+        Ok(labels.into_iter().collect())
+    }
+
+    fn second_cluster(&self, running: &[&Voter], voters: usize, conflicts: bool) -> Failure {
         let mut names: Vec<_> = running.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
-        let flags: Vec<_> = names.iter().map(|name| format!("--without {name}")).collect();
-        Err(Failure::refused(format!(
-            "{} of its {} voting members are on none of these hosts ({}): where their etcds run, or run again, they go on \
-             writing, and there are two clusters",
+        let mut failure = Failure::refused(format!(
+            "{} of its {voters} voting members are on none of these hosts ({}): where their etcds run, or run again, they go \
+             on writing, and there are two clusters",
             running.len(),
-            voters.len(),
             names.join(", ")
-        ))
-        .remedy(format!(
+        ));
+        if conflicts {
+            failure = failure.and(
+                "the data directories and the backup allow several member lists, and the recovery must be safe for each",
+            );
+        }
+        if !self.args.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
+            failure = failure.and(
+                "the database does not have the names of these members, so --without needs their peer URLs or IDs",
+            );
+        }
+        let flags: Vec<_> =
+            names.iter().map(|name| format!("--without {}", quoted(name))).collect();
+        failure.remedy(format!(
             "name their hosts with --host; or where they are off for good, pass {}",
             flags.join(" ")
-        )))
+        ))
     }
+}
+
+fn voters_of(data: &SeenData) -> VotersAt {
+    let alternatives = data.alternatives.clone().unwrap_or_default();
+    let voters = Voters { likely: data.members.clone(), alternatives };
+    VotersAt { revision: data.revision, voters }
 }

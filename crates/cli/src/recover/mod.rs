@@ -4,6 +4,7 @@ mod backup;
 mod carried;
 mod compaction;
 mod hosts;
+mod identities;
 mod left_out;
 mod log_alone;
 mod proof;
@@ -16,7 +17,7 @@ use crate::archive::ReadKeys;
 use crate::args::{AuthFrom, ConnectArgs, PointArgs, SpoolArgs, StoreArgs};
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
-use crate::member::{HostStepWords, MemberArgs, Seen, Staged, Then};
+use crate::member::{HostStepWords, Identity, MemberArgs, Seen, SeenData, Staged, Then};
 use crate::output;
 use crate::terminal::{self, Calls, confirm};
 use crate::time::{self, parse_duration};
@@ -27,11 +28,11 @@ use hosts::Reach;
 pub(crate) use hosts::quoted;
 use rekindle_client::Client;
 use rekindle_recovery::health::{Health, Observed, judge, observe};
-use rekindle_recovery::recover::{From, Hopeless, HostFacts, choose, fit, went_back};
+use rekindle_recovery::recover::{From, Hopeless, HostFacts, Voter, choose, fit, went_back};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long all members have to say how they are.
@@ -91,10 +92,14 @@ pub(crate) struct RecoverArgs {
     /// be among them.
     #[arg(long)]
     pub allow_lost_log: bool,
+    /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
+    pub skip_hash_check: bool,
     /// The log of a data directory that is the source, where it has a directory of its own.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Go on without a member whose host is not among these: its etcd does not run, and never will again. By its name.
+    /// Go on without a member whose host is not among these: its etcd does not run, and never will again. By its name,
+    /// peer URL or ID.
     #[arg(long, value_name = "NAME", help_heading = "Hosts")]
     pub without: Vec<String>,
     /// Nobody is brought back now: of these hosts, which are off for good, it is said so to those that bring the cluster back
@@ -167,9 +172,20 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let client = connect(&args.connect)?.client;
     let begun = AtomicBool::new(args.id.is_some());
     let (stopped_to_look, opened) = (AtomicBool::new(false), AtomicBool::new(false));
-    let done = Mutex::default();
-    let recovery =
-        Recovery { args, id, hosts, calls, client, begun, done, stopped_to_look, opened };
+    let (done, listed) = (Mutex::default(), OnceLock::new());
+    let recovery = Recovery {
+        args,
+        id,
+        hosts,
+        calls,
+        client,
+        begun,
+        done,
+        stopped_to_look,
+        opened,
+        listed,
+        started: Mutex::default(),
+    };
     if args.undo {
         return recovery.undo();
     }
@@ -265,6 +281,10 @@ struct Recovery<'a> {
     stopped_to_look: AtomicBool,
     /// Of what was restored something is in place: somebody may have written to it.
     opened: AtomicBool,
+    /// The voters that the cluster listed before anything was stopped.
+    listed: OnceLock<Vec<Voter>>,
+    /// The members that the hosts have started. A host with an older binary does not report a restored one.
+    started: Mutex<Vec<Identity>>,
 }
 
 impl Recovery<'_> {
@@ -339,6 +359,9 @@ impl Recovery<'_> {
         let is_named = backup.is_some_and(|backup| backup.is_named);
         let is_chosen = self.args.from.as_deref().map_or(is_named, |from| from == "backup");
         let running: Vec<_> = seen.iter().filter(|it| it.runs && !it.opened).collect();
+        if !running.is_empty() || self.args.although_it_serves {
+            self.check_who_lists_others(&seen)?;
+        }
         if running.is_empty() {
             return Ok(seen);
         }
@@ -346,7 +369,6 @@ impl Recovery<'_> {
             // Nothing depends on what they have, but what is lost with it is said.
             return self.look_as(self.step(["look", "--beside-etcd"]), backup);
         }
-        self.check_who_lists_others(&seen)?;
         if self.args.dry_run {
             // So that the plan is that which comes once they are stopped.
             return self.look_as(self.step(["look", "--beside-etcd"]), backup);
@@ -545,6 +567,9 @@ impl Recovery<'_> {
             let mut undo = self.step(["undo"]);
             undo.add(["--then", then.word()]);
             host.take(&undo, None)?;
+            let data =
+                seen[at].data.as_ref().filter(|_| then == Then::Started).map(SeenData::facts);
+            self.note_started(data.map(|it| Identity { cluster: it.cluster, member: it.member }));
             eprintln!("{}: {}", host.name(), then.word());
             Ok(())
         })
@@ -558,7 +583,9 @@ impl Recovery<'_> {
     ) -> Result<(Observed, Health), Failure> {
         let until = Instant::now() + self.args.serves_within;
         loop {
-            let (observed, health) = self.observe()?;
+            let (observed, _) = self.observe()?;
+            let (observed, others) = self.only_started_cluster(observed);
+            let health = judge(&observed);
             let is_well = match from {
                 From::Start => health.serving > health.voters / 2,
                 // A certificate that expires soon, say, was nothing that this could have mended.
@@ -570,7 +597,8 @@ impl Recovery<'_> {
                 return Ok((observed, health));
             }
             if Instant::now() >= until {
-                let worst = health.findings.first().map(|it| it.what.clone()).unwrap_or_default();
+                let worst = others.or_else(|| Some(health.findings.first()?.what.clone()));
+                let worst = worst.unwrap_or_default();
                 let what = format!(
                     "{} of {} members serve after {} s: {worst}",
                     health.serving,
@@ -616,7 +644,7 @@ fn check_all_are_fit(seen: &[Seen]) -> Result<(), Failure> {
 fn facts(seen: &[Seen]) -> Vec<HostFacts> {
     let facts = |it: &Seen| HostFacts {
         name: it.name.clone(),
-        data: it.data.as_ref().map(crate::member::SeenData::facts),
+        data: it.data.as_ref().map(SeenData::facts),
         runs: it.runs,
         peer_urls: it.peer_urls.clone(),
     };

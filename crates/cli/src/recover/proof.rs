@@ -50,6 +50,11 @@ impl Recovery<'_> {
             Ok(said) => said,
             Err(error) => return Ok(Err(error.to_string())),
         };
+        let answered = (said.header.cluster_id, said.header.member_id);
+        let status = member.status().map(|it| (it.header.cluster_id, it.header.member_id));
+        if status.is_some_and(|expected| expected != answered) {
+            return Ok(Err(format!("{} answered as another member", asked.endpoint())));
+        }
         if said.hash == staged.hash {
             return Ok(Ok(()));
         }

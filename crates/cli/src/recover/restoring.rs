@@ -81,7 +81,12 @@ impl Recovery<'_> {
         let mut words = self.step(["open"]);
         words.add(["--initial-cluster", &initial_cluster]);
         words.add(["--serves-within", &self.serves_within()]);
-        let open = |_: usize, host: &Reach| host.take(&words, None);
+        let open = |_: usize, host: &Reach| {
+            let printed = host.take(&words, None)?;
+            let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
+            self.note_started(last.and_then(|line| serde_json::from_slice(line).ok()));
+            Ok(())
+        };
         self.or_undo(self.say_on_all("in place, and started", open))?;
         Ok(staged)
     }

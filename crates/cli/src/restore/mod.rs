@@ -2,9 +2,11 @@
 
 mod highest;
 mod history;
+mod kubernetes;
 mod peers;
 pub(crate) mod quota;
 mod request;
+mod separate_hosts;
 mod text;
 
 use crate::archive::{ReadKeys, now, shown};
@@ -17,6 +19,7 @@ use crate::spool::Spool;
 use crate::{terminal, time};
 use clap::Parser;
 pub(crate) use history::{History, Keep};
+pub(crate) use kubernetes::is_kubernetes;
 use quota::Quota;
 use rekindle_agent::capture::journals_of;
 use rekindle_archive::Kept;
@@ -96,6 +99,7 @@ pub(crate) fn check_it_opens(args: &RestoreArgs) -> Result<(), Failure> {
 
 fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<(), Failure> {
     let now = time::for_names();
+    separate_hosts::check(args, source, wanted)?;
     let prepared = Prepared::new(args, source, wanted)?;
     let changed = match &source.kind {
         Kind::Base(base) => base.changed_since().map_err(|error| error.to_string()),
@@ -412,13 +416,6 @@ fn identity(source: &Source, backend: &Backend<&Source>) -> Sha256Digest {
     }
 }
 
-pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
-    match &source.kind {
-        Kind::Base(base) => Ok(base.base.kubernetes),
-        _ => backend.holds_kubernetes().map_err(|error| Failure::from(error).at(&source.path)),
-    }
-}
-
 fn decide(
     source: &Source,
     backend: &Backend<&Source>,
@@ -441,7 +438,8 @@ fn decide(
     let token = token.unwrap_or_else(|| {
         let (revision, raised_by) = (facts.revision(), wanted.bump.amount(&source_facts));
         let identity = identity(source, backend);
-        default_token(&identity, revision, raised_by, wanted.leases, &wanted.initial_cluster)
+        let members = separate_hosts::for_token(&wanted.initial_cluster, &facts.members);
+        default_token(&identity, revision, raised_by, wanted.leases, &members)
     });
     let cluster = wanted
         .initial_cluster

@@ -1,6 +1,7 @@
 //! The flags of `rekindle restore`, checked against each other and against a manifest.
 
 use super::history::Keep;
+use super::separate_hosts::is_placeholder;
 use crate::args::{LeasesArg, RestoreArgs};
 use crate::failure::Failure;
 use crate::manifest::Manifest;
@@ -8,6 +9,7 @@ use rekindle_client::TlsFiles;
 use rekindle_datadir::Place;
 use rekindle_etcd::restore::{BumpRequest, LeaseFate};
 use rekindle_etcd::{InitialCluster, Revision, Url};
+use rekindle_recovery::host::forces_new_cluster;
 use std::path::{Path, PathBuf};
 
 /// etcdutl's defaults.
@@ -46,14 +48,36 @@ struct Merged<'a> {
     manifest: Option<&'a Manifest>,
 }
 
-impl Merged<'_> {
+impl<'a> Merged<'a> {
+    /// The manifest's value of a setting. One that it does not determine is an error, unless the command does not need it.
+    fn listed<T>(
+        &self,
+        is_optional: bool,
+        read: impl Fn(&'a Manifest) -> Result<Option<T>, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        match self.manifest.map(read) {
+            Some(Err(_)) if is_optional => Ok(None),
+            listed => listed.unwrap_or(Ok(None)),
+        }
+    }
+
+    /// Whether a manifest shows the flag, resolvable or not.
+    fn shows(&self, flag: &str) -> bool {
+        self.manifest.is_some_and(|manifest| manifest.flag(flag).is_some())
+    }
+
+    /// Refuses to use the default of a setting that the user expects from a manifest.
+    fn ensure_no_manifest(&self, flag: &str) -> Result<(), Failure> {
+        self.manifest.map_or(Ok(()), |manifest| Err(manifest.unresolved(flag, "it is not set")))
+    }
+
     fn text(&self, flag: &str, given: Option<&String>) -> Result<Option<String>, Failure> {
-        let listed = self.manifest.and_then(|manifest| manifest.flag(flag)).map(str::to_owned);
-        self.agree(flag, given.cloned(), listed)
+        let listed = self.listed(given.is_some(), |manifest| manifest.setting(flag))?;
+        self.agree(flag, given.cloned(), listed.map(str::to_owned))
     }
 
     fn path(&self, flag: &str, given: Option<&PathBuf>) -> Result<Option<PathBuf>, Failure> {
-        let listed = self.manifest.and_then(|manifest| manifest.path_flag(flag));
+        let listed = self.listed(given.is_some(), |manifest| manifest.directory(flag))?;
         let shown = |path: PathBuf| path.display().to_string();
         let agreed = self.agree(flag, given.cloned().map(shown), listed.map(shown))?;
         Ok(agreed.map(PathBuf::from))
@@ -62,12 +86,16 @@ impl Merged<'_> {
     /// The members. A manifest may list fewer of them than there are: kubeadm writes those that
     /// were there when the host joined.
     fn cluster(&self, given: Option<&String>) -> Result<Option<InitialCluster>, Failure> {
-        let listed = self.manifest.and_then(|manifest| manifest.flag("initial-cluster"));
+        let is_optional = given.is_some() || !self.shows("initial-cluster");
+        let listed = self.listed(is_optional, |manifest| manifest.setting("initial-cluster"))?;
         let (Some(given), Some(listed)) = (given, listed) else {
             return given.map(String::as_str).or(listed).map(parse_cluster).transpose();
         };
         let (cluster, known) = (parse_cluster(given)?, parse_cluster(listed)?);
-        if known.iter().any(|(name, urls)| cluster.peer_urls(name) != Some(urls)) {
+        let is_given = |(name, urls)| {
+            name_at(&cluster, urls).is_some_and(|given| given == name || is_placeholder(given))
+        };
+        if !known.iter().all(is_given) {
             return Err(self.contradiction("initial-cluster", given, listed));
         }
         Ok(Some(cluster))
@@ -118,6 +146,9 @@ impl Wanted {
             }
             None => one_member(args, &merged)?,
         };
+        if let Some(manifest) = manifest.filter(|_| initial_cluster.iter().count() > 1) {
+            ensure_keeps_members(manifest)?;
+        }
         let quota = match args.quota_backend_bytes {
             Some(quota) => Some(quota),
             None => manifest_quota(manifest)?,
@@ -140,10 +171,27 @@ impl Wanted {
     }
 }
 
+/// With `--force-new-cluster`, each restored member would become a cluster of its own.
+fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
+    if !forces_new_cluster(&manifest.flags_on_host()) {
+        return Ok(());
+    }
+    let what = format!(
+        "manifest {} has --force-new-cluster, so etcd would drop all other members when it starts",
+        manifest.path.display()
+    );
+    Err(Failure::refused(what)
+        .remedy("remove that flag from the manifest, and run this command again"))
+}
+
 fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
-    let Some(text) = manifest.and_then(|manifest| manifest.flag("quota-backend-bytes")) else {
+    const FLAG: &str = "quota-backend-bytes";
+    let Some((manifest, text)) = manifest.and_then(|it| Some((it, it.flag(FLAG)?))) else {
         return Ok(None);
     };
+    if text.contains('$') {
+        return Err(manifest.unresolved(FLAG, &format!("it is \"{text}\"")));
+    }
     let fault = || Failure::usage(format!("the manifest's --quota-backend-bytes is \"{text}\""));
     super::quota::parse_setting(text).map(Some).ok_or_else(fault)
 }
@@ -157,22 +205,7 @@ fn one_member(
     args: &RestoreArgs,
     merged: &Merged<'_>,
 ) -> Result<(InitialCluster, Directories), Failure> {
-    let name = merged.text("name", args.name.as_ref())?.unwrap_or(DEFAULT_NAME.to_owned());
-    let advertised = merged
-        .text("initial-advertise-peer-urls", args.initial_advertise_peer_urls.as_ref())?
-        .map(|text| parse_urls(&text))
-        .transpose()?;
-    let cluster = match merged.cluster(args.initial_cluster.as_ref())? {
-        Some(cluster) => cluster,
-        None => {
-            let default = || vec![DEFAULT_PEER_URL.to_owned()];
-            let urls = advertised.as_ref().map_or_else(default, |urls| {
-                urls.iter().map(ToString::to_string).collect::<Vec<_>>()
-            });
-            let parts: Vec<_> = urls.iter().map(|url| format!("{name}={url}")).collect();
-            parse_cluster(&parts.join(","))?
-        }
-    };
+    let (name, advertised, cluster) = identity(args, merged)?;
     let Some(listed) = cluster.peer_urls(&name) else {
         return Err(Failure::refused(format!(
             "--name is \"{name}\", which is not in --initial-cluster \"{cluster}\""
@@ -189,9 +222,54 @@ fn one_member(
         .remedy("make them equal: etcd compares them when it starts"));
     }
     let data_dir = merged.path("data-dir", args.data_dir.as_ref())?;
+    if data_dir.is_none() {
+        merged.ensure_no_manifest("data-dir")?;
+    }
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
-    let wal_dir = merged.path("wal-dir", args.wal_dir.as_ref())?;
+    let wal_dir = match merged.shows("wal-dir") {
+        true => merged.path("wal-dir", args.wal_dir.as_ref())?,
+        false => args.wal_dir.clone(),
+    };
     Ok((cluster, Directories::One { name, data_dir, wal_dir }))
+}
+
+/// The member's name in the cluster, its peer URLs if they are stated, and the cluster.
+fn identity(
+    args: &RestoreArgs,
+    merged: &Merged<'_>,
+) -> Result<(String, Option<Vec<Url>>, InitialCluster), Failure> {
+    const URLS: &str = "initial-advertise-peer-urls";
+    let name = merged.text("name", args.name.as_ref())?;
+    let cluster = merged.cluster(args.initial_cluster.as_ref())?;
+    let given = args.initial_advertise_peer_urls.as_ref();
+    // A member list has the URLs too.
+    let listed = merged.listed(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
+    let advertised = merged.agree(URLS, given.cloned(), listed.map(str::to_owned))?;
+    let advertised = advertised.map(|text| parse_urls(&text)).transpose()?;
+    let at_urls = cluster.as_ref().zip(advertised.as_ref());
+    let name = match (name, at_urls.and_then(|(cluster, urls)| name_at(cluster, urls))) {
+        (_, Some(found)) if is_placeholder(found) => found.to_owned(),
+        (Some(name), _) => name,
+        (None, Some(found)) if merged.manifest.is_none() => found.to_owned(),
+        (None, _) => DEFAULT_NAME.to_owned(),
+    };
+    let cluster = match (cluster, &advertised) {
+        (Some(cluster), _) => cluster,
+        (None, Some(urls)) => {
+            let parts: Vec<_> = urls.iter().map(|url| format!("{name}={url}")).collect();
+            parse_cluster(&parts.join(","))?
+        }
+        (None, None) => {
+            merged.ensure_no_manifest(URLS)?;
+            parse_cluster(&format!("{name}={DEFAULT_PEER_URL}"))?
+        }
+    };
+    Ok((name, advertised, cluster))
+}
+
+/// The name of the member that has exactly these peer URLs.
+fn name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a str> {
+    cluster.iter().find(|(_, listed)| *listed == urls).map(|(name, _)| name)
 }
 
 fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
@@ -323,6 +401,17 @@ mod tests {
     fn a_name_and_urls_alone_make_a_cluster_of_one() {
         let wanted = wanted("--name n1 --initial-advertise-peer-urls http://h:2,http://h:1", None);
         assert_eq!(wanted.unwrap().initial_cluster.to_string(), "n1=http://h:1,n1=http://h:2");
+    }
+
+    #[test]
+    fn without_a_name_the_peer_urls_select_the_member() {
+        let flags = "--initial-cluster n1=http://h:1,n2=http://h:2 --data-dir d --initial-advertise-peer-urls";
+        let found = wanted(&format!("{flags} http://h:2"), None).unwrap().directories;
+        assert_eq!(
+            found,
+            Directories::One { name: "n2".into(), data_dir: "d".into(), wal_dir: None }
+        );
+        assert_eq!(wanted(&format!("{flags} http://h:3"), None).unwrap_err().code, Code::Refused);
     }
 
     #[test]

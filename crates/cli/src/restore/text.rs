@@ -4,6 +4,7 @@ use super::highest::seen_of;
 use super::history::History;
 use super::quota::Quota;
 use super::request::Wanted;
+use super::separate_hosts::is_placeholder;
 use crate::archive::shown;
 use crate::output::{self, grouped};
 use crate::source::{CHANGED_BYTES_MAX, Kind, Source};
@@ -179,20 +180,7 @@ impl PlanText<'_> {
     fn warnings(&self) -> Vec<String> {
         let plan = self.plan;
         let mut warnings = Vec::new();
-        let names = |members: &[rekindle_etcd::Member]| {
-            members.iter().map(|member| member.name.clone()).collect::<BTreeSet<_>>()
-        };
-        let (old, new) = (names(&self.facts.members), names(&plan.cluster.members));
-        if !old.is_empty() && old != new {
-            let list = |names: &BTreeSet<String>| {
-                names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
-            };
-            warnings.push(format!(
-                "the source's cluster was {}, the new one is {}: is --initial-cluster all of it?",
-                list(&old),
-                list(&new)
-            ));
-        }
+        warnings.extend(self.other_members());
         if let Some(highest) = plan.not_above {
             warnings.push(format!(
                 "the cluster was at revision {highest} already: clients that have seen it would miss changes until the new one \
@@ -243,6 +231,28 @@ impl PlanText<'_> {
         }
         warnings.extend(self.lost_with_the_log());
         warnings
+    }
+
+    /// A warning if the new cluster has other members than the source's.
+    fn other_members(&self) -> Option<String> {
+        let new = &self.plan.cluster.members;
+        // A backup can lack the name of a promoted learner.
+        let name = |member: &rekindle_etcd::Member| {
+            let same = new.iter().find(|new| new.peer_urls == member.peer_urls);
+            match (member.name.is_empty() || is_placeholder(&member.name), same) {
+                (true, Some(same)) => same.name.clone(),
+                (true, None) => member.peer_urls.join(","),
+                (false, _) => member.name.clone(),
+            }
+        };
+        let names = |members: &[rekindle_etcd::Member]| {
+            let names: BTreeSet<_> = members.iter().map(name).collect();
+            Vec::from_iter(names).join(", ")
+        };
+        let (old, new) = (names(&self.facts.members), names(new));
+        (!old.is_empty() && old != new).then(|| {
+            format!("the source's cluster was {old}, the new one is {new}: is --initial-cluster all of it?")
+        })
     }
 
     /// A data directory that has got further than the backup, where that is not meant to be from earlier.

@@ -412,6 +412,13 @@ impl Host {
         if let Err(failure) = self.here.check_it_is_told_so() {
             return Some(failure.what);
         }
+        let members = hosts
+            .iter()
+            .flat_map(|(name, urls, _)| urls.iter().map(move |url| format!("{name}={url}")));
+        let settings = on_host::existing(&members.collect::<Vec<_>>().join(","));
+        if let Err(failure) = self.here.ensure_can_start(&settings) {
+            return Some(failure.what);
+        }
         let told =
             self.here.told().and_then(|told| told.flags.get("election-timeout")?.parse().ok());
         let elections = told.map(|timeout| ELECTIONS_MIN * Duration::from_millis(timeout));

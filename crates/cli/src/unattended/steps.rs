@@ -264,6 +264,7 @@ impl Host {
     fn disk(&self, found: &local::SeenData) -> Disk {
         let facts = found.facts();
         let mut memberships = BTreeSet::from([self.names(&found.members)]);
+        memberships.extend(found.alternatives.iter().flatten().map(|voters| self.names(voters)));
         if facts.changes > 0 {
             // What they make of it nobody has read: only a human can say who is in it.
             memberships.insert(BTreeSet::from(["a member that was being changed".to_owned()]));

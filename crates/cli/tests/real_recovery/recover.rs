@@ -13,7 +13,7 @@ use std::path::Path;
 
 #[test]
 fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
-    let scene = Scene::new(3);
+    let scene = Scene::grown(Version::LATEST);
     scene.fill(0, 10);
     scene.save();
     let serves = scene.run(&[&scene.path("archive")]);
@@ -51,7 +51,7 @@ fn on_paper(scene: &Scene, name: &str, words: [&str; 2]) -> Vec<String> {
 /// A power cut of all: nothing is restored, and nothing is lost.
 #[test]
 fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
-    let scene = Scene::new(3);
+    let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
     scene.fill(5, 9);
@@ -71,7 +71,7 @@ fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
 /// One of three: what it has is newer than the backup, and beats it; of an older member the backup does.
 #[test]
 fn what_one_disk_has_left_beats_an_older_backup() {
-    let scene = Scene::new(3);
+    let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
     scene.fill(5, 9);
@@ -90,7 +90,8 @@ fn what_one_disk_has_left_beats_an_older_backup() {
     // The backup, because somebody says so: back to what it has.
     let text =
         done(scene.recover(&["--from=backup", "--although-it-serves", &scene.path("archive")]));
-    assert!(text.contains("4 revisions are lost that m"), "{text}");
+    // The number depends on whether the running members have flushed the writes of `has` yet.
+    assert!(text.contains(" revisions are lost that m"), "{text}");
     scene.has(5);
 }
 
@@ -429,6 +430,13 @@ fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
     let packed = format!("{snapshot}.gz");
     let gzip = format!("gzip < {snapshot} > {packed}");
     assert!(std::process::Command::new("/bin/sh").args(["-ec", &gzip]).status().unwrap().success());
+    let (cut, bytes) = (scene.path("cut.db"), fs::read(&snapshot).unwrap());
+    fs::write(&cut, &bytes[..bytes.len() - 32]).unwrap();
+    for (flags, code) in [(&[][..], 3), (&["--skip-hash-check"], 0)] {
+        let mut command = rekindle(["recover", &cut, "--dry-run", "--although-it-serves"]);
+        let output = command.args(member(&scene.hosts, host)).args(flags).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", told(&output));
+    }
     // Without an id it has one of the second, and both may come within one.
     for (id, file) in [("--id=plain", &snapshot), ("--id=packed", &packed)] {
         host.lose();

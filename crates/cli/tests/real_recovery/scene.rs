@@ -22,6 +22,15 @@ impl Scene {
     pub fn with(members: usize, certificates: Option<Certificates>) -> Self {
         let hosts =
             Hosts::start_with(Version::LATEST, Members(members), true, certificates.clone(), None);
+        Self::of(hosts, certificates)
+    }
+
+    /// Three members, of which two joined as learners and were promoted.
+    pub fn grown(version: Version) -> Self {
+        Self::of(Hosts::with(version, Members(3)).supervised().through_learners().start(), None)
+    }
+
+    pub fn of(hosts: Hosts, certificates: Option<Certificates>) -> Self {
         let scene = Self { hosts, certificates, directory: tempfile::tempdir().unwrap() };
         done(rekindle(["archive", "init", &scene.path("archive"), "--unencrypted"]));
         for host in scene.hosts.iter() {

@@ -2,6 +2,7 @@
 
 use crate::harness::{done, rekindle, told};
 use crate::scene::Scene;
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -166,7 +167,7 @@ fn all_disks_are_gone_and_nobody_is_awake() {
 /// A power cut: they are started with what they had. One of them has a new key since the others know it.
 #[test]
 fn a_quorum_of_good_disks_loses_nothing_unasked() {
-    let scene = Scene::new(3);
+    let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
     let mut guards = Guards::new(&scene);
@@ -188,7 +189,7 @@ fn a_quorum_of_good_disks_loses_nothing_unasked() {
 /// One disk of three is left, and has more than the archive.
 #[test]
 fn the_last_good_disk_is_what_all_are_restored_from() {
-    let scene = Scene::new(3);
+    let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
     let mut guards = Guards::new(&scene);

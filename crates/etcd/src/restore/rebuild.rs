@@ -324,7 +324,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
             return Ok(());
         }
         let unexpected = self.plan.is_some_and(|plan| plan.kubernetes_unexpected);
-        if unexpected && schema::is_kubernetes(kv.key) {
+        if unexpected && schema::is_kubernetes_record(&kv) {
             return Err(RebuildError::KubernetesAfterAll);
         }
         if let Some(hanging) = &mut self.hanging {

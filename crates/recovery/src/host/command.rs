@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// No more is told of what one has said.
 const SAID_MAX: u64 = 4096;
+/// Size limit of a command's output, in bytes. A unit's command line and environment must fit.
+const PRINTED_MAX: u64 = 4 << 20;
 
 /// Runs a command of the user's in a shell.
 pub(super) fn shell(text: &str, settings: &Settings, within: Duration) -> Result<(), Fault> {
@@ -45,18 +47,18 @@ pub(super) fn run(mut command: Command, text: &str, within: Duration) -> Result<
         }
     };
     if status.success() {
-        return read(&mut printed).map_err(failed);
+        return read(&mut printed, PRINTED_MAX).map_err(failed);
     }
-    let said = read(&mut said).map_err(failed)?;
+    let said = read(&mut said, SAID_MAX).map_err(failed)?;
     let said = said.trim();
     Err(fault(if said.is_empty() { status.to_string() } else { format!("{status}: {said}") }))
 }
 
-fn read(file: &mut std::fs::File) -> std::io::Result<String> {
+fn read(file: &mut std::fs::File, limit: u64) -> std::io::Result<String> {
     use std::io::{Seek, SeekFrom};
     file.seek(SeekFrom::Start(0))?;
     let mut bytes = Vec::new();
-    file.take(SAID_MAX).read_to_end(&mut bytes)?;
+    file.take(limit).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -30,6 +30,13 @@ pub fn of_variables<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>)
     variables.into_iter().filter_map(of_variable).collect()
 }
 
+/// Whether etcd removes all other members when it starts with these flags.
+#[must_use]
+pub fn forces_new_cluster(flags: &Flags) -> bool {
+    let is_true = |value: &String| ["1", "t", "true"].contains(&&*value.to_lowercase());
+    flags.get("force-new-cluster").is_some_and(is_true)
+}
+
 /// The variable that says what a flag does: `initial-cluster` is `ETCD_INITIAL_CLUSTER`.
 #[must_use]
 pub fn variable(flag: &str) -> String {

@@ -1,12 +1,14 @@
 //! How the etcd of this host is kept from starting, stopped, told what it is to be, and started.
 
 mod command;
+mod exec_start;
 mod flags;
 mod manifest;
 mod static_pod;
 mod systemd;
 
-pub use flags::{Flags, of_variables, of_words, variable};
+pub use exec_start::is_etcd;
+pub use flags::{Flags, forces_new_cluster, of_variables, of_words, variable};
 pub use manifest::patch;
 pub use static_pod::{held_manifests, manifest_now};
 
@@ -30,7 +32,7 @@ pub enum Host {
     },
     /// A unit of systemd.
     Systemd {
-        /// Its name.
+        /// Its full name, with the suffix: see [`Host::systemd`].
         unit: String,
     },
     /// A static pod of the kubelet.
@@ -68,9 +70,29 @@ pub enum Fault {
     /// What is there is not as it should be.
     #[error("{0}")]
     Unfit(String),
+    /// etcd cannot be started with the settings that it needs. Nothing was changed.
+    #[error("{0}")]
+    Unsupported(String),
 }
 
 impl Host {
+    /// The unit that `systemctl` means by this name.
+    #[must_use]
+    pub fn systemd(unit: &str) -> Self {
+        Self::Systemd { unit: systemd::full_name(unit) }
+    }
+
+    /// Checks that a unit's etcd would use the settings of [`Self::start`]. An etcd without data needs them to join its cluster.
+    ///
+    /// # Errors
+    /// [`Fault::Unsupported`] if it would not.
+    pub fn ensure_takes_settings(&self) -> Result<(), Fault> {
+        match self {
+            Self::Systemd { unit } => systemd::ensure_takes_settings(unit),
+            Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+        }
+    }
+
     /// Keeps the etcd from being started, and stops it. It may take a while until it has ended.
     ///
     /// # Errors
@@ -131,12 +153,14 @@ impl Host {
         }
     }
 
-    /// Flags that its etcd has by its unit, as far as they can be read.
+    /// Flags that its etcd has by its unit, as far as they can be read. `None` without a unit, or with a configuration file.
     #[must_use]
-    pub fn flags(&self) -> Flags {
+    pub fn flags(&self) -> Option<Flags> {
         match self {
-            Self::Systemd { unit } => systemd::flags(unit),
-            Self::Command { .. } | Self::StaticPod { .. } => Flags::new(),
+            Self::Systemd { unit } => {
+                Some(systemd::flags(unit)).filter(|flags| !flags.contains_key("config-file"))
+            }
+            Self::Command { .. } | Self::StaticPod { .. } => None,
         }
     }
 

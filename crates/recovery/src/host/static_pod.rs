@@ -102,7 +102,7 @@ pub(super) fn difference(manifest: &Path, settings: &Settings) -> Result<Vec<Str
     let now = manifest_now(manifest);
     let text = std::fs::read_to_string(&now).map_err(at("reading", &now))?;
     let patched = patch(&text, settings)
-        .map_err(|why| Fault::Unfit(format!("{}: {why}", manifest.display())))?;
+        .map_err(|why| Fault::Unsupported(format!("{}: {why}", manifest.display())))?;
     Ok(super::manifest::difference(&text, &patched))
 }
 

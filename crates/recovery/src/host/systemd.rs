@@ -1,7 +1,10 @@
 //! Units of systemd. A drop-in keeps one from starting: `mask` does not where the unit's file is in `/etc`.
 
+use super::exec_start::{ExecStart, Launch};
 use super::manifest::difference as lines_of;
 use super::{Fault, Flags, Settings, WITHIN, at, command, of_variables, of_words, variable};
+use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,6 +16,30 @@ const HELD: &str = "90-rekindle-held.conf";
 const SETTINGS: &str = "80-rekindle.conf";
 /// What it was to be before; systemd reads no such file. An empty one says that nothing was said.
 const BEFORE: &str = "80-rekindle.conf.before";
+/// The suffixes of unit names (systemd.unit(5)).
+const UNIT_TYPES: [&str; 11] = [
+    "automount",
+    "device",
+    "mount",
+    "path",
+    "scope",
+    "service",
+    "slice",
+    "socket",
+    "swap",
+    "target",
+    "timer",
+];
+/// Size limit of a script that is read, in bytes.
+const SCRIPT_MAX: u64 = 1 << 20;
+
+/// `systemctl` accepts `etcd` for `etcd.service`, but systemd reads drop-ins only under the full name.
+pub(super) fn full_name(unit: &str) -> String {
+    match unit.rsplit_once('.') {
+        Some((_, suffix)) if UNIT_TYPES.contains(&suffix) => unit.to_owned(),
+        _ => format!("{unit}.service"),
+    }
+}
 
 pub(super) fn stop(unit: &str) -> Result<(), Fault> {
     keep_before(&drop_in(unit, SETTINGS), &drop_in(unit, BEFORE))?;
@@ -27,8 +54,10 @@ pub(super) fn stop(unit: &str) -> Result<(), Fault> {
 }
 
 pub(super) fn start(unit: &str, settings: &Settings) -> Result<(), Fault> {
-    if !settings.is_empty() {
-        write(&drop_in(unit, SETTINGS), &text_of(unit, settings)?)?;
+    if !settings.is_empty()
+        && let Some(argv) = editable_argv(unit)?
+    {
+        write(&drop_in(unit, SETTINGS), &settings_text(&argv, settings))?;
     }
     remove(&drop_in(unit, HELD))?;
     systemctl(&["daemon-reload"])?;
@@ -37,16 +66,67 @@ pub(super) fn start(unit: &str, settings: &Settings) -> Result<(), Fault> {
     systemctl(&["start", "--no-block", unit]).map(drop)
 }
 
-fn text_of(unit: &str, settings: &Settings) -> Result<String, Fault> {
-    settings_text(&show(unit, "ExecStart")?, settings)
-        .map_err(|why| Fault::Unfit(format!("what {unit} starts cannot be changed: {why}")))
+/// The unit's command line, and how it runs etcd.
+fn inspect(unit: &str) -> Result<(String, Launch), Fault> {
+    let command = match ExecStart::parse(&show(unit, "ExecStart")?) {
+        Ok(command) => command,
+        Err(why) => return Ok((String::new(), Launch::Foreign(why))),
+    };
+    let mut launch = command.launch(script);
+    if launch == Launch::Direct {
+        if flags(unit).contains_key("config-file") {
+            launch =
+                Launch::Indirect("etcd has a --config-file, and then ignores all flags".into());
+        } else if let Some(path) = overriding(&show(unit, "DropInPaths")?, read_or_empty) {
+            launch = Launch::Indirect(format!("{path} sets ExecStart and sorts after {SETTINGS}"));
+        }
+    }
+    Ok((command.argv, launch))
+}
+
+/// The command line to add settings to. `None` if etcd would not get them, which a member with data does not need.
+fn editable_argv(unit: &str) -> Result<Option<String>, Fault> {
+    match inspect(unit)? {
+        (argv, Launch::Direct) => Ok(Some(argv)),
+        (_, Launch::Indirect(_)) => Ok(None),
+        (_, Launch::Foreign(why)) => Err(unsupported(unit, &why)),
+    }
+}
+
+pub(super) fn ensure_takes_settings(unit: &str) -> Result<(), Fault> {
+    match inspect(unit)?.1 {
+        Launch::Direct => Ok(()),
+        Launch::Indirect(why) | Launch::Foreign(why) => Err(unsupported(unit, &why)),
+    }
+}
+
+fn unsupported(unit: &str, why: &str) -> Fault {
+    Fault::Unsupported(format!("cannot set etcd's flags in unit {unit}: {why}"))
+}
+
+/// The drop-in whose `ExecStart` would replace ours. systemd applies drop-ins in the order of their file names.
+fn overriding(paths: &str, read: impl Fn(&str) -> String) -> Option<&str> {
+    let is_later = |path: &&str| path.rsplit('/').next().is_some_and(|name| name > SETTINGS);
+    let sets_command =
+        |line: &str| line.split_once('=').is_some_and(|it| it.0.trim() == "ExecStart");
+    paths.split_whitespace().filter(is_later).find(|path| read(path).lines().any(sets_command))
+}
+
+/// The text of an executable that starts with `#!`.
+fn script(path: &str) -> Option<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path).ok()?.take(SCRIPT_MAX).read_to_end(&mut bytes).ok()?;
+    bytes.starts_with(b"#!").then(|| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn read_or_empty(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 pub(super) fn difference(unit: &str, settings: &Settings) -> Result<Vec<String>, Fault> {
-    let argv = argv(&show(unit, "ExecStart")?).unwrap_or_default();
-    let is_new = |line: &&str| line.starts_with("ExecStart=/");
-    let text = text_of(unit, settings)?;
-    Ok(lines_of(&format!("ExecStart={argv}"), text.lines().find(is_new).unwrap_or_default()))
+    let Some(argv) = editable_argv(unit)? else { return Ok(Vec::new()) };
+    let text = settings_text(&argv, settings);
+    Ok(lines_of(&format!("ExecStart={argv}"), text.lines().last().unwrap_or_default()))
 }
 
 pub(super) fn is_to_run(unit: &str) -> Result<bool, Fault> {
@@ -63,7 +143,7 @@ pub(super) fn is_stopped_by_hand(unit: &str) -> Result<bool, Fault> {
 pub(super) fn flags(unit: &str) -> Flags {
     let words = ["show", "--property=ExecStart,Environment,EnvironmentFiles", unit];
     let shown = systemctl(&words).unwrap_or_default();
-    flags_of(&shown, |path| std::fs::read_to_string(path).unwrap_or_default())
+    flags_of(&shown, read_or_empty)
 }
 
 /// Later ones win: files over the unit's own environment, the command line over both.
@@ -77,12 +157,21 @@ fn flags_of(shown: &str, read: impl Fn(&str) -> String) -> Flags {
         .filter_map(|file| Some(read(file.rsplit_once(" (")?.0) + "\n"))
         .collect();
     let variables = own.chain(files.lines()).filter_map(|line| line.trim().split_once('='));
-    let mut flags =
-        of_variables(variables.map(|(name, value)| (name, value.trim_matches(['"', '\'']))));
-    let argv = named("ExecStart").find_map(argv).unwrap_or_default();
-    flags.extend(of_words(argv.split_whitespace()));
-    // Only the shell of systemd knows what becomes of a variable in one.
-    flags.retain(|_, value| !value.contains('$'));
+    let variables: BTreeMap<_, _> =
+        variables.map(|(name, value)| (name, value.trim_matches(['"', '\'']))).collect();
+    // etcd ignores an empty variable.
+    let set = variables.iter().filter(|(_, value)| !value.is_empty());
+    let mut flags = of_variables(set.map(|(name, value)| (*name, *value)));
+    let command = named("ExecStart").find_map(|shown| ExecStart::parse(shown).ok());
+    let argv = command.map(|command| command.argv).unwrap_or_default();
+    // A word that is one variable, such as Debian's `$DAEMON_ARGS`, can hold flags.
+    let words = argv.split_whitespace().flat_map(|word| {
+        let name = word.strip_prefix('$').map(|name| name.trim_matches(['{', '}']));
+        name.and_then(|name| variables.get(name)).copied().unwrap_or(word).split_whitespace()
+    });
+    flags.extend(of_words(words));
+    // Any other variable stays unknown; a configuration file counts wherever it is.
+    flags.retain(|name, value| name == "config-file" || !value.contains('$'));
     flags
 }
 
@@ -153,30 +242,17 @@ fn remove(path: &Path) -> Result<(), Fault> {
     }
 }
 
-/// What it starts, as `systemctl show` has it.
-fn argv(shown: &str) -> Option<String> {
-    let (_, rest) = shown.split_once("argv[]=")?;
-    rest.split_once(" ; ").map(|(argv, _)| argv.to_owned())
-}
-
 /// What it starts, with these flags instead of those that it has. An etcd that finds one in its environment as well ends at
 /// once (etcd `pkg/flags/flag.go`).
-fn settings_text(shown: &str, settings: &Settings) -> Result<String, String> {
-    let argv = argv(shown).ok_or_else(|| format!("systemctl says of it: {}", shown.trim()))?;
-    if shown.matches("argv[]=").count() != 1 || argv.contains(['"', '\'', '\\']) {
-        return Err("it is more than a plain command".to_owned());
-    }
+fn settings_text(argv: &str, settings: &Settings) -> String {
     let mut words = argv.split_whitespace().peekable();
     let mut kept = Vec::new();
     while let Some(word) = words.next() {
         let flag = word.trim_start_matches('-');
         let (name, value) =
             flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
-        if word.starts_with('-') && name == "config-file" {
-            return Err("it has a --config-file, and etcd heeds no flags beside one".to_owned());
-        }
         if !word.starts_with('-') || !settings.contains_key(name) {
-            kept.push(word.to_owned());
+            kept.push(word.replace('%', "%%"));
         } else if value.is_none() {
             words.next_if(|next| !next.starts_with('-'));
         }
@@ -185,11 +261,11 @@ fn settings_text(shown: &str, settings: &Settings) -> Result<String, String> {
         settings.iter().map(|(flag, value)| format!("--{flag}={}", value.replace('%', "%%"))),
     );
     let unset: Vec<_> = settings.keys().map(|flag| variable(flag)).collect();
-    Ok(format!(
+    format!(
         "# What rekindle has told etcd to be.\n[Service]\nUnsetEnvironment={}\nExecStart=\nExecStart={}\n",
         unset.join(" "),
         kept.join(" ")
-    ))
+    )
 }
 
 fn drop_in(unit: &str, name: &str) -> PathBuf {
@@ -244,15 +320,49 @@ mod tests {
             ("initial-cluster", "m1=http://[fe80::1%eth0]:1".to_owned()),
             ("initial-cluster-state", "existing".to_owned()),
         ]);
-        let text = settings_text(SHOWN, &settings).unwrap();
+        let text = settings_text(&ExecStart::parse(SHOWN).unwrap().argv, &settings);
         let want = "[Service]\nUnsetEnvironment=ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE\nExecStart=\n\
                     ExecStart=/usr/bin/etcd --name m1 -v --initial-cluster=m1=http://[fe80::1%%eth0]:1 \
                     --initial-cluster-state=existing\n";
         assert_eq!(text.split_once('\n').unwrap().1, want);
-        for other in
-            ["", "argv[]=/bin/sh -c 'etcd' ; x", "argv[]=etcd --config-file=/etc/etcd.yaml ; x"]
-        {
-            assert!(settings_text(other, &settings).is_err(), "{other}");
+    }
+
+    #[test]
+    fn drop_ins_go_where_systemd_reads_them() {
+        for (unit, want) in [
+            ("etcd", "etcd.service"),
+            ("etcd.service", "etcd.service"),
+            ("etcd@main", "etcd@main.service"),
+            ("etcd-3.5", "etcd-3.5.service"),
+        ] {
+            let want = format!("{UNITS}/{want}.d/{SETTINGS}");
+            assert_eq!(drop_in(&full_name(unit), SETTINGS), Path::new(&want));
+        }
+    }
+
+    #[test]
+    fn a_later_drop_in_with_a_command_overrides_ours() {
+        let read = |path: &str| match path.ends_with("limits.conf") {
+            true => "[Service]\nExecStartPre=/bin/true\n".to_owned(),
+            false => "[Service]\nExecStart=\nExecStart=/usr/bin/etcd\n".to_owned(),
+        };
+        assert_eq!(overriding("/z/10-own.conf /z/80-rekindle.conf /z/limits.conf\n", read), None);
+        assert_eq!(overriding("/a/override.conf\n", read), Some("/a/override.conf"));
+    }
+
+    #[test]
+    fn a_configuration_file_is_found_wherever_it_is_named() {
+        for (arguments, environment) in [
+            ("--config-file /c", ""),
+            ("--config-file=${DIR}/c", ""),
+            ("--name m1", "ETCD_CONFIG_FILE=/c"),
+            ("$DAEMON_ARGS", "DAEMON_ARGS=\"--config-file /c\""),
+        ] {
+            let shown = format!(
+                "ExecStart={{ path=/etcd ; argv[]=/etcd {arguments} ; ignore_errors=no }}\nEnvironmentFiles=/e (ignore_errors=no)\n"
+            );
+            let flags = flags_of(&shown, |_| environment.to_owned());
+            assert!(flags.contains_key("config-file"), "{arguments} {environment}");
         }
     }
 

@@ -1,0 +1,389 @@
+//! What an etcd static pod manifest says: kubeadm's, and others of that shape.
+//!
+//! Flags come from `command` and `args`, else from `ETCD_*` in `env`. Paths are those inside the
+//! container and are mapped to the host's through the `hostPath` volumes.
+//!
+//! A command that changes data uses [`Manifest::setting`] and [`Manifest::directory`], which fail
+//! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
+
+mod pod;
+
+use crate::failure::{Code, Failure};
+use pod::{Etcd, Pod, has_reference};
+use rekindle_recovery::host::{Flags, Settings, manifest_now, patch, variable};
+use std::path::{Path, PathBuf};
+
+/// Where kubeadm puts it.
+pub(crate) const KUBEADM: &str = "/etc/kubernetes/manifests/etcd.yaml";
+/// No manifest is larger.
+const SIZE_MAX: u64 = 1 << 20;
+/// The remedy for an etcd that cannot be started with other flags.
+pub(crate) const USE_COMMANDS: &str = "give --start-command and --stop-command instead; the start command must pass \
+                                       $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE on to etcd";
+
+/// An etcd's flags, by name without dashes, and where its paths are on the host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Manifest {
+    pub path: PathBuf,
+    yaml: String,
+    etcd: Etcd,
+}
+
+impl Manifest {
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
+        let io = |error| {
+            Failure::io("reading manifest", path, &error)
+                .remedy("name the manifest: --from-manifest=FILE")
+        };
+        // While a cluster is brought back it does not lie where it runs.
+        let now = manifest_now(path);
+        let size = std::fs::metadata(&now).map_err(io)?.len();
+        if size > SIZE_MAX {
+            return Err(bad(path, "it is larger than any manifest"));
+        }
+        Self::parse(path, &std::fs::read_to_string(&now).map_err(io)?)
+    }
+
+    fn parse(path: &Path, yaml: &str) -> Result<Self, Failure> {
+        let pod: Pod = serde_saphyr::from_str(yaml)
+            .map_err(|error| bad(path, &format!("not a pod: {error}")))?;
+        if pod.kind != "Pod" {
+            return Err(bad(path, &format!("its kind is \"{}\", not Pod", pod.kind)));
+        }
+        let etcd = pod.etcd().map_err(|why| bad(path, why))?;
+        Ok(Self { path: path.to_owned(), yaml: yaml.to_owned(), etcd })
+    }
+
+    /// The image that it is started from, such as `registry.k8s.io/etcd:3.6.5-0`.
+    pub(crate) fn image(&self) -> Option<&str> {
+        self.etcd.image.as_deref()
+    }
+
+    /// The value of one of etcd's flags, such as `name`, as far as the manifest shows it.
+    pub(crate) fn flag(&self, name: &str) -> Option<&str> {
+        self.etcd.flags.get(name).map(String::as_str)
+    }
+
+    /// The path that a flag names: on the host if it can be mapped, else as in the container.
+    pub(crate) fn path_flag(&self, name: &str) -> Option<PathBuf> {
+        let inside = Path::new(self.flag(name)?);
+        Some(self.etcd.on_host(inside).unwrap_or_else(|_| inside.to_owned()))
+    }
+
+    /// The value that etcd will use; `None` if it will use its default. Refuses if the manifest does not determine that.
+    pub(crate) fn setting(&self, name: &str) -> Result<Option<&str>, Failure> {
+        let why = match (&self.etcd.opaque, self.flag(name), self.etcd.incomplete) {
+            (Some(why), ..) => why.clone(),
+            (None, Some(value), _) if has_reference(value) => {
+                format!("\"{value}\" depends on a variable that only the running pod has")
+            }
+            (None, None, Some(why)) => why.to_owned(),
+            (None, value, _) => return Ok(value.filter(|value| !value.is_empty())),
+        };
+        Err(self.unresolved(name, &why))
+    }
+
+    /// [`Self::setting`] for a directory, as it is on the host.
+    pub(crate) fn directory(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+        let on_host = self.setting(name)?.map(|inside| self.etcd.on_host(Path::new(inside)));
+        on_host.transpose().map_err(|why| self.unresolved(name, &why))
+    }
+
+    /// The refusal for a setting that the command line has to supply.
+    pub(crate) fn unresolved(&self, name: &str, why: &str) -> Failure {
+        let path = self.path.display();
+        let remedy = match self.etcd.opaque.is_some() {
+            true => "give --name, --data-dir and --initial-advertise-peer-urls as etcd has them, and --wal-dir if it has one".to_owned(),
+            false => format!("give --{name}"),
+        };
+        Failure::refused(format!("cannot determine --{name} from manifest {path}: {why}"))
+            .remedy(remedy)
+    }
+
+    /// The flags whose values are known, with directories as they are on the host.
+    pub(crate) fn flags_on_host(&self) -> Flags {
+        let known = |(name, value): (&String, &String)| {
+            let value = match &**name {
+                "data-dir" | "wal-dir" => {
+                    self.etcd.on_host(Path::new(value)).ok()?.display().to_string()
+                }
+                _ => value.clone(),
+            };
+            (!has_reference(&value)).then(|| (name.clone(), value))
+        };
+        self.etcd.flags.iter().filter_map(known).collect()
+    }
+
+    /// Refuses if flags that are added to the manifest may not reach etcd.
+    pub(crate) fn ensure_takes_flags(&self) -> Result<(), Failure> {
+        self.etcd.opaque.as_deref().map_or(Ok(()), |why| Err(self.cannot_patch(why)))
+    }
+
+    /// Refuses unless etcd starts with `settings` once they are patched into the manifest.
+    pub(crate) fn ensure_patch_applies(&self, settings: &Settings) -> Result<(), Failure> {
+        if self.etcd.opaque.is_some() {
+            return Ok(());
+        }
+        let patched = patch(&self.yaml, settings).map_err(|why| self.cannot_patch(&why))?;
+        let patched = Self::parse(&self.path, &patched);
+        for (name, value) in settings {
+            if self.etcd.from_env.contains_key(*name) {
+                let why =
+                    format!("it sets {}, and etcd rejects that beside --{name}", variable(name));
+                return Err(self.cannot_patch(&why));
+            }
+            if !patched.as_ref().is_ok_and(|patched| patched.setting(name) == Ok(Some(value))) {
+                return Err(
+                    self.cannot_patch(&format!("--{name} would not reach etcd's container"))
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn cannot_patch(&self, why: &str) -> Failure {
+        let what = format!("cannot set etcd's flags in manifest {}: {why}", self.path.display());
+        Failure::refused(what).remedy(USE_COMMANDS)
+    }
+}
+
+fn bad(path: &Path, what: &str) -> Failure {
+    Failure::new(Code::BadData, format!("manifest {}: {what}", path.display()))
+        .remedy("give the flags themselves instead of --from-manifest")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(yaml: &str) -> Result<Manifest, Failure> {
+        Manifest::parse(Path::new("etcd.yaml"), yaml)
+    }
+
+    const KUBEADM_YAML: &str = "
+apiVersion: v1
+kind: Pod
+metadata:
+  name: etcd
+  namespace: kube-system
+spec:
+  containers:
+  - command:
+    - etcd
+    - --name=cp-1
+    - --data-dir=/var/lib/etcd
+    - --initial-cluster=cp-1=https://10.0.0.1:2380
+    - --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.1:2379
+    - --cert-file=/etc/kubernetes/pki/etcd/server.crt
+    - --client-cert-auth=true
+    - --snapshot-count
+    - '10000'
+    - --quiet
+    image: registry.k8s.io/etcd:3.6.5-0
+    name: etcd
+    volumeMounts:
+    - mountPath: /var/lib/etcd
+      name: etcd-data
+    - mountPath: /etc/kubernetes/pki/etcd
+      name: etcd-certs
+  hostNetwork: true
+  volumes:
+  - hostPath: {path: /etc/kubernetes/pki/etcd, type: DirectoryOrCreate}
+    name: etcd-certs
+  - hostPath: {path: /data/etcd, type: DirectoryOrCreate}
+    name: etcd-data
+";
+
+    #[test]
+    fn flags_and_paths_of_a_kubeadm_manifest() {
+        let manifest = parse(KUBEADM_YAML).unwrap();
+        assert_eq!(manifest.flag("name"), Some("cp-1"));
+        assert_eq!(manifest.flag("initial-cluster"), Some("cp-1=https://10.0.0.1:2380"));
+        assert_eq!(manifest.flag("snapshot-count"), Some("10000"));
+        assert_eq!(manifest.flag("quiet"), Some("true"));
+        assert_eq!(manifest.flag("wal-dir"), None);
+        let path = |flag| manifest.path_flag(flag).unwrap();
+        assert_eq!(path("data-dir"), Path::new("/data/etcd"));
+        assert_eq!(path("cert-file"), Path::new("/etc/kubernetes/pki/etcd/server.crt"));
+    }
+
+    #[test]
+    fn flags_from_the_environment_give_way_to_the_command_line() {
+        let yaml = "
+kind: Pod
+spec:
+  containers:
+  - name: main
+    command: [/usr/local/bin/etcd]
+    args: [--name, a]
+    env:
+    - {name: ETCD_NAME, value: b}
+    - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: 'http://h:1'}
+    - {name: HOME, value: /root}
+    - {name: ETCD_DATA_DIR}
+";
+        let manifest = parse(yaml).unwrap();
+        assert_eq!(manifest.flag("name"), Some("a"));
+        assert_eq!(manifest.flag("initial-advertise-peer-urls"), Some("http://h:1"));
+        assert_eq!(manifest.flag("data-dir"), None);
+    }
+
+    fn pod(container: &str) -> Manifest {
+        let volumes = "[{name: host, hostPath: {path: /host}}, {name: empty, emptyDir: {}}]";
+        let containers =
+            format!("[{{name: proxy, command: [etcd, grpc-proxy]}}, {{name: etcd, {container}}}]");
+        parse(&format!("kind: Pod\nspec: {{containers: {containers}, volumes: {volumes}}}"))
+            .unwrap()
+    }
+
+    #[test]
+    fn a_setting_is_resolved_exactly_or_refused() {
+        let from_field = "valueFrom: {fieldRef: {fieldPath: spec.nodeName}}";
+        for (container, want) in [
+            (
+                "command: [etcd, '--name=$(B)'], env: [{name: A, value: a}, {name: B, value: '$(A)-b'}]",
+                Ok(Some("a-b")),
+            ),
+            ("command: [etcd, '--name=a$$b$c']", Ok(Some("a$b$c"))),
+            ("command: [etcd, --name=a, --name=b]", Ok(Some("b"))),
+            ("command: [etcd], env: [{name: ETCD_NAME, value: ''}]", Ok(None)),
+            ("args: [--name=a]", Ok(Some("a"))),
+            ("args: [--data-dir=/d]", Err(())),
+            (
+                "command: [etcd, '--name=$(B)'], env: [{name: B, value: '$(A)'}, {name: A, value: a}]",
+                Err(()),
+            ),
+            (&format!("command: [etcd, '--name=$(N)'], env: [{{name: N, {from_field}}}]"), Err(())),
+            (&format!("command: [etcd], env: [{{name: ETCD_NAME, {from_field}}}]"), Err(())),
+            ("command: [etcd], envFrom: [{configMapRef: {name: c}}]", Err(())),
+            (
+                "command: [sh, -c, 'exec etcd --name=a'], env: [{name: ETCD_NAME, value: b}]",
+                Err(()),
+            ),
+            ("command: [etcd, '--name a']", Err(())),
+            ("command: [etcd, --name=a, --config-file, /c]", Err(())),
+            ("command: [etcd, --name=a], env: [{name: ETCD_CONFIG_FILE, value: /c}]", Err(())),
+        ] {
+            assert_eq!(pod(container).setting("name").map_err(drop), want, "{container}");
+        }
+    }
+
+    #[test]
+    fn a_directory_is_mapped_to_the_host_exactly_or_refused() {
+        for (data_dir, mounts, want) in [
+            ("/d/etcd", "{name: host, mountPath: /d}", Some("/host/etcd")),
+            ("/d", "{name: host, mountPath: /d, subPath: main}", Some("/host/main")),
+            ("/d", "{name: host, mountPath: /d, subPathExpr: '$(A)'}", Some("/host/a")),
+            ("etcd", "{name: host, mountPath: /work}", Some("/host/etcd")),
+            ("/d", "{name: host, mountPath: /d, subPathExpr: '$(POD)'}", None),
+            ("/d/e", "{name: host, mountPath: /d}, {name: empty, mountPath: /d/e}", None),
+            ("/d", "{name: host, mountPath: /d}, {name: empty, mountPath: /d/member/wal}", None),
+            ("/d/../e", "{name: host, mountPath: /d}", None),
+            ("/d", "{name: host, mountPath: /pki}", None),
+        ] {
+            let manifest = pod(&format!(
+                "command: [etcd, --data-dir={data_dir}], workingDir: /work, env: [{{name: A, value: a}}], \
+                 volumeMounts: [{mounts}]"
+            ));
+            let want = want.map(|path| Some(PathBuf::from(path)));
+            assert_eq!(manifest.directory("data-dir").ok(), want, "{data_dir} {mounts}");
+        }
+        assert!(pod("command: [etcd, --data-dir=relative]").directory("data-dir").is_err());
+    }
+
+    #[test]
+    fn a_patch_that_would_not_reach_etcd_is_refused() {
+        let settings = Settings::from([("initial-cluster-state", "existing".to_owned())]);
+        let applies = |yaml: &str| parse(yaml).unwrap().ensure_patch_applies(&settings).is_ok();
+        assert!(applies(KUBEADM_YAML));
+        let sidecar =
+            "  - name: sidecar\n    command:\n    - backup\n    - --quiet=true\n  hostNetwork";
+        assert!(!applies(&KUBEADM_YAML.replace("  hostNetwork", sidecar)));
+        let env = "    env: [{name: ETCD_INITIAL_CLUSTER_STATE, value: new}]\n    image:";
+        assert!(!applies(&KUBEADM_YAML.replace("    image:", env)));
+    }
+
+    #[test]
+    fn what_is_no_etcd_pod_is_refused() {
+        let says = |yaml: &str| parse(yaml).unwrap_err().what;
+        assert!(says("").starts_with("manifest etcd.yaml: not a pod: "));
+        assert!(says("a: [").starts_with("manifest etcd.yaml: not a pod: "));
+        assert_eq!(
+            says("kind: Service\nspec: {containers: []}"),
+            "manifest etcd.yaml: its kind is \"Service\", not Pod"
+        );
+        assert_eq!(
+            says(
+                "kind: Pod\nspec: {containers: [{name: kube-scheduler, command: [kube-scheduler]}]}"
+            ),
+            "manifest etcd.yaml: no container of it runs etcd"
+        );
+    }
+
+    /// Of a seed, numbers that look like chance (splitmix64).
+    struct Numbers(u64);
+
+    impl Numbers {
+        fn below(&mut self, limit: usize) -> usize {
+            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+            let mut z = self.0;
+            z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            ((z ^ (z >> 31)) % limit as u64) as usize
+        }
+
+        /// The text with some of it changed, cut out, doubled or put elsewhere.
+        fn mutated(&mut self, text: &str) -> String {
+            const SIGNS: [&str; 16] = [
+                "&a ", "*a", "<<: *a", "- ", ": ", "? ", "{", "}", "[", "]", "|", "!!", "'",
+                "---\n", "\t", "\0",
+            ];
+            let mut bytes = text.as_bytes().to_vec();
+            for _ in 0..=self.below(4) {
+                let start = self.below(bytes.len());
+                let end = (start + self.below(40)).min(bytes.len());
+                let at = self.below(bytes.len());
+                let piece = bytes[start..end].to_vec();
+                match self.below(4) {
+                    0 => bytes[start] = self.below(256) as u8,
+                    1 if piece.len() < bytes.len() => drop(bytes.drain(start..end)),
+                    2 => drop(bytes.splice(at..at, piece)),
+                    _ => drop(bytes.splice(at..at, SIGNS[self.below(SIGNS.len())].bytes())),
+                }
+            }
+            String::from_utf8_lossy(&bytes).into_owned()
+        }
+    }
+
+    /// The binary's own decoder of foreign text, which no fuzz target reaches.
+    #[test]
+    fn no_manifest_makes_it_panic() {
+        let mut accepted = 0;
+        for seed in 0..10_000 {
+            let yaml = Numbers(seed).mutated(KUBEADM_YAML);
+            match parse(&yaml) {
+                Ok(manifest) => {
+                    accepted += 1;
+                    for name in manifest.etcd.flags.keys() {
+                        assert!(manifest.path_flag(name).is_some(), "{name} of\n{yaml}");
+                    }
+                }
+                Err(failure) => assert!(failure.what.starts_with("manifest etcd.yaml: "), "{yaml}"),
+            }
+        }
+        // Else the mutations were too wild to reach what lies behind the parser.
+        assert!(accepted > 1000, "{accepted}");
+    }
+
+    #[test]
+    fn aliases_of_aliases_are_no_way_to_fill_the_memory() {
+        let mut yaml = "kind: Pod\na0: &a0 [etcd]\n".to_owned();
+        for n in 1..12 {
+            let aliases = vec![format!("*a{}", n - 1); 20].join(",");
+            yaml += &format!("a{n}: &a{n} [{aliases}]\n");
+        }
+        yaml += "spec: {containers: [{name: etcd, command: *a11}]}\n";
+        let failure = parse(&yaml).unwrap_err();
+        assert!(failure.what.starts_with("manifest etcd.yaml: not a pod: "), "{}", failure.what);
+    }
+}

@@ -1,0 +1,252 @@
+//! The fields of a pod that decide how its etcd starts, and what the kubelet makes of them.
+
+use rekindle_recovery::host::{Flags, is_etcd, of_variables, of_words};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Pod {
+    #[serde(default)]
+    pub kind: String,
+    spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSpec {
+    containers: Vec<Container>,
+    #[serde(default)]
+    volumes: Vec<Volume>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Container {
+    #[serde(default)]
+    name: String,
+    image: Option<String>,
+    #[serde(default)]
+    command: Vec<String>,
+    #[serde(default)]
+    args: Vec<String>,
+    working_dir: Option<PathBuf>,
+    #[serde(default)]
+    env: Vec<EnvVar>,
+    #[serde(default)]
+    env_from: Vec<IgnoredAny>,
+    #[serde(default)]
+    volume_mounts: Vec<VolumeMount>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EnvVar {
+    name: String,
+    value: Option<String>,
+    value_from: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeMount {
+    name: String,
+    mount_path: PathBuf,
+    sub_path: Option<String>,
+    sub_path_expr: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Volume {
+    name: String,
+    host_path: Option<HostPath>,
+}
+
+#[derive(Deserialize)]
+struct HostPath {
+    path: PathBuf,
+}
+
+/// The etcd container, as the kubelet would start it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Etcd {
+    pub image: Option<String>,
+    /// Flags of the command line and of the environment. A value that only the running pod knows remains as `$(NAME)`.
+    pub flags: Flags,
+    /// The flags that the environment sets.
+    pub from_env: Flags,
+    /// Why the command line and the environment do not determine etcd's settings, if they do not.
+    pub opaque: Option<String>,
+    /// Why a flag that is absent may still be set, if it may.
+    pub incomplete: Option<&'static str>,
+    working_dir: Option<PathBuf>,
+    /// The path in the container, and on the host if it is known. The longest is first.
+    mounts: Vec<(PathBuf, Option<PathBuf>)>,
+}
+
+impl Pod {
+    /// The error is the reason why the pod has no single etcd container.
+    pub(super) fn etcd(&self) -> Result<Etcd, &'static str> {
+        let container = self.etcd_container()?;
+        let variables = container.variables();
+        let words: Vec<_> = container.words().map(|word| expand(word, &variables)).collect();
+        // etcd ignores an empty variable.
+        let set = variables.iter().filter(|(_, value)| !value.is_empty());
+        let from_env = of_variables(set.map(|(name, value)| (*name, value.as_str())));
+        let mut flags = from_env.clone();
+        flags.extend(of_words(words.iter().map(String::as_str)));
+        let mut opaque = container.indirection(&words);
+        if let Some(file) = flags.get("config-file").filter(|file| !file.is_empty()) {
+            opaque = Some(format!("etcd reads all its settings from --config-file {file}"));
+            flags.clear();
+        }
+        let incomplete = if !container.env_from.is_empty() {
+            Some("envFrom can set it")
+        } else if container.command.is_empty() && !container.runs_etcd() {
+            Some("the image's entrypoint can set it")
+        } else {
+            None
+        };
+        let mount =
+            |mount: &VolumeMount| (mount.mount_path.clone(), self.source(mount, &variables));
+        let mut mounts: Vec<_> = container.volume_mounts.iter().map(mount).collect();
+        mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
+        let (image, working_dir) = (container.image.clone(), container.working_dir.clone());
+        Ok(Etcd { image, flags, from_env, opaque, incomplete, working_dir, mounts })
+    }
+
+    fn etcd_container(&self) -> Result<&Container, &'static str> {
+        let all = || self.spec.containers.iter();
+        let named = all().find(|container| container.name == "etcd");
+        let mut running = all().filter(|container| container.runs_etcd());
+        match (named, running.next(), running.next()) {
+            (Some(container), ..) | (None, Some(container), None) => Ok(container),
+            (None, Some(_), Some(_)) => Err("several containers run etcd, and none is named etcd"),
+            (None, None, _) => Err("no container of it runs etcd"),
+        }
+    }
+
+    /// The host's directory that is mounted; `None` for any volume but a `hostPath`.
+    fn source(&self, mount: &VolumeMount, variables: &Variables<'_>) -> Option<PathBuf> {
+        let volume = self.spec.volumes.iter().find(|volume| volume.name == mount.name)?;
+        let expanded = mount.sub_path_expr.as_deref().map(|text| expand(text, variables));
+        let below = expanded.or_else(|| mount.sub_path.clone()).unwrap_or_default();
+        let root = &volume.host_path.as_ref()?.path;
+        (root.is_absolute() && !has_reference(&below)).then(|| join(root, Path::new(&below)))
+    }
+}
+
+type Variables<'a> = BTreeMap<&'a str, String>;
+
+impl Container {
+    fn words(&self) -> impl Iterator<Item = &str> {
+        self.command.iter().chain(&self.args).map(String::as_str)
+    }
+
+    fn runs_etcd(&self) -> bool {
+        let mut words = self.words();
+        words.next().is_some_and(is_etcd)
+            && words.next().is_none_or(|word| word.starts_with(['-', '$']))
+    }
+
+    /// Each value can refer to the variables before it.
+    fn variables(&self) -> Variables<'_> {
+        let mut variables = Variables::new();
+        for EnvVar { name, value, value_from } in &self.env {
+            let value = match (value.as_deref().unwrap_or_default(), value_from) {
+                ("", Some(_)) => format!("$({name})"),
+                (value, _) => expand(value, &variables),
+            };
+            variables.insert(name, value);
+        }
+        variables
+    }
+
+    /// Why the expanded `words` are not simply etcd and its flags.
+    fn indirection(&self, words: &[String]) -> Option<String> {
+        let arguments = match words.split_first() {
+            Some((program, arguments)) if is_etcd(program) => arguments,
+            Some((program, _)) if !self.command.is_empty() || !program.starts_with('-') => {
+                return Some(format!("the container runs {program}, not etcd itself"));
+            }
+            _ => words,
+        };
+        let mut expects_value = false;
+        let is_no_flag = arguments.iter().any(|word| {
+            let name = word.split('=').next().unwrap_or_default().trim_start_matches('-');
+            let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+            let is_flag = word.starts_with('-') && !name.is_empty() && name.chars().all(is_name);
+            let is_expected = is_flag || expects_value;
+            expects_value = is_flag && !word.contains('=');
+            !is_expected
+        });
+        is_no_flag.then(|| "the command line has an argument that is not a single flag".to_owned())
+    }
+}
+
+impl Etcd {
+    /// Where a path of the container is on the host. The error is the reason why that is not known.
+    pub(super) fn on_host(&self, path: &Path) -> Result<PathBuf, String> {
+        let shown = path.display();
+        let inside = match &self.working_dir {
+            _ if path.is_absolute() => path.to_owned(),
+            Some(directory) => directory.join(path),
+            None => return Err(format!("{shown} is relative to the image's working directory")),
+        };
+        if inside.components().any(|component| component == Component::ParentDir) {
+            return Err(format!("{shown} contains \"..\""));
+        }
+        if self.mounts.iter().any(|(mount, _)| mount.starts_with(inside.join("member"))) {
+            return Err(format!("another volume is mounted inside {shown}"));
+        }
+        let mounted = self.mounts.iter().find_map(|(mount, host)| {
+            let below = inside.strip_prefix(mount).ok()?;
+            Some(host.as_ref().map(|host| join(host, below)))
+        });
+        match mounted {
+            Some(Some(host)) => Ok(host),
+            // A manifest without any mount only lists flags, and its paths are the host's.
+            None if self.mounts.is_empty() => Ok(inside),
+            Some(None) | None => {
+                Err(format!("{shown} is not on a hostPath volume with a fixed path"))
+            }
+        }
+    }
+}
+
+/// Joins without adding a trailing slash.
+fn join(root: &Path, below: &Path) -> PathBuf {
+    if below.as_os_str().is_empty() { root.to_owned() } else { root.join(below) }
+}
+
+/// Whether a value still has a `$(NAME)` after the expansion.
+pub(super) fn has_reference(value: &str) -> bool {
+    value.contains("$(")
+}
+
+/// Size limit of an expanded value, in bytes: Linux accepts no longer argument. Later references remain unexpanded.
+const VALUE_MAX: usize = 128 << 10;
+
+/// Expands `$(NAME)` as the kubelet does: `$$` is `$`, and an undefined reference remains.
+fn expand(text: &str, variables: &Variables<'_>) -> String {
+    let (mut expanded, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once('$') {
+        expanded += before;
+        let reference = after.strip_prefix('(').and_then(|after| after.split_once(')'));
+        let value = reference.and_then(|(name, after)| Some((variables.get(name)?, after)));
+        rest = match value.filter(|(value, _)| expanded.len() + value.len() <= VALUE_MAX) {
+            Some((value, after)) => {
+                expanded += value;
+                after
+            }
+            None => {
+                expanded.push('$');
+                after.strip_prefix('$').unwrap_or(after)
+            }
+        };
+    }
+    expanded + rest
+}

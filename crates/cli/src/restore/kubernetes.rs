@@ -1,0 +1,29 @@
+//! Whether a source holds the keyspace of a Kubernetes cluster, whose revision a restore must bump.
+
+use crate::failure::Failure;
+use crate::source::{Kind, Source};
+use rekindle_etcd::restore::Records;
+use rekindle_etcd::{Backend, read_record, schema};
+
+/// Number of records that are sampled from an archive. An API server writes its bootstrap objects first.
+const SAMPLED_RECORDS: usize = 1000;
+
+pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
+    match &source.kind {
+        // Earlier releases marked a base backup only by its keys, and so missed another `--etcd-prefix`.
+        Kind::Base(base) => Ok(base.base.kubernetes || starts_with_it(source)),
+        _ => backend.holds_kubernetes().map_err(|error| Failure::from(error).at(&source.path)),
+    }
+}
+
+/// Records that cannot be read are reported by the restore itself.
+fn starts_with_it(source: &Source) -> bool {
+    let Ok(Some(mut records)) = source.records() else { return false };
+    for _ in 0..SAMPLED_RECORDS {
+        let Ok(Some(pair)) = Records::next_record(&mut records) else { break };
+        if read_record(pair).is_ok_and(|(_, kv)| schema::is_kubernetes_record(&kv)) {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,97 @@
+//! Checks for a cluster that is restored host by host: every host must arrive at the same members and the same restore point.
+
+use super::request::{Directories, Wanted};
+use crate::archive::Point;
+use crate::args::RestoreArgs;
+use crate::failure::Failure;
+use crate::member::VotersAt;
+use crate::recover::quoted;
+use crate::source::{Kind, Source};
+use rekindle_archive::format::header::Moment;
+use rekindle_etcd::{InitialCluster, Member};
+
+/// Starts the name that stands for a member whose real name a backup lacks (etcd 3.5.1 to 3.5.19). etcd uses its own `--name` from
+/// its first start on.
+const PLACEHOLDER: &str = "unnamed-";
+
+pub(super) fn is_placeholder(name: &str) -> bool {
+    name.starts_with(PLACEHOLDER)
+}
+
+fn name_or_placeholder(id: u64, name: &str) -> String {
+    if name.is_empty() { format!("{PLACEHOLDER}{id:x}") } else { name.to_owned() }
+}
+
+/// Refuses a restore that the other hosts would not repeat identically.
+pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<(), Failure> {
+    if args.from_manifest.is_some() && args.initial_cluster.is_none() {
+        ensure_lists_all_members(source, &wanted.initial_cluster)?;
+    }
+    let is_one_of_several = matches!(wanted.directories, Directories::One { .. })
+        && wanted.initial_cluster.iter().count() > 1;
+    match (&source.kind, relative_time(args)) {
+        (Kind::Base(base), Some(age)) if is_one_of_several => {
+            let revision = base.revision();
+            let what = format!(
+                "the relative time {age} means another restore point on each host, so the members would not form one cluster; \
+                 here and now it is revision {revision}"
+            );
+            let mut remedy = format!("on every host, replace it with --to-revision {revision}");
+            if !source.is_temporary() {
+                remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
+            }
+            Err(Failure::refused(what).remedy(remedy))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// kubeadm lists only the members that existed when the node joined, and only the node itself after an upgrade.
+fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
+    let evidence = VotersAt::of_source(source)?;
+    let voters = evidence.iter().flat_map(|at| at.voters.sets()).max_by_key(|set| set.len());
+    let count = listed.iter().count();
+    let Some(voters) = voters.filter(|voters| voters.len() > count) else { return Ok(()) };
+    let mut members = Vec::new();
+    for voter in voters {
+        let name = name_or_placeholder(voter.id, &voter.name);
+        members.extend(voter.peer_urls.iter().map(|url| format!("{name}={url}")));
+    }
+    members.sort();
+    let mut failure = Failure::refused(format!(
+        "the manifest lists {count} of the {} voting members that the backup has, so each host would restore a cluster of its own",
+        voters.len()
+    ));
+    if voters.iter().any(|voter| voter.peer_urls.is_empty()) {
+        failure = failure
+            .and("the backup does not have the peer URL of every member: add the missing ones");
+    }
+    Err(failure.remedy(format!(
+        "run this command on every host with --initial-cluster={} (to restore a smaller cluster on purpose, give only its members)",
+        quoted(&members.join(","))
+    )))
+}
+
+/// The text of the restore point, if its meaning depends on when the command runs.
+fn relative_time(args: &RestoreArgs) -> Option<&str> {
+    let source = args.source.as_deref().filter(|path| !path.exists());
+    let suffix = source.and_then(|path| path.to_str()?.rsplit_once('@')).map(|(_, point)| point);
+    let is_relative = |text: &&str| Point::parse(text, Moment(0)) != Point::parse(text, Moment(1));
+    args.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
+}
+
+/// The members as they go into the default token. A member whose name the backup lacks gets its placeholder, so that hosts agree on
+/// the cluster ID whether they were given the placeholder or the real name.
+pub(super) fn for_token(cluster: &InitialCluster, of_backup: &[Member]) -> InitialCluster {
+    let mut parts = Vec::new();
+    for (name, urls) in cluster.iter() {
+        let is_it = |old: &&Member| {
+            (old.name.is_empty() || is_placeholder(&old.name))
+                && urls.iter().any(|url| old.peer_urls.iter().any(|old| old == url.as_str()))
+        };
+        let old = of_backup.iter().find(is_it);
+        let name = old.map_or(name.to_owned(), |old| name_or_placeholder(old.id.0, &old.name));
+        parts.extend(urls.iter().map(|url| format!("{name}={url}")));
+    }
+    InitialCluster::parse(&parts.join(",")).unwrap_or_else(|_| cluster.clone())
+}
