@@ -26,6 +26,7 @@ pub mod lines;
 pub mod metrics;
 pub mod notify;
 pub mod overview;
+pub mod panics;
 pub mod points;
 mod priority;
 pub mod probe;

@@ -1,47 +1,37 @@
 //! Telling people: alarms by webhooks, and a sign of life while there is none.
 
+mod outbox;
+
 use crate::alarms::{Alarm, Key, Severity};
 use crate::config::{Config, Heartbeat, Webhook, WebhookFormat};
 use crate::guard::{Level, Log, LogLine};
+use crate::panics;
 use jiff::{SignedDuration, Timestamp};
+use outbox::{Notification, Outbox, Problem};
 use reqwest::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 /// Messages that may wait for one who is told; what does not fit is told later.
 const WAITING: usize = 1000;
 /// How long somebody who is told has for an answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
-/// How often it is tried, and how long is waited at first.
-const TRIES: u32 = 5;
-const RETRY_MIN: Duration = Duration::from_secs(1);
-/// How long is waited before that is done once more: whoever is away for long is told when he is back.
-const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// Somebody who is told: a thread of its own sends, so that one who is away delays no other.
 struct Listener<T> {
     whom: T,
     messages: SyncSender<Message>,
-    /// Nobody wants him told any more.
-    gone: Arc<AtomicBool>,
-}
-
-impl<T> Drop for Listener<T> {
-    fn drop(&mut self) {
-        self.gone.store(true, Ordering::Relaxed);
-    }
 }
 
 /// What is to be sent.
 enum Message {
-    /// Of an alarm: what it is called, and what is said of it.
-    Alarm(&'static str, Value),
+    /// An alert is firing or resolved.
+    Alarm(Notification),
     /// That all is well.
     Alive,
 }
@@ -113,8 +103,9 @@ impl Notifier {
         for (Listener { whom, messages, .. }, told) in &mut self.webhooks {
             transitions(told, found, self.repeat, now, |alarm, is_over| {
                 let ends = if is_over { now } else { until };
-                let said = body(whom.format, alarm, is_over, ends);
-                messages.try_send(Message::Alarm(alarm.name, said)).is_ok()
+                let body = body(whom.format, alarm, is_over, ends);
+                let notification = Notification { alert: alarm.key(), is_resolved: is_over, body };
+                messages.try_send(Message::Alarm(notification)).is_ok()
             });
         }
         if let Some(Listener { whom, messages, .. }) = &self.heartbeat
@@ -196,77 +187,84 @@ fn listener<T: Clone + Send + 'static>(
 ) -> io::Result<Listener<T>> {
     let (messages, waiting) = sync_channel(waiting);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (to, gone) = (whom.clone(), Arc::new(AtomicBool::new(false)));
-    let is_gone = Arc::clone(&gone);
+    let to = whom.clone();
     std::thread::Builder::new().name("tells".to_owned()).spawn(move || {
-        let request =
-            |client: &Client, message: &Message, env: Env<'_>| request(client, &to, message, env);
-        let is_gone = || is_gone.load(Ordering::Relaxed);
-        send_all(&runtime, (&waiting, &is_gone), &log, &request);
+        let mut http = Http { runtime, client: None };
+        let env = |name: &str| std::env::var(name).ok();
+        send_all(&waiting, &log, |message| {
+            let attempt = || http.send(|client| request(client, &to, message, &env));
+            panics::catch(attempt).map_err(|panicked| panicked.to_string())?
+        });
     })?;
-    Ok(Listener { whom, messages, gone })
+    Ok(Listener { whom, messages })
 }
 
+/// The HTTP client of one sender thread.
+struct Http {
+    runtime: Runtime,
+    /// Created on first use, and again after a failure to create it, such as missing CA certificates.
+    client: Option<Client>,
+}
+
+impl Http {
+    fn send(&mut self, request: impl FnOnce(&Client) -> Request) -> Result<(), String> {
+        let client = match &self.client {
+            Some(client) => client,
+            None => {
+                let client = Client::builder().timeout(ANSWERS_WITHIN).build().map_err(told)?;
+                self.client.insert(client)
+            }
+        };
+        self.runtime.block_on(send(request(client)?))
+    }
+}
+
+/// Delivers messages until their sender is dropped. Alerts are retried; a heartbeat is not, because the next one replaces it.
 fn send_all(
-    runtime: &Runtime,
-    (waiting, is_gone): (&Receiver<Message>, &dyn Fn() -> bool),
+    messages: &Receiver<Message>,
     log: &Log,
-    request: &dyn Fn(&Client, &Message, Env<'_>) -> Request,
+    mut send: impl FnMut(&Message) -> Result<(), String>,
 ) {
-    let say = |text: String| {
+    let warn = |text: String| {
         (*log)(LogLine { level: Level::Warning, cluster: None, job: None, text });
     };
-    let client = match Client::builder().timeout(ANSWERS_WITHIN).build() {
-        Ok(client) => client,
-        Err(error) => return say(format!("nobody can be told by HTTP: {error}")),
-    };
-    let env = |name: &str| std::env::var(name).ok();
-    for message in waiting {
-        let try_once = || {
-            request(&client, &message, &env).and_then(|request| match message {
-                Message::Alarm(..) => runtime.block_on(send_again(request)),
-                Message::Alive => runtime.block_on(send(request)),
-            })
+    let mut outbox = Outbox::default();
+    loop {
+        // A waiting message is received even if the timeout is zero, so new alerts are seen before any retry.
+        let received = match outbox.next_due() {
+            Some(due) => messages.recv_timeout(due.saturating_duration_since(Instant::now())),
+            None => messages.recv().map_err(RecvTimeoutError::from),
         };
-        let mut sent = try_once();
-        if let Err(fault) = &sent {
-            let what = match message {
-                Message::Alive => "the heartbeat".to_owned(),
-                Message::Alarm(name, _) => format!("what a webhook is told of {name}"),
-            };
-            say(format!("{what} was not taken: {fault}"));
-        }
-        // An alarm, or its end, is not forgotten; a sign of life comes again by itself.
-        while let (Err(_), Message::Alarm(..)) = (&sent, &message) {
-            if is_gone() {
-                return;
+        match received {
+            Ok(Message::Alarm(notification)) => outbox.add(notification, Instant::now()),
+            Ok(Message::Alive) => {
+                if let Err(cause) = send(&Message::Alive) {
+                    warn(format!("the heartbeat was not taken: {cause}"));
+                }
             }
-            runtime.block_on(tokio::time::sleep(AGAIN_AFTER));
-            sent = try_once();
+            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => {
+                match outbox.attempt(Instant::now(), |it| send(&Message::Alarm(it.clone()))) {
+                    Some(Problem::Failed { alert: (name, ..), cause }) => warn(format!(
+                        "webhook delivery failed: {name} was not taken and will be retried: {cause}"
+                    )),
+                    Some(Problem::Expired { alert: (name, ..), cause }) => warn(format!(
+                        "webhook delivery failed for a day: dropped the resolved alert {name}: {cause}"
+                    )),
+                    None => {}
+                }
+            }
         }
     }
 }
 
 fn send_alarm(client: &Client, webhook: &Webhook, message: &Message, env: Env<'_>) -> Request {
-    let Message::Alarm(_, said) = message else { return Err("it is of no alarm".to_owned()) };
+    let Message::Alarm(notification) = message else { return Err("it is of no alarm".to_owned()) };
     let mut request = client.post(webhook.url.reveal(env)?);
     for (name, value) in &webhook.headers {
         request = request.header(name, value.reveal(env)?);
     }
-    Ok(request.header("content-type", "application/json").body(said.to_string()))
-}
-
-async fn send_again(request: reqwest::RequestBuilder) -> Result<(), String> {
-    let mut wait = RETRY_MIN;
-    for left in (0..TRIES).rev() {
-        let Some(again) = request.try_clone() else { break };
-        match send(again).await {
-            Err(_) if left > 0 => tokio::time::sleep(wait).await,
-            sent => return sent,
-        }
-        wait *= 4;
-    }
-    send(request).await
+    Ok(request.header("content-type", "application/json").body(notification.body.to_string()))
 }
 
 /// Without the URL in what is said of a failure: it may have a secret in it.
@@ -364,8 +362,8 @@ mod tests {
         let (messages, sent) = sync_channel(9);
         notifier.webhooks[0].0.messages = messages;
         notifier.tell(&[alarm("a")], at(0));
-        let Message::Alarm(_, said) = sent.recv().unwrap() else { panic!("an alarm") };
-        let ends: Timestamp = serde_json::from_value(said[0]["endsAt"].clone()).unwrap();
+        let Message::Alarm(said) = sent.recv().unwrap() else { panic!("an alarm") };
+        let ends: Timestamp = serde_json::from_value(said.body[0]["endsAt"].clone()).unwrap();
         assert!(ends.duration_since(at(0)) > notifier.repeat);
         // One that is new hears what goes on; one that was there hears it once.
         let more = yaml.replace("[{url", "[{url: 'http://127.0.0.1:2'}, {url");
@@ -379,21 +377,43 @@ mod tests {
         assert_eq!(told(&notifier), [1, 1]);
     }
 
-    /// Nobody wants to hear of him any more; there may be a thousand messages for him, each tried for a minute.
+    fn notification(subject: &str) -> Message {
+        let alert = alarm(subject).key();
+        Message::Alarm(Notification { alert, is_resolved: false, body: subject.into() })
+    }
+
     #[test]
-    fn whoever_is_gone_and_away_is_told_nothing_more() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (messages, waiting) = sync_channel(2);
-        for name in ["first", "second"] {
-            messages.send(Message::Alarm(name, Value::Null)).unwrap();
+    fn retries_end_when_the_webhook_is_removed() {
+        let (messages, waiting) = sync_channel(1);
+        messages.send(notification("a")).unwrap();
+        let (mut messages, mut attempts) = (Some(messages), 0);
+        let log: Log = Arc::new(|_| ());
+        send_all(&waiting, &log, |_| {
+            (messages, attempts) = (None, attempts + 1);
+            Err("unreachable".to_owned())
+        });
+        assert!(messages.is_none());
+        assert_eq!(attempts, 1);
+    }
+
+    #[test]
+    fn the_sender_survives_failures_and_panics() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (attempted, attempts) = std::sync::mpsc::channel();
+        let sender = listener((), WAITING, Arc::new(|_| ()), move |_, (), message, _| {
+            let Message::Alarm(Notification { body, .. }) = message else { panic!("an alarm") };
+            let _ = attempted.send(body.clone());
+            assert_ne!(body, "panics");
+            Err("unreachable".to_owned())
+        });
+        let sender = sender.unwrap();
+        for subject in ["panics", "fails"] {
+            sender.messages.send(notification(subject)).unwrap();
         }
-        drop(messages);
-        let said = Arc::new(std::sync::Mutex::new(Vec::new()));
-        let heard = Arc::clone(&said);
-        let log: Log = Arc::new(move |line| heard.lock().unwrap().push(line.text));
-        let away = |_: &Client, _: &Message, _: Env<'_>| Err("away".to_owned());
-        send_all(&runtime, (&waiting, &|| true), &log, &away);
-        assert_eq!(*said.lock().unwrap(), ["what a webhook is told of first was not taken: away"]);
+        let next = || attempts.recv_timeout(Duration::from_secs(60)).unwrap();
+        let attempts = [next(), next(), next(), next()];
+        assert!(attempts.iter().filter(|body| *body == "panics").count() > 1, "{attempts:?}");
+        assert!(attempts.contains(&json!("fails")), "{attempts:?}");
     }
 
     /// While it hangs, what it is to say may become untrue.

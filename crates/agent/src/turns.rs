@@ -51,7 +51,7 @@ pub fn turn(attempts: &Attempts, me: &str, now: Timestamp, patience: Duration) -
         // Nothing was wrong with it.
         Some((Outcome::Interrupted, _)) => return Turn::Make(next),
         Some((Outcome::Failed | Outcome::Away, ended)) => {
-            let doubled = RETRY_MIN.saturating_mul(1 << (number - 1).min(16));
+            let doubled = RETRY_MIN.saturating_mul(1 << number.saturating_sub(1).min(16));
             later(ended, doubled.min(RETRY_MAX))
         }
         // It was this one, which has ended without a record since.

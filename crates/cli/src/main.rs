@@ -122,8 +122,20 @@ fn main() -> ExitCode {
     }
 }
 
+/// Ends the process with the exit code that Rust uses for a panic of the main thread.
+fn exit_after_panic() -> ! {
+    eprintln!("error: internal error (panic); exiting so that this process can be restarted");
+    std::process::exit(101)
+}
+
 fn run(args: Args) -> Result<(), Failure> {
     let Args { config, config_cluster, command } = args;
+    // Other commands join their threads, and clean up while they unwind.
+    if let Command::Agent(_) | Command::Capture(_) | Command::Operator(_) | Command::Unattended(_) =
+        command
+    {
+        rekindle_agent::panics::on_uncaught(exit_after_panic);
+    }
     if let Command::Agent(args) = command {
         return agent::run(&args, config.as_deref(), config_cluster.as_deref());
     }

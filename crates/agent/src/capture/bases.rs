@@ -98,9 +98,8 @@ impl Drop for Snapshots {
 impl Place {
     fn serve(&self, orders: &Receiver<()>) {
         for () in orders {
-            let take = std::panic::AssertUnwindSafe(|| self.take());
             let panicked = |_| Err("its thread has panicked".to_owned());
-            let report = match std::panic::catch_unwind(take).unwrap_or_else(panicked) {
+            let report = match crate::panics::catch(|| self.take()).unwrap_or_else(panicked) {
                 Ok(taken) => Report::Snapshot(Arc::new(taken)),
                 Err(cause) => {
                     let _ = self.reports.send(Report::Told(Told::SnapshotFailed { cause }));
@@ -247,8 +246,8 @@ impl Bases {
             };
             let (archive, snapshot, members, spool) = (&archive, &*snapshot, &*members, &*spool);
             let base = Base { archive, snapshot, members, spool, before, now };
-            let made = std::panic::AssertUnwindSafe(|| base.make(unreadable));
-            let result = std::panic::catch_unwind(made).unwrap_or(Err(Error::Panicked));
+            let made = || base.make(unreadable);
+            let result = crate::panics::catch(made).unwrap_or(Err(Error::Panicked));
             let result = result.map(Box::new);
             let _ = reports.send(Report::Base { archive: number, result });
         })?;

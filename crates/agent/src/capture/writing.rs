@@ -100,12 +100,12 @@ impl Writing {
             // While it can be opened, but not be written into.
             let mut trouble = Trouble::none();
             loop {
-                let turn = std::panic::AssertUnwindSafe(|| match self.open(&reach, &ordered) {
+                let turn = || match self.open(&reach, &ordered) {
                     Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut trouble),
                     // That nobody listens any more ends it.
                     Err(Over) => Left::Over,
-                });
-                let overtaken = match std::panic::catch_unwind(turn) {
+                };
+                let overtaken = match crate::panics::catch(turn) {
                     Ok(Left::Over) => return,
                     Ok(Left::Again { overtaken }) => overtaken,
                     Err(_) => {
@@ -487,7 +487,7 @@ impl Background {
             let thread = thread.spawn(move || {
                 give_way();
                 let _alone = theirs.is_large().then(|| lock_within(&LARGE_MERGE, LARGE_MERGE_WAIT));
-                merger.merge(&theirs, now)
+                crate::panics::catch(|| merger.merge(&theirs, now)).unwrap_or(Err(Error::Panicked))
             });
             self.running = thread.ok().map(|thread| (merge, thread));
         }

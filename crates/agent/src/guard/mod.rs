@@ -569,8 +569,7 @@ fn thread(
     let ward = Arc::clone(ward);
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         loop {
-            let turn = std::panic::AssertUnwindSafe(|| work(&ward));
-            if std::panic::catch_unwind(turn).is_ok() {
+            if crate::panics::catch(|| work(&ward)).is_ok() {
                 return;
             }
             ward.say(Level::Warning, None, format!("what {name} has panicked, and begins again"));

@@ -22,6 +22,7 @@ mod tests;
 
 use crate::config::{Http, Role, ServerTls};
 use crate::guard::{Level, Log, LogLine, Shared};
+use crate::panics;
 use access::{Asking, Needs, Refusal, Rules, Sessions, Who};
 use asked::Asked;
 use axum::Router;
@@ -131,8 +132,9 @@ async fn serve(
     request: Request,
 ) -> Response {
     let is_api = request.uri().path().starts_with("/api/");
-    let reply = answer(&server, &peer, request).await;
-    reply.into_response(is_api)
+    // A request must not be able to end the agent.
+    let reply = panics::catch_async(answer(&server, &peer, request)).await;
+    reply.unwrap_or_else(|_| Reply::broken()).into_response(is_api)
 }
 
 async fn answer(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
@@ -192,8 +194,10 @@ async fn slowly(
     let places = if needs == Needs::Named { &server.far } else { &server.slow };
     let Ok(_place) = places.acquire().await else { return Reply::broken() };
     let server = Arc::clone(server);
-    let done = tokio::task::spawn_blocking(move || work(&server)).await;
-    done.map_or_else(|_| Reply::broken(), |done| done.unwrap_or_else(|reply| reply))
+    match tokio::task::spawn_blocking(move || panics::catch(|| work(&server))).await {
+        Ok(Ok(Ok(reply) | Err(reply))) => reply,
+        _ => Reply::broken(),
+    }
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
