@@ -5,6 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The `--state` file of `rekindle check` in a cluster's state directory. It also holds the last member list.
+pub const STATE_FILE: &str = "health.json";
+
 /// What one look has found: a part of the JSON of `rekindle check`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -33,6 +36,8 @@ pub struct Member {
     pub version: Option<String>,
     /// It has answered a read as of now.
     pub serves: bool,
+    /// No endpoint leads to this member from the agent's host, so whether it serves is unknown.
+    pub unchecked: bool,
     /// How long that took.
     pub read_seconds: Option<f64>,
     /// The revision that it has.

@@ -160,7 +160,7 @@ fn of_health(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
     samples.add("rekindle_voting_members", &[cluster], f64::from(report.voters));
     samples.add("rekindle_serving_members", &[cluster], f64::from(report.serving));
     samples.add("rekindle_quorum_members", &[cluster], f64::from(report.quorum));
-    for member in report.members.iter().filter(|member| !member.name.is_empty()) {
+    for member in report.members.iter().filter(|it| !it.name.is_empty() && !it.unchecked) {
         let two = [cluster, ("member", &*member.name)];
         let bytes = |bytes: Option<u64>| bytes.map(|bytes| bytes as f64);
         samples.add("rekindle_member_serves", &two, flag(member.serves));
@@ -280,6 +280,7 @@ mod tests {
             name: "m1".to_owned(),
             version: None,
             serves: true,
+            unchecked: false,
             read_seconds: Some(0.5),
             revision: Some(7),
             raft_index: Some(9),

@@ -2,6 +2,7 @@
 
 use crate::args::{ConnectArgs, OutputArgs};
 use crate::connect::connect;
+use crate::discovery::one_cluster;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output};
 use crate::stores::parse_bytes;
@@ -45,7 +46,7 @@ pub(crate) struct DefragmentArgs {
 
 pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
     let calls = Calls::new(terminal::stop_flag()?)?;
-    let client = calls.wait(connect(&args.connect)?.client.of_all_members())?;
+    let client = calls.wait(every_member(connect(&args.connect)?.client))?;
     let worth = Worth { bytes: args.free_bytes.get(), percent: args.free_percent };
     let before = look(&calls, &client)?;
     let plan = plan(&before, worth).map_err(refused)?;
@@ -86,6 +87,21 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
     }
     let order: Vec<_> = done.iter().map(|(number, ..)| *number).collect();
     told(&client, &statuses, &order, &done).print(args.output.format())
+}
+
+/// One verified endpoint for each member. A member that cannot be checked may be down, and then the quorum is at risk.
+async fn every_member(given: Client) -> Result<Client, Failure> {
+    let client = one_cluster(given).await?;
+    let list = client.member_list().await?;
+    client.one_endpoint_each(&list).await.map_err(|missing| {
+        let missing = missing.iter().map(|member| {
+            format!("member {} does not answer at {}", member.name, member.client_urls.join(", "))
+        });
+        refused(missing.collect::<Vec<_>>().join("; ")).remedy(
+            "start the members that are down; if their advertised URLs do not work from this host, give one \
+             endpoint for each member in --endpoints or in the configuration",
+        )
+    })
 }
 
 fn look(

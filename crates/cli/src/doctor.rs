@@ -22,7 +22,7 @@ use rekindle_etcd::{Boots, Version};
 use rekindle_recovery::doctor::{
     Backups, Claim, DataDir, KeyPair, backups, claims, data_dir, disk, fragmented, key_pair,
 };
-use rekindle_recovery::health::{Finding, Observed, Severity, judge, observe};
+use rekindle_recovery::health::{Finding, Observed, Severity, judge, observe_with};
 use rekindle_recovery::host::{Host, held_manifests, manifest_now};
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -64,7 +64,8 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     let mut found = Vec::new();
     let observed = match connect(&args.connect) {
         Ok(connection) => {
-            let seen = observe(&connection.client, args.timeout, false);
+            let remembered = crate::discovery::remembered();
+            let seen = observe_with(&connection.client, &remembered, args.timeout, false);
             let observed = calls.wait(async { Ok::<_, Failure>(seen.await) })?;
             found.extend(judge(&observed).findings);
             observed

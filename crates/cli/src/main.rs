@@ -30,6 +30,7 @@ mod configured;
 mod connect;
 mod credentials;
 mod defragment;
+mod discovery;
 mod doctor;
 #[cfg(test)]
 mod documented;

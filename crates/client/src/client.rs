@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use prost::Message;
 
@@ -52,18 +53,9 @@ impl Client {
         &self.members
     }
 
-    /// A client for every member that the cluster lists, at the URLs that they advertise to
-    /// clients. etcdctl's `--cluster`. A read.
-    ///
-    /// # Errors
-    /// Those of [`Client::member_list`] and [`Client::new`].
-    pub async fn of_all_members(&self) -> Result<Self, Error> {
-        let listed = self.member_list().await?;
-        let endpoints = listed.members.into_iter().flat_map(|member| member.client_urls).collect();
-        Self::new(Config { endpoints, ..self.config.clone() })
-    }
-
     /// A client for its members, and behind them those at these endpoints that are none of them yet.
+    ///
+    /// Nothing checks who answers there. For URLs from a member list, use [`Client::discover`].
     ///
     /// # Errors
     /// Those of [`Client::new`].
@@ -83,12 +75,40 @@ impl Client {
     pub fn only(&self, wanted: impl Fn(&Endpoint) -> bool) -> Result<Self, Error> {
         let members: Vec<_> =
             self.members.iter().filter(|it| wanted(it.endpoint())).cloned().collect();
-        if members.is_empty() {
-            return Err(Error::NoEndpoints);
-        }
+        if members.is_empty() { Err(Error::NoEndpoints) } else { Ok(self.with_members(members)) }
+    }
+
+    /// A client with the same settings for these members. Without any, each call fails.
+    pub(crate) fn with_members(&self, members: Vec<Member>) -> Self {
         let endpoints = members.iter().map(|it| it.endpoint().to_string()).collect();
         let config = Config { endpoints, ..self.config.clone() };
-        Ok(Self { config, members, preferred: AtomicUsize::new(0) })
+        Self { config, members, preferred: AtomicUsize::new(0) }
+    }
+
+    /// The same endpoints without their connections, which work only in the runtime that opened them.
+    #[must_use]
+    pub fn disconnected(&self) -> Self {
+        let member = |member: &Member| {
+            let new = self.new_member(member.endpoint().clone());
+            member.expected().map_or_else(|| new.clone(), |identity| new.expecting(identity))
+        };
+        self.with_members(self.members.iter().map(member).collect())
+    }
+
+    pub(crate) fn command_timeout(&self) -> Duration {
+        self.config.timeouts.command
+    }
+
+    /// The member at a URL, reached with this client's settings. An existing connection is shared.
+    pub(crate) fn member_at(&self, url: &str) -> Result<Member, Error> {
+        let endpoint = Endpoint::parse(url, self.config.tls.is_some())?;
+        let connected = self.members.iter().find(|member| *member.endpoint() == endpoint);
+        Ok(connected.cloned().unwrap_or_else(|| self.new_member(endpoint)))
+    }
+
+    fn new_member(&self, endpoint: Endpoint) -> Member {
+        let Config { tls, credentials, timeouts, .. } = self.config.clone();
+        Member::new(endpoint, tls.unwrap_or_default(), credentials, timeouts)
     }
 
     /// Makes a call that changes nothing, at the first member that can answer.

@@ -14,6 +14,7 @@ mod auth;
 mod client;
 mod config;
 mod connect;
+mod discovery;
 mod endpoint;
 mod error;
 mod health;
@@ -36,6 +37,7 @@ mod wire;
 pub use auth::{Access, AuthStatus};
 pub use client::Client;
 pub use config::{Config, Credentials, Timeouts};
+pub use discovery::Identity;
 pub use endpoint::{Endpoint, EndpointFault};
 pub use error::{
     CertificateSummary, Code, DialFault, Error, EtcdFault, FileFault, FileRole, Retry, TlsFault,

@@ -127,9 +127,11 @@ impl Member {
     /// How it is.
     ///
     /// # Errors
-    /// Those of any call.
+    /// Those of any call, and those of [`Member::verify`].
     pub async fn status(&self) -> Result<Status, Error> {
-        Ok(self.call(&pb::STATUS, pb::StatusRequest {}).await?.into())
+        let status: Status = self.call(&pb::STATUS, pb::StatusRequest {}).await?.into();
+        self.verify(status.header.into())?;
+        Ok(status)
     }
 
     /// Its hash of the key space up to `revision`, or up to its newest for 0. It reads its whole

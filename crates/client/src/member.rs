@@ -15,6 +15,7 @@ use tonic_prost::ProstCodec;
 
 use crate::config::{Credentials, Timeouts};
 use crate::connect::Connector;
+use crate::discovery::Identity;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, EtcdFault};
 use crate::method::Method;
@@ -42,7 +43,7 @@ const HAS_LEADER: &str = "hasleader";
 
 /// One member of a cluster, reached at one endpoint. Cheap to clone; clones share a connection.
 #[derive(Clone)]
-pub struct Member(Arc<Inner>);
+pub struct Member(Arc<Inner>, Option<Identity>);
 
 struct Inner {
     endpoint: Endpoint,
@@ -61,7 +62,18 @@ impl Member {
     ) -> Self {
         let connector = Connector::new(endpoint.clone(), tls, timeouts.clone());
         let session = Session::new(credentials);
-        Self(Arc::new(Inner { endpoint, timeouts, connector, channel: OnceLock::new(), session }))
+        let inner = Inner { endpoint, timeouts, connector, channel: OnceLock::new(), session };
+        Self(Arc::new(inner), None)
+    }
+
+    /// The same connection, on which [`Member::status`] fails unless this member answers.
+    pub(crate) fn expecting(&self, identity: Identity) -> Self {
+        Self(Arc::clone(&self.0), Some(identity))
+    }
+
+    /// The member that must answer at a discovered endpoint; `None` at an endpoint that the user gave.
+    pub fn expected(&self) -> Option<Identity> {
+        self.1
     }
 
     /// Where it is reached.

@@ -7,12 +7,15 @@ use crate::snapshot::{Candidate, ask_all};
 use rekindle_archive::format::header::Moment;
 use rekindle_client::{Client, Endpoint, Header};
 use rekindle_etcd::{ClusterId, MemberId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Timeout for a discovered endpoint to prove its identity. One that is slower is tried again with the next listing.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The endpoints that were given, and the members that the cluster lists beside them.
 pub(super) struct Members {
-    given: Arc<Client>,
     known: Mutex<Known>,
     /// Members that most others contradict: nothing is taken of them.
     suspects: Mutex<BTreeSet<MemberId>>,
@@ -22,8 +25,10 @@ pub(super) struct Members {
 
 struct Known {
     roster: Roster,
-    /// Of all endpoints, given or listed.
+    /// The given endpoints, and the discovered ones that have proved their identity.
     all: Arc<Client>,
+    /// Discovered endpoints that did not answer as the expected member at the last roll call.
+    unverified: HashSet<Endpoint>,
     /// Of those that the roster admits.
     admitted: Arc<Client>,
 }
@@ -31,8 +36,12 @@ struct Known {
 impl Known {
     /// Which member answered last is remembered as long as they are the same.
     fn admit(&mut self) {
-        if let Ok(now) = self.all.only(|endpoint| self.roster.admits(endpoint))
-            && endpoints(&now) != endpoints(&self.admitted)
+        let admits = |it: &Endpoint| self.roster.admits(it) && !self.unverified.contains(it);
+        let members = |client: &Client| -> Vec<_> {
+            client.members().iter().map(|it| (it.endpoint().clone(), it.expected())).collect()
+        };
+        if let Ok(now) = self.all.only(admits)
+            && members(&now) != members(&self.admitted)
         {
             self.admitted = Arc::new(now);
         }
@@ -76,10 +85,10 @@ impl Doubts {
 impl Members {
     /// Only those that were given, for now.
     pub(super) fn of(cluster: ClusterId, given: Arc<Client>, reports: Reports) -> Self {
-        let roster = Roster::new(cluster, endpoints(&given));
-        let known =
-            Mutex::new(Known { roster, all: Arc::clone(&given), admitted: Arc::clone(&given) });
-        Self { known, given, suspects: Mutex::default(), doubts: Mutex::default(), reports }
+        let roster = Roster::new(cluster, given.given().map(|it| it.endpoint().clone()).collect());
+        let (all, unverified) = (Arc::clone(&given), HashSet::new());
+        let known = Mutex::new(Known { roster, all, unverified, admitted: given });
+        Self { known, suspects: Mutex::default(), doubts: Mutex::default(), reports }
     }
 
     /// A client of all but those of other clusters.
@@ -115,16 +124,14 @@ impl Members {
     pub(super) async fn list(&self) {
         let listed = self.client().member_list().await;
         let Some(listed) = listed.ok().filter(|listed| self.is_own(listed.header)) else { return };
-        let urls: Vec<_> =
-            listed.members.into_iter().flat_map(|member| member.client_urls).collect();
-        let Ok(now) = self.given.with_more(&urls) else { return };
+        let all = Arc::clone(&self.known().all);
+        let now = all.discover(&listed, DISCOVERY_TIMEOUT).await;
         let mut known = self.known();
-        known.roster.listed(urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()));
-        // Who stays keeps his connections.
+        let discovered = now.members().iter().filter(|member| member.expected().is_some());
+        known.roster.listed(discovered.map(|member| member.endpoint().clone()));
         let is_news = endpoints(&now) != endpoints(&known.all);
-        if is_news {
-            known.all = Arc::new(now);
-        }
+        known.all = Arc::new(now);
+        known.unverified.clear();
         known.admit();
         if is_news {
             self.tell(Told::Members { endpoints: endpoints(&known.admitted) });
@@ -139,6 +146,9 @@ impl Members {
 
     /// Takes in what the endpoints of a client have said of themselves.
     pub(super) fn hear(&self, asked: &Client, answers: &[Candidate]) {
+        let failed = asked.members().iter().zip(answers).filter(|(_, it)| it.status.is_err());
+        let unverified = failed.filter(|(member, _)| member.expected().is_some());
+        let unverified = unverified.map(|(member, _)| member.endpoint().clone()).collect();
         let answers = endpoints(asked).into_iter().zip(answers);
         let answers = answers.filter_map(|(endpoint, candidate)| {
             let status = candidate.status.as_ref().ok()?;
@@ -147,6 +157,7 @@ impl Members {
             Some(Answer { endpoint, cluster, member, has_leader: status.leader != 0 })
         });
         let mut known = self.known();
+        known.unverified = unverified;
         let endpoints = known.roster.hear(&answers.collect::<Vec<_>>());
         known.admit();
         if !endpoints.is_empty() {

@@ -48,10 +48,10 @@ impl Roster {
         self.may_be_own(endpoint) && !self.strangers.contains(endpoint)
     }
 
-    /// The cluster says that its members are there.
+    /// Adds discovered endpoints that have just answered as members of the followed cluster.
     pub(super) fn listed(&mut self, endpoints: impl IntoIterator<Item = Endpoint>) {
         if !self.own.is_empty() {
-            self.own.extend(endpoints.into_iter().filter(|it| !self.strangers.contains(it)));
+            self.own.extend(endpoints);
         }
     }
 

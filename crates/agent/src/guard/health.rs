@@ -3,7 +3,7 @@
 use super::keeping;
 use super::{Level, Ward};
 use crate::child::{is_of_an_error, reason};
-use crate::health::{Next, Report, Times};
+use crate::health::{Next, Report, STATE_FILE, Times};
 use crate::records::{self, Outcome, Record, Run, now};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreFault};
@@ -40,7 +40,7 @@ fn look(ward: &Ward) -> Option<Next> {
     let check = &ward.cluster.check;
     let words = [
         "check".to_owned(),
-        format!("--state={}", ward.directory.join("health.json").display()),
+        format!("--state={}", ward.directory.join(STATE_FILE).display()),
         format!("--fails-after={}", check.fails_after),
         format!("--well-after={}", check.well_after),
     ];
@@ -119,7 +119,8 @@ impl Repairing<'_> {
         for slot in [hour(hour_before), run.slot] {
             let of_slot = records::attempts(store, &self.run_of(slot))?;
             if slot == run.slot {
-                run.attempt = of_slot.last_key_value().map_or(1, |(last, _)| last + 1);
+                run.attempt =
+                    of_slot.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
             }
             for attempt in of_slot.into_values().filter(|it| it.claimed > hour_before) {
                 if attempt.agent == *own {

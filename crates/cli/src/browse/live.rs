@@ -29,6 +29,7 @@ impl Live {
     pub(crate) fn connect(args: &ConnectArgs) -> Result<Self, Failure> {
         let client = connect(args)?.client;
         let calls = Calls::new(stop_flag()?)?;
+        let client = calls.wait(crate::discovery::one_cluster(client))?;
         let asked = calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
         let revision = match asked {
             Err(Error::Etcd { fault: EtcdFault::PermissionDenied, .. }) => 0,

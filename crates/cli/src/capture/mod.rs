@@ -5,10 +5,11 @@ mod words;
 
 use crate::archive::{keep_to_ourselves, now};
 use crate::connect::{connect, explain};
+use crate::discovery;
 use crate::failure::{Code, Failure};
 use crate::spool::Spool;
 use crate::stores::parse_bytes;
-use crate::terminal;
+use crate::terminal::{self, Calls};
 use crate::time::parse_duration;
 use crate::{archive::FollowKeys, args};
 use args::{ConnectArgs, Format, OutputArgs, SpoolArgs, StoreArgs};
@@ -88,6 +89,8 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     let archives = reaching.ways(&places)?;
     let stop = terminal::stop_flag()?;
     let cluster = connect(&args.connect)?.client;
+    let cluster = Calls::new(Arc::clone(&stop))?
+        .wait(async { Ok::<_, Failure>(discovery::or_remembered(cluster).await.disconnected()) })?;
     spool.warn_of_etcds_disk();
     let capture = Capture {
         cluster: Arc::new(cluster),

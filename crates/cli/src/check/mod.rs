@@ -5,6 +5,7 @@ mod witness;
 
 use crate::args::{ConnectArgs, OutputArgs};
 use crate::connect::connect;
+use crate::discovery;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output};
 use crate::terminal::{self, Calls};
@@ -14,8 +15,8 @@ use clap::Args as ClapArgs;
 use rekindle_agent::unattended::{Phase, Standing};
 use rekindle_client::Client;
 use rekindle_recovery::health::{
-    Fate, Finding, Health, History, Observed, ObservedMember, Severity, Thresholds, Verdict, judge,
-    observe,
+    Fate, Finding, Health, History, Membership, Observed, ObservedMember, Severity, Thresholds,
+    Verdict, judge, observe_with,
 };
 use serde_json::{Value, json};
 use std::io::Write;
@@ -63,8 +64,12 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), Failure> {
     if let Some(every) = args.watch {
         return watch(args, &calls, &client, every);
     }
-    let (observed, mut health) = look(args, &calls, &client)?;
     let mut history = args.state.as_deref().map(read_state).transpose()?;
+    let membership = match &mut history {
+        Some(history) => &mut history.membership,
+        None => &mut discovery::remembered(),
+    };
+    let (observed, mut health) = look(args, &calls, &client, membership)?;
     if let (Some(history), Some(path)) = (&mut history, &args.state) {
         history.hear(&observed, &mut health, args.thresholds());
         write_state(path, history)?;
@@ -110,9 +115,15 @@ fn in_words(standing: &Standing) -> String {
     format!("{what}: {}\n{}", standing.what, remedy.unwrap_or_default())
 }
 
-fn look(args: &CheckArgs, calls: &Calls, client: &Client) -> Result<(Observed, Health), Failure> {
-    let seen = observe(client, args.timeout, args.deep);
+fn look(
+    args: &CheckArgs,
+    calls: &Calls,
+    client: &Client,
+    membership: &mut Membership,
+) -> Result<(Observed, Health), Failure> {
+    let seen = observe_with(client, membership, args.timeout, args.deep);
     let observed = calls.wait(async { Ok::<_, Failure>(seen.await) })?;
+    membership.update(client, &observed);
     let health = judge(&observed);
     Ok((observed, health))
 }
@@ -120,9 +131,10 @@ fn look(args: &CheckArgs, calls: &Calls, client: &Client) -> Result<(Observed, H
 /// Prints what is new and what is over, until it is interrupted.
 fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> Result<(), Failure> {
     let mut history = History::default();
+    history.membership = discovery::remembered();
     let mut before: Option<Health> = None;
     loop {
-        let (observed, mut health) = look(args, calls, client)?;
+        let (observed, mut health) = look(args, calls, client, &mut history.membership)?;
         history.hear(&observed, &mut health, args.thresholds());
         let is_new = before.as_ref().is_none_or(|before| {
             let names = |health: &Health| {
@@ -214,6 +226,14 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
         let whose = finding.member.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();
         out.text += &format!("{sign} {whose}{}\n   what to do: {}\n", finding.what, finding.remedy);
     }
+    for member in observed.members.iter().filter(|member| member.unchecked) {
+        out.text += &format!(
+            "note: {} was not checked, because it cannot be reached at {} from this host. To check it, add one of its \
+             endpoints to --endpoints or to the configuration.\n",
+            member.label(),
+            member.client_urls.join(", ")
+        );
+    }
     out.text += &match health.verdict {
         Verdict::Unreached => format!("{verdict}: who is in the cluster is not known\n"),
         _ => format!("{verdict}: {serving} of {voters} voting members serve, {quorum} have to\n"),
@@ -227,6 +247,7 @@ fn row(member: &ObservedMember, leader: Option<u64>, history: Option<&History>) 
     let of = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let serves = match best.map(|seen| &seen.read) {
         Some(Ok(took)) => format!("{:.0} ms", took.as_secs_f64() * 1000.0),
+        _ if member.unchecked => "unknown".to_owned(),
         _ => "no".to_owned(),
     };
     let failing = history.map(|history| history.streak(&member.label()));
@@ -235,6 +256,7 @@ fn row(member: &ObservedMember, leader: Option<u64>, history: Option<&History>) 
         None => serves,
     };
     let role = match (member.votes, member.id.is_some() && member.id == leader) {
+        (false, _) if !member.is_listed() && !status.is_some_and(|it| it.is_learner) => "-",
         (false, _) => "learner",
         (true, true) => "leader",
         (true, false) => "follower",
@@ -263,6 +285,7 @@ fn member_json(member: &ObservedMember, history: Option<&History>) -> Value {
         "id": member.id.map(|id| format!("{id:x}")),
         "endpoint": best.map(|seen| seen.endpoint.clone()),
         "serves": member.serves(),
+        "unchecked": member.unchecked,
         "votes": member.votes,
         "readSeconds": read.and_then(|read| Some(read.as_ref().ok()?.as_secs_f64())),
         "error": best.and_then(|seen| seen.status.as_ref().err().or(seen.read.as_ref().err()).cloned()),

@@ -31,9 +31,20 @@ pub(super) fn next(
     history: &History,
     thresholds: Thresholds,
 ) -> Next {
-    let here = MemberArgs::default().find_place(connect).ok();
+    if observed.may_serve_unseen() {
+        let why = "no member answers here, but the cluster may be serving: run rekindle check on another member's host";
+        return Next { decision: Decision::Wait(why), is_here: false };
+    }
+    // While no member answers, the member list is only a remembered one: no basis for acting on this host's member.
+    let here = MemberArgs::default().find_place(connect).ok().filter(|_| !observed.is_silent());
     let found = |name: &str| health.findings.iter().any(|finding| finding.name == name);
-    let members = observed.members.iter().map(|member| {
+    // A given endpoint that belongs to no listed member is a fault of the configuration, not a member to repair.
+    let has_list = observed.members.iter().any(ObservedMember::is_listed);
+    let listed = || observed.members.iter().filter(|member| member.is_listed() || !has_list);
+    let all_checked_serve = listed().all(|member| member.serves() || member.unchecked);
+    // A linearizable read needs a quorum, so members that do not answer here are running.
+    let quorum_is_hidden = (1..health.quorum).contains(&health.serving);
+    let members = listed().map(|member| {
         let streak = history.streak(&member.label());
         let times = match streak.fate {
             Fate::Fails => thresholds.fails,
@@ -41,7 +52,11 @@ pub(super) fn next(
         };
         let is_believed = times >= thresholds.fails;
         let own = here.as_ref().filter(|here| is_it(here, member));
-        let state = state(member, health, own.filter(|_| is_believed));
+        let state = match state(member, health, own.filter(|_| is_believed)) {
+            State::Silent if member.unchecked && all_checked_serve => State::Serves,
+            State::Silent if member.unchecked || quorum_is_hidden => State::Unseen,
+            state => state,
+        };
         Member { name: member.label(), votes: member.votes, state, times }
     });
     let mut members: Vec<_> = members.collect();

@@ -42,9 +42,10 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
     let connection = connect(&args.connect)?;
     let previous = target.previous(&pattern, args)?;
     let calls = Calls::new(terminal::stop_flag()?)?;
+    let client = calls.wait(crate::discovery::one_cluster(connection.client))?;
     let client = match connection.all_members {
-        true => calls.wait(all_members(connection.client))?,
-        false => connection.client,
+        true => calls.wait(all_members(client))?,
+        false => client,
     };
     let patience = args.connect.command_timeout.unwrap_or(Duration::from_secs(5));
     let mut chosen = calls.wait(pick(&client, args.without_quorum, patience))?;

@@ -2,6 +2,7 @@
 
 mod away;
 mod defragment;
+mod discovery;
 mod drills;
 mod files;
 mod fleet;

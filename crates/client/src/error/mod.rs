@@ -14,6 +14,7 @@ pub use etcd::EtcdFault;
 pub use tls::{CertificateSummary, TlsFault};
 pub use tonic::Code;
 
+use crate::discovery::Identity;
 use crate::endpoint::{Endpoint, EndpointFault};
 
 /// Why something could not be had from a cluster.
@@ -149,6 +150,16 @@ pub enum Error {
         /// What came.
         what: &'static str,
     },
+    /// Another member or cluster answers at a discovered endpoint.
+    #[error("wrong member at {endpoint}: expected {expected}, found {found}")]
+    WrongMember {
+        /// The discovered endpoint.
+        endpoint: Endpoint,
+        /// The member that advertises the endpoint.
+        expected: Identity,
+        /// The member that answered.
+        found: Identity,
+    },
     /// A watch cannot go on: what it asks for was compacted away.
     #[error(
         "{endpoint} cannot watch from revision {start}: all before {compact_revision} is compacted"
@@ -279,6 +290,7 @@ impl Error {
             Self::Unreachable { .. }
             | Self::Lost { .. }
             | Self::Deadline { .. }
+            | Self::WrongMember { .. }
             | Self::Stalled { .. } => Retry::Elsewhere,
             Self::Etcd { fault, .. } => fault.retry(),
             Self::Rpc { code: Code::Unavailable | Code::DeadlineExceeded, .. } => Retry::Elsewhere,

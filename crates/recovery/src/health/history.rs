@@ -1,6 +1,7 @@
 //! For how long something goes on: what fails once may be over, and what is well once may fail again. Pure.
 
 use super::judge::{Finding, Health, Severity, Verdict};
+use super::membership::Membership;
 use super::observe::Observed;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -57,12 +58,15 @@ pub struct History {
     streaks: BTreeMap<String, Streak>,
     leader: Option<u64>,
     elections: Vec<Timestamp>,
+    /// The last member list. Absent in files of earlier versions, which ignore it.
+    #[serde(default)]
+    pub membership: Membership,
 }
 
 impl Default for History {
     fn default() -> Self {
         let (streaks, elections) = (BTreeMap::new(), Vec::new());
-        Self { format: FORMAT, streaks, leader: None, elections }
+        Self { format: FORMAT, streaks, leader: None, elections, membership: Membership::default() }
     }
 }
 
@@ -96,7 +100,8 @@ impl History {
     /// Takes in what was seen, adds to it what only time shows, and judges it by what is believed.
     pub fn hear(&mut self, observed: &Observed, health: &mut Health, thresholds: Thresholds) {
         let at = observed.at;
-        if health.verdict == Verdict::Unreached && self.leader.is_some() {
+        let has_served = self.leader.is_some();
+        if health.verdict == Verdict::Unreached && has_served && !observed.may_serve_unseen() {
             health.they_did_answer();
         }
         let is_down = matches!(health.verdict, Verdict::NoQuorum | Verdict::Unreached);
@@ -276,6 +281,15 @@ mod tests {
             Health { verdict: Verdict::Healthy, leader: Some(1), findings: vec![], ..unreached() };
         assert_eq!(look(well), (Verdict::Healthy, None));
         assert_eq!(look(unreached()), (Verdict::NoQuorum, Some("NoQuorum")));
+    }
+
+    #[test]
+    fn a_file_without_a_member_list_still_opens() {
+        let released = br#"{"format": 1, "streaks": {}, "leader": 5, "elections": []}"#;
+        assert_eq!(
+            History::parse(released),
+            Some(History { leader: Some(5), ..History::default() })
+        );
     }
 
     #[test]

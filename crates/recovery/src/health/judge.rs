@@ -93,25 +93,19 @@ pub fn judge(observed: &Observed) -> Health {
     };
     let mut judge = Judge { at: observed.at, findings: Vec::new() };
     judge.cluster(observed, serving, &known);
-    observed.members.iter().for_each(|member| judge.member(member));
+    observed.members.iter().filter(|it| !it.unchecked).for_each(|member| judge.member(member));
     judge.alarms(observed);
     judge.compare(observed);
     let mut findings = judge.findings;
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let verdict = match (serving, findings.first().map(|finding| finding.severity)) {
-        _ if !answers(observed) => Verdict::Unreached,
+        _ if observed.is_silent() => Verdict::Unreached,
         (0, _) => Verdict::NoQuorum,
         (_, Some(Severity::Urgent)) => Verdict::Degraded,
         _ => Verdict::Healthy,
     };
     let quorum = voters.len() / 2 + 1;
     Health { verdict, voters: voters.len(), serving, quorum, leader, findings }
-}
-
-/// Anybody says anything, now or through a list of members.
-fn answers(observed: &Observed) -> bool {
-    let mut seen = observed.members.iter().flat_map(|member| &member.seen);
-    observed.unlisted.is_none() || seen.any(|seen| seen.status.is_ok() || seen.read.is_ok())
 }
 
 fn statuses(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, &Status)> {
@@ -153,7 +147,7 @@ impl Judge {
     fn cluster(&mut self, observed: &Observed, serving: usize, leaders: &[u64]) {
         let answering = statuses(observed).filter(|(member, _)| member.votes).count();
         let voters = observed.members.iter().filter(|member| member.votes).count();
-        if !answers(observed) {
+        if observed.is_silent() {
             let what = "no endpoint answers: they are wrong, or no member runs";
             let remedy = "check --endpoints, --cacert, --cert, --key and --user; where they are right, on each host systemctl \
                           status etcd, or crictl ps";
@@ -354,6 +348,13 @@ impl Judge {
                 None => {}
             }
         }
+        if !hashes.is_empty() {
+            for member in observed.members.iter().filter(|member| member.unchecked) {
+                let what = "its data were not compared: no endpoint leads to it from this host";
+                let remedy = "add an endpoint of this member to --endpoints";
+                self.find(("Unhashed", Severity::Warning), Some(member), what, remedy);
+            }
+        }
         if hashes.values().any(|hashes| hashes.len() > 1) {
             let what = "members have different data at the same revision";
             self.find(("Hashes", Severity::Urgent), None, what, WHICH_IS_RIGHT);
@@ -392,6 +393,7 @@ mod tests {
         };
         Seen {
             endpoint: format!("https://m{id}:2379"),
+            identity: Some(header.into()),
             status: Ok(status),
             read: Ok(Duration::from_millis(3)),
             certificate: Some(at(90 * 86_400)),

@@ -1,9 +1,12 @@
 //! How a cluster is: what its members say, what that means, and for how long it goes on.
 
+mod attribute;
 mod history;
 mod judge;
+mod membership;
 mod observe;
 
 pub use history::{Fate, History, Streak, Thresholds};
 pub use judge::{Finding, Health, Severity, Verdict, judge};
-pub use observe::{Observed, ObservedMember, Seen, Unhashed, observe};
+pub use membership::Membership;
+pub use observe::{Observed, ObservedMember, Seen, Unhashed, observe, observe_with};

@@ -1,8 +1,10 @@
 //! Asking every member of a cluster how it is, all at once.
 
+use super::attribute::{Probe, attribute};
+use super::membership::Membership;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::{
-    Client, EtcdFault, HashKv, Introduction, Member, MemberInfo, MemberList, Role, Status,
+    Client, EtcdFault, HashKv, Identity, Introduction, Member, MemberList, Status,
 };
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -21,7 +23,7 @@ const HASH_TRIES: usize = 3;
 pub struct Observed {
     /// Its id; none where nobody says who is in it.
     pub cluster: Option<u64>,
-    /// Its members: those that it lists, or where nobody lists any those that were asked.
+    /// Its members: those that it lists, else the remembered ones; and given endpoints that belong to none of them.
     pub members: Vec<ObservedMember>,
     /// Where nobody lists any: what failed.
     pub unlisted: Option<String>,
@@ -44,6 +46,8 @@ pub struct ObservedMember {
     pub votes: bool,
     /// What was seen at each place where it should be.
     pub seen: Vec<Seen>,
+    /// No endpoint leads to this member from this host, so its silence does not mean that it is down.
+    pub unchecked: bool,
 }
 
 /// What was seen at an endpoint.
@@ -51,6 +55,8 @@ pub struct ObservedMember {
 pub struct Seen {
     /// Where.
     pub endpoint: String,
+    /// The member that answered. At a discovered endpoint it may be the wrong one; `status` and `read` are then errors.
+    pub identity: Option<Identity>,
     /// What it says of itself, or why it says nothing.
     pub status: Result<Status, String>,
     /// How long a read as of now took, or why there was none.
@@ -81,9 +87,55 @@ impl Observed {
         let serving = self.members.iter().filter(|member| member.serves());
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
     }
+
+    /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, or another
+    /// cluster answers where its members were, as after a restore.
+    #[must_use]
+    pub fn may_serve_unseen(&self) -> bool {
+        let voters = || self.members.iter().filter(|member| member.votes);
+        let mut seen = self.members.iter().flat_map(|member| &member.seen);
+        let is_replaced = seen.any(|seen| seen.identity.is_some());
+        let unchecked = voters().filter(|member| member.unchecked).count();
+        self.is_silent() && (is_replaced || unchecked > voters().count() / 2)
+    }
+
+    /// Whether no member answers, not even with a member list.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.unlisted.is_some() && !self.members.iter().any(ObservedMember::answers)
+    }
+}
+
+impl Seen {
+    pub(super) fn failed(endpoint: String, why: String) -> Self {
+        Self {
+            endpoint,
+            identity: None,
+            status: Err(why.clone()),
+            read: Err(why),
+            barred: false,
+            certificate: None,
+            ahead: None,
+            hash: None,
+        }
+    }
+
+    pub(super) fn answers(&self) -> bool {
+        self.status.is_ok() || self.read.is_ok()
+    }
 }
 
 impl ObservedMember {
+    /// Whether it comes from a member list. Otherwise it stands for a given endpoint.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        !self.peer_urls.is_empty()
+    }
+
+    pub(super) fn answers(&self) -> bool {
+        self.seen.iter().any(Seen::answers)
+    }
+
     /// What was seen where it is best: where it answers a read, else where it answers.
     #[must_use]
     pub fn best(&self) -> Option<&Seen> {
@@ -115,18 +167,32 @@ impl ObservedMember {
 
 /// Asks each member everything, within a time for all of it. With `deep` each is asked for the hash of its keyspace, too:
 /// a member writes nothing while it reckons that.
+///
+/// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
 pub async fn observe(client: &Client, within: Duration, deep: bool) -> Observed {
+    observe_with(client, &Membership::default(), within, deep).await
+}
+
+/// [`observe`], which queries the remembered members if no given endpoint answers. A given endpoint that answers always
+/// decides which cluster is meant, because a restore changes the cluster ID.
+pub async fn observe_with(
+    client: &Client,
+    membership: &Membership,
+    within: Duration,
+    deep: bool,
+) -> Observed {
     let at = Timestamp::now();
     let until = Instant::now() + within;
+    let remembered = membership.list(client);
     // Half of it may go by until it is known whom to ask.
-    let listed = list(client, within / 2).await;
-    let (list, unlisted) = match listed {
+    let listed = list_or_remembered(client, remembered.as_ref(), within / 2).await;
+    let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
+    let (mut list, unlisted) = match listed {
         Ok(list) => (Some(list), None),
-        Err(why) => (None, Some(why)),
+        Err(why) => (remembered, Some(why)),
     };
-    let more = list.iter().flat_map(|list| &list.members).flat_map(|it| it.client_urls.clone());
-    let all = client.with_more(more);
-    let all = all.as_ref().map_or(client.members(), Client::members);
+    let advertised = list.iter().flat_map(|list| client.advertised(list));
+    let all: Vec<_> = client.given().cloned().chain(advertised).collect();
     let mut asked = JoinSet::new();
     for (number, member) in all.iter().cloned().enumerate() {
         asked.spawn(async move { (number, ask(member, until).await) });
@@ -135,11 +201,46 @@ pub async fn observe(client: &Client, within: Duration, deep: bool) -> Observed 
     seen.sort_by_key(|(number, _)| *number);
     let mut seen: Vec<_> = seen.into_iter().map(|(_, seen)| seen).collect();
     if deep {
-        hash_all(all, &mut seen, within).await;
+        hash_all(&all, &mut seen, within).await;
     }
-    let cluster = list.as_ref().map(|list| list.header.cluster_id);
-    let members = sort(list.map(|list| list.members).unwrap_or_default(), seen);
+    let probe = |(member, seen): (&Member, Seen)| Probe {
+        seen,
+        advertised_by: member.expected().map(|identity| identity.member),
+    };
+    let mut probes: Vec<_> = all.iter().zip(seen).map(probe).collect();
+    if cluster.is_none() && probes.iter().any(|it| it.advertised_by.is_none() && it.seen.answers())
+    {
+        // A given endpoint answers without listing its members, so the remembered list may be of another cluster.
+        probes.retain(|probe| probe.advertised_by.is_none());
+        list = None;
+    }
+    let answered = list.as_ref().map(|list| membership.answered(list.header.cluster_id));
+    let members = attribute(list.as_ref(), probes, &answered.unwrap_or_default());
     Observed { cluster, members, unlisted, at }
+}
+
+/// The current member list: from the given endpoints, or else from a remembered member that proves its identity.
+async fn list_or_remembered(
+    client: &Client,
+    remembered: Option<&MemberList>,
+    within: Duration,
+) -> Result<MemberList, String> {
+    // Started at once, because a given endpoint that hangs uses up all the time.
+    let mut others = JoinSet::new();
+    for member in remembered.iter().flat_map(|list| client.advertised(list)) {
+        others.spawn(async move {
+            let list = timed(within, member.members_known()).await.ok()?;
+            member.verify(list.header.into()).ok().map(|()| list)
+        });
+    }
+    let why = match list(client, within).await {
+        Ok(list) => return Ok(list),
+        Err(why) => why,
+    };
+    let lists = others.join_all().await.into_iter().flatten();
+    // The only member of a cluster is never reached at its advertised URL; see `Client::advertised`.
+    let lists = lists.filter(|list| list.started().count() > 1);
+    lists.max_by_key(|list| (list.header.raft_term, list.members.len())).ok_or(why)
 }
 
 /// Who is in the cluster: what a quorum says, or else what any of those says that can be reached.
@@ -164,8 +265,8 @@ async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
 async fn ask(member: Member, until: Instant) -> Seen {
     let left = until.saturating_duration_since(Instant::now());
     let began = Instant::now();
-    let (status, (read, barred), introduction) = tokio::join!(
-        timed(left, member.status()),
+    let ((status, identity), (read, barred), introduction) = tokio::join!(
+        status_and_identity(&member, until),
         async {
             let mut barred = false;
             let read = async {
@@ -183,7 +284,35 @@ async fn ask(member: Member, until: Instant) -> Seen {
     let certificate = introduction.as_ref().and_then(|(it, _)| expiry(it));
     let ahead = introduction.as_ref().and_then(|(it, now)| ahead(it, *now));
     let endpoint = member.endpoint().to_string();
-    Seen { endpoint, status, read, barred, certificate, ahead, hash: None }
+    let is_verified = member.expected().is_none_or(|expected| identity == Some(expected));
+    match status {
+        Err(why) if !is_verified => {
+            Seen { identity, barred: barred && identity.is_none(), ..Seen::failed(endpoint, why) }
+        }
+        status => Seen { endpoint, identity, status, read, barred, certificate, ahead, hash: None },
+    }
+}
+
+/// A user may be denied the status, and then the member list still names who answers.
+async fn status_and_identity(
+    member: &Member,
+    until: Instant,
+) -> (Result<Status, String>, Option<Identity>) {
+    let left = || until.saturating_duration_since(Instant::now());
+    let mut wrong_member = None;
+    let status = async {
+        member.status().await.inspect_err(|error| {
+            if let rekindle_client::Error::WrongMember { found, .. } = error {
+                wrong_member = Some(*found);
+            }
+        })
+    };
+    let status = timed(left(), status).await;
+    let identity = match status.as_ref().ok().map(|it| it.header.into()).or(wrong_member) {
+        Some(identity) => Some(identity),
+        None => timed(left(), member.members_known()).await.ok().map(|list| list.header.into()),
+    };
+    (status, identity)
 }
 
 async fn timed<T, E: std::fmt::Display>(
@@ -249,46 +378,4 @@ fn ahead(introduction: &Introduction, now: Timestamp) -> Option<SignedDuration> 
     let date = introduction.date.as_ref()?;
     let there = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
     Some(there.duration_since(now))
-}
-
-/// Whose each of it is: by the id that it says, else by where it was asked.
-fn sort(listed: Vec<MemberInfo>, seen: Vec<Seen>) -> Vec<ObservedMember> {
-    let mut members: Vec<_> = listed
-        .into_iter()
-        .map(|info| {
-            let urls: BTreeSet<_> = info.client_urls.iter().map(|url| authority(url)).collect();
-            let urls: BTreeSet<_> = urls.into_iter().map(str::to_owned).collect();
-            let (id, votes) = (Some(info.id), info.role == Role::Voter);
-            let MemberInfo { name, peer_urls, client_urls, .. } = info;
-            let seen = Vec::new();
-            (urls, ObservedMember { id, name, peer_urls, client_urls, votes, seen })
-        })
-        .collect();
-    for seen in seen {
-        let id = seen.status.as_ref().ok().map(|status| status.header.member_id);
-        let is_its = |(urls, member): &&mut (BTreeSet<String>, ObservedMember)| match id {
-            Some(id) => member.id == Some(id),
-            None => urls.contains(authority(&seen.endpoint)),
-        };
-        match members.iter_mut().find(is_its) {
-            Some((_, member)) => member.seen.push(seen),
-            // Somebody else, or where nobody lists any.
-            None => {
-                let votes = seen.status.as_ref().map_or(true, |status| !status.is_learner);
-                let urls = BTreeSet::from([authority(&seen.endpoint).to_owned()]);
-                let seen = vec![seen];
-                let member = ObservedMember { id, votes, seen, ..ObservedMember::default() };
-                members.push((urls, member));
-            }
-        }
-    }
-    let mut members: Vec<_> = members.into_iter().map(|(_, member)| member).collect();
-    members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
-    members
-}
-
-/// Host and port of a URL.
-fn authority(url: &str) -> &str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    rest.trim_end_matches('/')
 }

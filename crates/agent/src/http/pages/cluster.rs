@@ -209,7 +209,7 @@ fn member(member: &Member, drawn: Timestamp) -> Vec<Markup> {
     let in_use = member.db_size_in_use.zip(member.db_size.filter(|size| *size > 0));
     vec![
         html! { strong { @if member.name.is_empty() { "not started" } @else { (member.name) } } },
-        html! { @if member.serves { span .state .well { "Serves" } } @else { span .state .bad { "Does not serve" } } },
+        html! { @if member.serves { span .state .well { "Serves" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Does not serve" } } },
         html! { (member.version.as_deref().unwrap_or("–")) },
         html! { (member.revision.map_or("–".to_owned(), grouped)) },
         html! { (behind.map_or("–".to_owned(), grouped)) },

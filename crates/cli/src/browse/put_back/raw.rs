@@ -33,7 +33,8 @@ pub(super) fn run(args: &PutBackArgs, source: &Opened) -> Result<(), Failure> {
             .remedy("rekindle keys lists what there is; --prefix takes all that begin so"));
     }
     let steps = plan(then, &now);
-    let client = connect(&args.reach.connect)?.client;
+    let client = crate::discovery::one_cluster(connect(&args.reach.connect)?.client);
+    let client = Calls::new(stop_flag()?)?.wait(client)?.disconnected();
     let mut plan = match client.members().first() {
         Some(member) => format!("into {}:\n", member.endpoint()),
         None => String::new(),

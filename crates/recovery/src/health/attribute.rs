@@ -1,0 +1,174 @@
+//! Which member each endpoint's answer belongs to, and which members cannot be checked from this host. Pure.
+
+use super::observe::{ObservedMember, Seen};
+use rekindle_client::{MemberInfo, MemberList, Role};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The result of querying one endpoint.
+pub(super) struct Probe {
+    pub seen: Seen,
+    /// The ID of the member that advertises the endpoint; `None` if the user gave it.
+    pub advertised_by: Option<u64>,
+}
+
+/// The members of `list` with their answers, and an entry for each given endpoint that belongs to none of them.
+///
+/// `last_answered` has the ID of the member that answered at each endpoint in an earlier check.
+pub(super) fn attribute(
+    list: Option<&MemberList>,
+    probes: Vec<Probe>,
+    last_answered: &BTreeMap<String, u64>,
+) -> Vec<ObservedMember> {
+    let listed = list.iter().flat_map(|list| &list.members);
+    let mut members: Vec<_> = listed.cloned().map(from_list).collect();
+    let answering = probes.iter().filter(|probe| probe.seen.answers());
+    let answering: BTreeSet<_> =
+        answering.filter_map(|it| Some(it.seen.identity?.member)).collect();
+    // Members that should answer: at an endpoint that the user gave, or where they have answered before.
+    let mut expected = BTreeSet::new();
+    for Probe { seen, advertised_by } in probes {
+        let before = last_answered.get(&seen.endpoint).copied();
+        let id = advertised_by
+            .or(seen.identity.map(|identity| identity.member))
+            .or_else(|| advertiser(list?, &seen.endpoint))
+            .or(before.filter(|id| !answering.contains(id)));
+        if advertised_by.is_none() || before == id {
+            expected.extend(id);
+        }
+        if seen.identity.zip(list).is_some_and(|(it, list)| it.cluster != list.header.cluster_id) {
+            // Another cluster has taken the place of the member that answered here.
+            expected.extend(before);
+        }
+        match members.iter_mut().find(|member| id.is_some() && member.id == id) {
+            Some(member) => member.seen.push(seen),
+            None => {
+                // Only a listed member counts for the quorum. Without a list, the endpoints stand for the members.
+                let votes = list.is_none() && !seen.status.as_ref().is_ok_and(|it| it.is_learner);
+                members.push(ObservedMember { id, votes, seen: vec![seen], ..Default::default() });
+            }
+        }
+    }
+    if let Some(list) = list {
+        mark_unchecked(list, &mut members, &expected);
+    }
+    members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+    members
+}
+
+fn from_list(info: MemberInfo) -> ObservedMember {
+    let MemberInfo { id, name, peer_urls, client_urls, role } = info;
+    let (id, votes) = (Some(id), role == Role::Voter);
+    ObservedMember { id, name, peer_urls, client_urls, votes, ..ObservedMember::default() }
+}
+
+/// The only member that advertises this endpoint.
+fn advertiser(list: &MemberList, endpoint: &str) -> Option<u64> {
+    let advertises =
+        |member: &&MemberInfo| list.own_urls(member).any(|it| authority(it) == authority(endpoint));
+    list.members.iter().find(advertises).map(|member| member.id)
+}
+
+/// A silent member is down, unless it is not `expected` to answer and its silence says more about its URLs than about it.
+fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &BTreeSet<u64>) {
+    let listed = || members.iter().filter(|member| member.is_listed());
+    let voters = || listed().filter(|member| member.votes);
+    let serving = voters().filter(|member| member.serves()).count();
+    let no_answer = !listed().any(ObservedMember::answers);
+    // A linearizable read needs a quorum, so members that do not answer here are running.
+    let quorum_is_hidden = serving <= voters().count() / 2;
+    let advertised_urls_work = listed().any(|member| {
+        let mut answered = member.seen.iter().filter(|seen| seen.answers());
+        answered.any(|seen| advertiser(list, &seen.endpoint) == member.id)
+    });
+    for member in members.iter_mut().filter(|member| !member.answers()) {
+        let Some(url) = member.client_urls.first() else { continue };
+        let leads_to_peer = |seen: &Seen| {
+            seen.identity.is_some_and(|identity| identity.cluster == list.header.cluster_id)
+        };
+        let has_no_url = member.seen.iter().all(leads_to_peer);
+        let is_hidden = has_no_url || quorum_is_hidden || !advertised_urls_work;
+        let is_expected = member.id.is_some_and(|id| expected.contains(&id));
+        member.unchecked = !is_expected && (no_answer || serving > 0 && is_hidden);
+        if member.seen.is_empty() {
+            let why = "its advertised URL does not lead to this member from this host";
+            member.seen.push(Seen::failed(url.clone(), why.to_owned()));
+        }
+    }
+}
+
+/// Host and port of a URL.
+fn authority(url: &str) -> &str {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    rest.trim_end_matches('/')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_client::{Header, Identity, Status};
+    use std::time::Duration;
+
+    const CLUSTER: u64 = 7;
+
+    /// Member `id` serves at the endpoint; with 0 nothing answers there.
+    fn probe(endpoint: &str, advertised_by: Option<u64>, id: u64) -> Probe {
+        let mut seen = Seen::failed(endpoint.to_owned(), "refused".to_owned());
+        seen.identity = (id != 0).then_some(Identity { cluster: CLUSTER, member: id });
+        if id != 0 && advertised_by.is_none_or(|advertiser| advertiser == id) {
+            (seen.status, seen.read) = (Ok(Status::default()), Ok(Duration::ZERO));
+        }
+        Probe { seen, advertised_by }
+    }
+
+    /// Members 1 to 3 advertise `m1` to `m3`. `given` and `advertised` say who answers where. `want` has a sign for each
+    /// entry, listed members last: `+` serves, `-` is down, `?` is unchecked, `e` is a silent endpoint that does not vote.
+    #[track_caller]
+    fn check(given: &[(&str, u64)], advertised: [u64; 3], before: &[(&str, u64)], want: &str) {
+        let info = |id| MemberInfo {
+            id,
+            name: format!("m{id}"),
+            peer_urls: vec![format!("p{id}")],
+            client_urls: vec![format!("m{id}")],
+            role: Role::Voter,
+        };
+        let header = Header { cluster_id: CLUSTER, ..Header::default() };
+        let list = MemberList { header, members: (1..=3).map(info).collect() };
+        let given = given.iter().map(|(endpoint, id)| probe(endpoint, None, *id));
+        let advertised = (1..).zip(advertised).map(|(n, id)| probe(&format!("m{n}"), Some(n), id));
+        let before = before.iter().map(|(endpoint, id)| ((*endpoint).to_owned(), *id)).collect();
+        let members = attribute(Some(&list), given.chain(advertised).collect(), &before);
+        let sign = |member: &ObservedMember| match () {
+            () if member.serves() => '+',
+            () if member.unchecked => '?',
+            () if member.votes => '-',
+            () => 'e',
+        };
+        assert_eq!(members.iter().map(sign).collect::<String>(), want);
+    }
+
+    #[test]
+    fn a_silent_member_is_down_if_advertised_urls_work() {
+        check(&[("local", 1)], [1, 2, 0], &[], "++-");
+        check(&[("local", 0)], [0, 2, 3], &[("local", 1)], "-++");
+        check(&[("local", 0)], [0, 2, 3], &[], "e-++");
+        check(&[("local", 0)], [1, 2, 3], &[("local", 1)], "e+++");
+    }
+
+    #[test]
+    fn a_silent_member_is_unchecked_if_its_url_may_be_the_cause() {
+        check(&[("service", 1)], [0, 0, 0], &[], "+??");
+        check(&[("service", 2)], [0, 0, 0], &[("service", 1)], "?+?");
+        check(&[("local", 1)], [1, 0, 0], &[], "+??");
+        check(&[("local", 1)], [1, 2, 1], &[], "++?");
+        check(&[("a", 1), ("b", 2)], [0, 0, 0], &[], "++?");
+        check(&[("local", 0)], [0, 0, 0], &[("local", 1)], "-??");
+    }
+
+    #[test]
+    fn a_member_that_has_answered_before_is_never_unchecked() {
+        let before = [("m1", 1), ("m2", 2), ("m3", 3)];
+        check(&[("local", 1)], [1, 0, 0], &before, "+--");
+        check(&[("local", 0)], [0, 0, 0], &before, "e---");
+        check(&[("a", 1), ("b", 2), ("c", 0)], [0, 0, 0], &[("c", 3)], "++-");
+    }
+}
