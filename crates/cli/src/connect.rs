@@ -91,10 +91,11 @@ fn config(
     // A manifest knows one member; its certificates are good for all. So does a configuration as often as not.
     let all_members =
         args.cluster || (named.is_none() && (manifest.is_some() || of_configured.is_some()));
-    let endpoints = named.or(of_configured);
-    let endpoints = endpoints
-        .or_else(|| manifest.and_then(manifest_endpoint))
-        .unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
+    let endpoints = match (named.or(of_configured), manifest) {
+        (Some(endpoints), _) => endpoints,
+        (None, Some(manifest)) => manifest_endpoint(manifest).ok_or_else(|| no_url(manifest))?,
+        (None, None) => DEFAULT_ENDPOINT.to_owned(),
+    };
     let files = configured.and_then(Cluster::tls).unwrap_or_default();
     let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str, listed: &str| {
         let given = flag.clone().or(file);
@@ -125,9 +126,17 @@ fn config(
 /// The URL at which the member serves this host itself, else the first.
 fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
     let listed = manifest.flag("listen-client-urls").or(manifest.flag("advertise-client-urls"))?;
-    let urls: Vec<_> = listed.split(',').map(str::trim).collect();
+    let urls: Vec<_> = listed.split(',').map(str::trim).filter(|url| !url.contains("$(")).collect();
     let is_local = |url: &&&str| url.contains("//127.") || url.contains("//localhost");
     urls.iter().find(is_local).or(urls.first()).map(ToString::to_string)
+}
+
+/// The default endpoint is no substitute: another etcd may listen there.
+fn no_url(manifest: &Manifest) -> Failure {
+    let path = manifest.path.display();
+    Failure::refused(format!("cannot determine etcd's client URL from manifest {path}")).remedy(
+        "give --endpoints, or endpoints in the configuration; if etcd uses TLS, also --cacert, --cert and --key",
+    )
 }
 
 fn credentials(args: &ConnectArgs, env: Env<'_>) -> Result<Option<Credentials>, Failure> {
@@ -353,6 +362,23 @@ spec:
         let flag = ConnectArgs { endpoints: Some("c:1".to_owned()), ..args() };
         let (config, all) = configured(&flag, &[], Some(&manifest)).unwrap();
         assert_eq!((config.endpoints, all), (vec!["c:1".to_owned()], false));
+    }
+
+    #[test]
+    fn a_manifest_without_a_usable_client_url_needs_endpoints() {
+        for flag in ["--config-file=/etcd.yaml", "--listen-client-urls=https://$(POD_IP):2379"] {
+            let yaml = format!(
+                "kind: Pod\nspec:\n  containers:\n  - name: etcd\n    command: [etcd, '{flag}']\n"
+            );
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("etcd.yaml");
+            std::fs::write(&path, yaml).unwrap();
+            let manifest = Manifest::read(&path).unwrap();
+            let refused = configured(&args(), &[], Some(&manifest)).unwrap_err();
+            assert_eq!(refused.code, Code::Refused, "{flag}");
+            let given = ConnectArgs { endpoints: Some("c:1".to_owned()), ..args() };
+            assert_eq!(configured(&given, &[], Some(&manifest)).unwrap().0.endpoints, ["c:1"]);
+        }
     }
 
     #[test]
