@@ -30,10 +30,12 @@ fn check_all(bucket: &Bucket) {
         missing.read("archive.json", 100).unwrap_err(),
         missing.list("a").unwrap_err(),
         missing.modified("a").unwrap_err(),
-        missing.create("a", b"object".to_vec()).unwrap_err(),
     ] {
         assert_eq!(fault.kind, StoreFaultKind::NoBucket, "{fault}");
     }
+    // SeaweedFS tries to create the bucket, and reports that this user may not.
+    let fault = missing.create("a", b"object".to_vec()).unwrap_err();
+    assert!(matches!(fault.kind, StoreFaultKind::NoBucket | StoreFaultKind::Denied), "{fault}");
 }
 
 #[test]

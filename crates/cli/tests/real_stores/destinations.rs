@@ -15,11 +15,10 @@ fn a_mistyped_url_is_never_a_local_path() {
         let mut command = bare();
         command.current_dir(current.path()).env("HOME", scratch.path());
         command.args(line.split(' ').map(|word| match word {
-            "URL" => url.to_owned(),
             "ARCHIVE" => archive.clone(),
             "CLUSTER" => endpoints(&cluster),
             "SPOOL" => format!("--spool={}", scratch.path().join("spool").display()),
-            word => word.to_owned(),
+            word => word.replace("URL", url),
         }));
         command
     };
@@ -38,6 +37,7 @@ fn a_mistyped_url_is_never_a_local_path() {
         "archive import URL ARCHIVE SPOOL",
         "archive repair ARCHIVE --from URL",
         "archive prune URL --keep-last=1",
+        "prune-snapshots URL/%Y%m%d.db --keep-last=1",
         "restore URL SPOOL",
         "status URL SPOOL",
         "keys URL SPOOL",

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use super::Bucket;
+use super::server::content_length;
 
 /// Lower-case beginnings of the response header lines that are removed.
 const VENDOR_HEADERS: [&str; 3] = ["x-minio-", "x-ratelimit-", "server:"];
@@ -75,9 +76,7 @@ impl Shared {
     fn serve(&self, mut client: &TcpStream) -> io::Result<()> {
         let mut from_client = BufReader::new(client);
         let head = read_head(&mut from_client, &[])?;
-        let length = head.lines().find_map(|line| {
-            line.to_ascii_lowercase().strip_prefix("content-length:")?.trim().parse().ok()
-        });
+        let length = content_length(&head);
         let mut body = Vec::new();
         from_client.take(length.unwrap_or(0)).read_to_end(&mut body)?;
         let rejection = self.rule.lock().unwrap_or_else(PoisonError::into_inner)(&head);

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -133,9 +133,7 @@ impl Server {
         request += &format!("\r\n{body}");
         let mut stream = self.connect()?;
         stream.write_all(request.as_bytes())?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
-        let text = String::from_utf8_lossy(&answer).into_owned();
+        let text = read_response(stream)?;
         let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| io::Error::other("no HTTP"))?;
         Ok(Answer { status, text })
@@ -153,6 +151,22 @@ impl Server {
         let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
         format!("--- the end of the store's log\n{}\n---", shown.join("\n"))
     }
+}
+
+/// Reads one response. It ends at its Content-Length if it has one, because SeaweedFS does not always close the
+/// connection after `Connection: close`.
+fn read_response(stream: TcpStream) -> io::Result<String> {
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head)? > 0 {}
+    let mut body = Vec::new();
+    stream.take(content_length(&head).unwrap_or(u64::MAX)).read_to_end(&mut body)?;
+    Ok(head + &String::from_utf8_lossy(&body))
+}
+
+/// The Content-Length in the head of a request or response.
+pub(super) fn content_length(head: &str) -> Option<u64> {
+    let head = head.to_ascii_lowercase();
+    head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok())
 }
 
 impl Drop for Server {
