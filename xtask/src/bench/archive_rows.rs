@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::rows::{Input, Job, Maker, Row, Who, line, row};
 use super::series::Target;
+use crate::etcd::Site;
 
 pub const FIRST: &str = "first base backup";
 pub const SECOND: &str = "second base backup, 1 % of keys changed";
@@ -17,6 +18,8 @@ pub const RESTORE_LOG_SEALED: &str = "restore of 300,000 updates of 1 KB from th
 pub const RESTORE_LOG_IN_MEMORY: &str =
     "restore of 300,000 updates of 1 KB from the log, encrypted, into memory";
 pub const RESTORE_LONG_LOG: &str = "restore of 3,000,000 updates of 1 KB from the log";
+pub const RESTORE_KUBERNETES: &str =
+    "restore of 20,000 Kubernetes keys after 300,000 updates, until the first write";
 pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
 pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
 pub const LIST: &str = "archive list of 10,000 base backups";
@@ -25,10 +28,13 @@ pub const LIST: &str = "archive list of 10,000 base backups";
 pub const BASES: u64 = 10_000;
 
 /// Of each value in a log.
-const UPDATE_BYTES: u64 = 1000;
+pub const UPDATE_BYTES: u64 = 1000;
 
 /// Memory that never depends on the size of the db.
 const MEMORY_MAX: u64 = 128 << 20;
+
+/// Additional memory of a restore that compacts.
+pub const MEMORY_PER_LIVE_KEY: u64 = 64;
 
 /// The hundredth of the keys, and how often it is changed between two bases.
 const CHANGED_PERCENT: &str = "1";
@@ -153,6 +159,24 @@ impl Maker<'_> {
             note: "Segments are read, checked against their digests and decompressed. Key versions are written \
                    unchanged.",
             ..row(name, vec![self.restoring(Who::Us, kept), disk])
+        }
+    }
+
+    /// `snapshot` has the same records as the archive, for etcdutl.
+    pub fn restore_kubernetes(&self, kept: &Kept, snapshot: &str, site: &Site, keys: u64) -> Row {
+        let output = self.output();
+        let words = ["snapshot", "restore", snapshot, "--data-dir", &output];
+        let words = [&words[..], &["--bump-revision=1000000000", "--mark-compacted"]].concat();
+        let mut peer = self.hot(Who::Peer, vec![line(&self.programs.etcdutl, &words)]);
+        peer.input = Input::InPageCache(snapshot.into());
+        let jobs = [self.restoring(Who::Us, kept), peer];
+        let jobs = jobs.map(|job| Job { boots: Some(site.clone()), ..job });
+        Row {
+            targets: vec![Target::FasterThanPeer(2.5)],
+            memory_max: Some(MEMORY_MAX + MEMORY_PER_LIVE_KEY * keys),
+            note: "Rekindle reads the change log once and writes only live keys. etcdutl copies all versions, and etcd \
+                   indexes them. Both times include etcd's leader election, which takes 0.1 to 1 s at random.",
+            ..row(RESTORE_KUBERNETES, jobs.into())
         }
     }
 

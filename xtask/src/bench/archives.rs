@@ -60,6 +60,9 @@ impl Bench<'_> {
             all.outcomes.extend(self.measure([row].into_iter().chain(unbound))?);
             data::remove(&kept.files)?;
         }
+        if self.wants(names::RESTORE_KUBERNETES) {
+            self.kubernetes_log(snapshot, &mut all)?;
+        }
         if self.wants(names::RESTORE_MERGED) || self.wants(names::HISTORY_MERGED) {
             self.merged_log(snapshot, &mut all)?;
         }
@@ -111,6 +114,35 @@ impl Bench<'_> {
         self.fill(&sealed, server)?;
         let bytes = self.fill(&plain, server)?;
         Ok((plain, sealed, bytes))
+    }
+
+    fn kubernetes_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {
+        let kept = self.in_folder("registry", false);
+        self.init(&kept)?;
+        let words = [&self.programs.a_log, &kept.place, LOG_KEYS, "300000", "--registry"];
+        checkout::run_quietly(&mut etcd::command(&words))?;
+        let exported = self.store.kept("registry.db");
+        let file = exported.display().to_string();
+        let export =
+            kept.command(&self.programs.rekindle, &["archive", "export", &kept.place, &file]);
+        checkout::run_quietly(&mut etcd::command(&export))?;
+        let ([site], keys) = (etcd::Site::find(["default"])?, LOG_KEYS.parse()?);
+        let row = self.maker(snapshot).restore_kubernetes(&kept, &file, &site, keys);
+        let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+        let size = mebibytes(self.runner.restored_bytes(&row)?);
+        let live = mebibytes(keys * names::UPDATE_BYTES);
+        let with_history = mebibytes(exported.metadata()?.len());
+        eprintln!(
+            "  size: {}",
+            Verdict::amount(size / live, 2.0, |n| format!("{n:.2}x of live data"))
+        );
+        all.requests.push(vec![
+            "size of the database restored from 20,000 Kubernetes keys after 300,000 updates".to_owned(),
+            format!("{size:.0} MiB for {live:.0} MiB of live values ({with_history:.0} MiB with history)"),
+        ]);
+        all.outcomes.extend(self.measure([row])?);
+        data::remove(&exported)?;
+        data::remove(&kept.files)
     }
 
     fn merged_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {

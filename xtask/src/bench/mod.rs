@@ -210,6 +210,7 @@ impl Bench<'_> {
         let [site] = Site::find(["default"])?;
         let mut outcomes = self.measure([
             maker.restore(),
+            maker.restore_bumped(),
             maker.restore_cold(),
             maker.restore_unhashed(restored),
             maker.restore_members(&members),

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::archive_rows::MEMORY_PER_LIVE_KEY;
 use super::data::Snapshot;
 use super::series::Target;
 use crate::etcd::{self, Site};
@@ -138,6 +139,17 @@ impl Maker<'_> {
             memory_max: Some(MEMORY_MAX),
             note: "One core computes SHA-256 while the other reads, builds and writes. The hash takes longer.",
             ..row("restore, one member, file in page cache", jobs)
+        }
+    }
+
+    /// What a snapshot of Kubernetes gets by default.
+    pub fn restore_bumped(&self) -> Row {
+        let jobs = self.restores(&["--bump-revision=1000000000", "--mark-compacted"]);
+        Row {
+            targets: vec![Target::FasterThanPeer(2.6)],
+            memory_max: Some(MEMORY_MAX + MEMORY_PER_LIVE_KEY * self.snapshot.keys),
+            note: "A first pass selects the live keys while the other core computes SHA-256.",
+            ..row("restore with a revision bump, file in page cache", jobs)
         }
     }
 
