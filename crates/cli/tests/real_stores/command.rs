@@ -2,7 +2,17 @@
 
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::stores::Bucket;
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output};
+
+/// A process that is killed when the test ends, also if it fails.
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// `rekindle` with nothing in its environment but what reaches a bucket.
 pub fn rekindle(bucket: &Bucket) -> Command {

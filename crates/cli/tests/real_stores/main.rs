@@ -4,6 +4,7 @@ mod archives;
 mod command;
 mod destinations;
 mod errors;
+mod main_job;
 mod probe;
 mod reached;
 mod rights;

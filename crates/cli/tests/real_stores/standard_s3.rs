@@ -1,23 +1,13 @@
 //! Archives and snapshots on an S3 server without vendor headers. `cargo xtask stores` runs these tests against
 //! SeaweedFS and Ceph.
 
-use crate::command::{done, endpoint, endpoints, failed, rekindle};
+use crate::command::{Background, done, endpoint, endpoints, failed, rekindle};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-/// A process that is killed when the test ends, also if it fails.
-struct Background(Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn json(command: &mut Command) -> Value {
     serde_json::from_str(&done(command.arg("-w=json"))).unwrap()
