@@ -4,6 +4,7 @@ use super::on_host::no_longer_left_out;
 use super::{Here, Identity, MemberArgs, local};
 use crate::args::ConnectArgs;
 use crate::connect::connect;
+use crate::discovery::one_cluster;
 use crate::failure::{Code, Failure};
 use crate::output;
 use crate::terminal::{self, Calls, confirm};
@@ -65,13 +66,13 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let here = args.member.find(&args.connect)?;
     let _hand = unattended::hold()?;
     let calls = Calls::new(terminal::stop_flag()?)?;
-    let (client, begun) = (connect(&args.connect)?.client, RefCell::default());
+    let client = calls.wait(one_cluster(connect(&args.connect)?.client))?;
+    let begun = RefCell::default();
     let replacing = Replacing { here, calls, client, args, begun, cluster: OnceCell::new() };
     if args.undo {
         return replacing.undo();
     }
     let situation = replacing.look()?;
-    let replacing = replacing.without_other_clusters()?;
     if let (Err(Refusal::Serves), true) = (situation.plan(), replacing.here.host.is_unfinished()) {
         replacing.here.host.finish()?;
         return output::print("it serves; whoever was stopped with it runs again\n");
@@ -117,22 +118,9 @@ impl Replacing<'_> {
         Ok(list.members)
     }
 
-    /// Drops the given endpoints that answer as another cluster, so that no change fails over to them.
-    fn without_other_clusters(self) -> Result<Self, Failure> {
-        let observed = self.observe(PROMOTED_WITHIN)?;
-        let seen = observed.members.iter().flat_map(|member| &member.seen);
-        let others = seen.filter(|seen| seen.status.as_ref().is_ok_and(|it| self.is_foreign(it)));
-        let others: Vec<_> = others.map(|seen| &seen.endpoint).collect();
-        let client = self.client.only(|endpoint| !others.contains(&&endpoint.to_string()))?;
-        Ok(Self { client, ..self })
-    }
-
-    fn is_foreign(&self, status: &Status) -> bool {
-        self.cluster.get() != Some(&status.header.cluster_id)
-    }
-
     fn serves(&self, member: &ObservedMember) -> bool {
-        member.serves() && !member.status().is_some_and(|status| self.is_foreign(status))
+        let is_own = |status: &Status| self.cluster.get() == Some(&status.header.cluster_id);
+        member.serves() && member.status().is_none_or(is_own)
     }
 
     fn look(&self) -> Result<Situation, Failure> {
