@@ -47,9 +47,7 @@ impl Deployment {
                 "capture": { "flushInterval": "1s" },
                 "archives": [{ "place": archive, "identities": [identity], "store": store }],
             });
-            let http = json!({ "listen": "127.0.0.1:0" });
-            let config =
-                json!({ "state": this.path(&host.name), "http": http, "clusters": [cluster] });
+            let config = json!({ "state": this.path(&host.name), "listen": "127.0.0.1:0", "clusters": [cluster] });
             std::fs::write(this.config(&host.name), config.to_string()).unwrap();
         }
         // Takes a host and a command, as ssh does.
