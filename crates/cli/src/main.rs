@@ -26,6 +26,8 @@ mod args;
 mod browse;
 mod capture;
 mod check;
+#[cfg(test)]
+mod compatibility;
 mod configured;
 mod connect;
 mod credentials;

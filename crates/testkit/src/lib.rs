@@ -22,6 +22,7 @@ mod tools;
 pub mod turns;
 pub mod watch_proxy;
 
+pub use ports::HeldPort;
 use std::time::{Duration, Instant};
 pub use tools::{Version, tool};
 

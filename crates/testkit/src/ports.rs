@@ -26,6 +26,12 @@ pub struct HeldPort {
     port: u16,
 }
 
+impl Default for HeldPort {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl HeldPort {
     /// Finds and holds a free port.
     pub fn new() -> Self {

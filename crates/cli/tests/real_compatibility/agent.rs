@@ -1,0 +1,168 @@
+//! The agent's HTTP routes, metrics, alert names and state.
+
+use crate::golden::{self, DEADLINE, Running, Scratch};
+use crate::schema::{add_schema, elements, fields};
+use rekindle_testkit::certs::{Ca, Leaf};
+use rekindle_testkit::etcd::Cluster;
+use rekindle_testkit::{HeldPort, Version, poll_again};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::time::Instant;
+
+/// The token in `serving.yaml`.
+const AUTHORIZATION: &str = "Authorization: Bearer token-of-the-compatibility-test\r\n";
+
+struct Agent<'a> {
+    _process: Running,
+    scratch: &'a Scratch,
+    address: String,
+    headers: &'static str,
+}
+
+impl<'a> Agent<'a> {
+    /// Starts an agent. In `config`, `{listen}` stands for its address.
+    fn start(scratch: &'a Scratch, config: &str, headers: &'static str) -> Self {
+        let port = HeldPort::new();
+        let address = format!("127.0.0.1:{}", port.number());
+        fs::write(scratch.path("test.yaml"), config.replace("{listen}", &address)).unwrap();
+        port.release();
+        let mut command = scratch.rekindle(&["agent", "--config=test.yaml"]);
+        command.stderr(File::create(scratch.path("agent.log")).unwrap());
+        let agent = Self { _process: Running(command.spawn().unwrap()), scratch, address, headers };
+        agent.wait_until(|| TcpStream::connect(&agent.address).err().map(|it| it.to_string()));
+        agent
+    }
+
+    /// Polls until `missing` has nothing to report.
+    fn wait_until(&self, missing: impl Fn() -> Option<String>) {
+        let deadline = Instant::now() + DEADLINE;
+        while let Some(missing) = missing() {
+            let log = || fs::read_to_string(self.scratch.path("agent.log")).unwrap();
+            assert!(poll_again(deadline), "{missing}\n{}", log());
+        }
+    }
+
+    /// Sends a request; returns the status and the rest of the response.
+    fn request(&self, method: &str, path: &str) -> (String, BufReader<TcpStream>) {
+        let (address, headers) = (&self.address, self.headers);
+        let mut stream = TcpStream::connect(address).unwrap();
+        let head = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{headers}");
+        write!(stream, "{head}Content-Length: 0\r\n\r\n").unwrap();
+        let (mut response, mut line) = (BufReader::new(stream), String::new());
+        response.read_line(&mut line).unwrap();
+        (line.split(' ').nth(1).unwrap().to_owned(), response)
+    }
+
+    fn get(&self, path: &str) -> String {
+        let mut response = String::new();
+        self.request("GET", path).1.read_to_string(&mut response).unwrap();
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    /// Waits until every recorded metric that `is_wanted` is exported with its type and labels.
+    fn wait_for_metrics(&self, is_wanted: impl Fn(&str) -> bool) {
+        let mut recorded = BTreeSet::new();
+        for line in golden::text("metrics.txt").lines().filter(|line| is_wanted(line)) {
+            let (name, words) = line.split_once(' ').unwrap();
+            recorded.extend(words.split(' ').map(|word| format!("{name} {word}")));
+        }
+        self.wait_until(|| {
+            let lost = golden::lost(&recorded, &types_and_labels(&self.get("/metrics")));
+            (!lost.is_empty()).then(|| format!("missing metrics: {lost:?}"))
+        });
+    }
+}
+
+/// `METRIC TYPE` and `METRIC LABEL` for everything on a page of metrics.
+fn types_and_labels(page: &str) -> BTreeSet<String> {
+    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    let mut lines: BTreeSet<_> = types.map(str::to_owned).collect();
+    for (name, labels) in page.lines().filter_map(|line| line.split_once('{')) {
+        let labels = labels.split("\",").filter_map(|label| label.split_once('='));
+        lines.extend(labels.map(|(label, _)| format!("{name} {label}")));
+    }
+    lines
+}
+
+/// The operations of an OpenAPI document, with their parameters and the fields of their responses.
+fn operations(api: &Value) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for (path, methods) in fields(&api["paths"]) {
+        for (method, operation) in fields(methods) {
+            for parameter in elements(&operation["parameters"]) {
+                lines.insert(format!("{method} {path} {} {}", parameter["in"], parameter["name"]));
+            }
+            for (status, response) in fields(&operation["responses"]) {
+                for (media, content) in fields(&response["content"]) {
+                    let name = format!("{method} {path} {status} {media} ");
+                    add_schema(api, &content["schema"], &name, &mut lines);
+                }
+            }
+        }
+    }
+    lines
+}
+
+#[test]
+fn released_routes_and_metrics_are_served() {
+    let (scratch, ca) = (Scratch::new(), Ca::new("etcd"));
+    let cluster =
+        Cluster::with(Version::LATEST).tls(&ca, &ca.issue("server", &Leaf::server())).start();
+    cluster.etcdctl(["put", "/app/0", "live"]);
+    scratch.expect(0, &["archive", "init", "fresh", "--generate-keys=fresh-identity.txt"]);
+    let config = golden::text("serving.yaml")
+        .replace("{dir}", scratch.root())
+        .replace("{endpoint}", cluster.member(0).client_url())
+        .replace("{ca}", ca.path().to_str().unwrap());
+    let agent = Agent::start(&scratch, &config, AUTHORIZATION);
+    agent.wait_for_metrics(|line| line.starts_with("rekindle_base_revision "));
+    for job in ["base", "snapshot-daily", "verify-main", "drill-main"] {
+        let (status, _) = agent.request("POST", &format!("/api/v1/clusters/prod/runs?job={job}"));
+        assert_eq!(status, "202", "{job}");
+    }
+    agent.wait_for_metrics(|_| true);
+
+    let now = jiff::Timestamp::now().to_string();
+    for line in golden::text("routes.txt").replace("{now}", &now).lines() {
+        let [method, path, status] = line.split(' ').collect::<Vec<_>>()[..] else { panic!() };
+        assert_eq!(agent.request(method, path).0, status, "{method} {path}");
+    }
+    let [recorded, current] = [golden::text("openapi.json"), agent.get("/api/openapi.json")]
+        .map(|text| operations(&serde_json::from_str(&text).unwrap()));
+    assert_eq!(golden::lost(&recorded, &current), [""; 0]);
+}
+
+#[test]
+fn released_alerts_keep_their_names() {
+    let recorded = golden::text("alerts.txt").lines().map(str::to_owned).collect();
+    let current = rekindle_agent::alarms::ALARMS.iter().map(|alarm| alarm.0.to_owned()).collect();
+    assert_eq!(golden::lost(&recorded, &current), [""; 0]);
+}
+
+#[test]
+fn an_agent_resumes_from_released_state() {
+    let (scratch, closed) = (Scratch::new(), HeldPort::new());
+    let recorded = fs::read_to_string(scratch.path("agent.yaml")).unwrap();
+    let endpoints = recorded.lines().find(|line| line.contains("endpoints:")).unwrap();
+    let config = recorded
+        .replace(endpoints, &format!("  endpoints: [http://127.0.0.1:{}]", closed.number()))
+        .replace("127.0.0.1:0", "{listen}");
+    let agent = Agent::start(&scratch, &config, "");
+    let expected = [
+        "rekindle_cluster_paused{cluster=\"prod\"} 1",
+        "rekindle_job_success_time_seconds{cluster=\"prod\",job_name=\"base\"} 17205104",
+    ];
+    agent.wait_until(|| {
+        let page = agent.get("/metrics");
+        (!expected.iter().all(|line| page.contains(line))).then_some(page)
+    });
+    let july = "from=2024-07-01T00:00:00Z&to=2024-08-01T00:00:00Z";
+    let runs = agent.get(&format!("/api/v1/clusters/prod/records?job=base&{july}"));
+    let runs: Value = serde_json::from_str(&runs).unwrap();
+    assert!(elements(&runs["records"]).iter().any(|run| run["outcome"] == "done"), "{runs}");
+    let id = fs::read_to_string(scratch.path("state/agent.id")).unwrap();
+    assert_eq!(id, golden::text("data/state/agent.id"));
+}
