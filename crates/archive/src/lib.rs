@@ -13,6 +13,7 @@
 mod archive;
 mod changed;
 mod compaction;
+mod conflict;
 mod dispute;
 mod earlier;
 mod error;
@@ -43,6 +44,7 @@ mod witness;
 mod write;
 
 pub use archive::{Archive, BaseEntry, Listing};
+pub use conflict::{Conflict, Consistency, NotCompared};
 pub use dispute::Dispute;
 pub use earlier::Earlier;
 pub use error::Error;
@@ -76,6 +78,6 @@ pub use verify::{
 };
 pub use witness::{MemberHash, WitnessEntry};
 pub use write::{
-    BaseRequest, BaseWritten, Comparison, Contradiction, ContradictionKind, Counts, Origin,
-    PreparedBase, Progress, prepare_base,
+    BaseRequest, BaseWritten, Comparison, Continuity, ContinuityNotice, Contradiction,
+    ContradictionKind, Counts, Origin, PreparedBase, Progress, prepare_base,
 };

@@ -191,6 +191,9 @@ impl Archive {
                 }
             }
             doubts.extend(self.contradicted(&log, &found)?);
+            let revisions: Vec<_> = found.keys().map(|key| (key.revision, key.revision)).collect();
+            let conflicts = self.conflicts_in(timeline, &revisions)?;
+            doubts.extend(conflicts.into_iter().map(|conflict| conflict.into_error(self)));
             for (key, (value, when)) in found {
                 let known = all.entry(key).or_insert((value, when));
                 known.1 = known.1.or(when);
@@ -238,7 +241,7 @@ impl Archive {
     }
 
     /// Shows the records of the log behind a revision, up to another, in their order. False where the log does not have
-    /// all of them: then none is shown.
+    /// all of them, or a base backup contradicts them: then none is shown.
     ///
     /// # Errors
     /// A segment cannot be read; whatever `show` fails with.
@@ -253,6 +256,9 @@ impl Archive {
         let erased = Erased::read(self)?;
         let log = erased.log_to_read(&self.stock(std::iter::once(timeline))?, timeline);
         let Ok(pieces) = cover(&log, first, to) else { return Ok(false) };
+        if !self.conflicts_in(timeline, &[(first, to)])?.is_empty() {
+            return Ok(false);
+        }
         let objects = pieces.iter().map(TailPiece::from).map(|piece| {
             let listed = Listed { name: piece.name.clone(), bytes: piece.bytes };
             (piece, listed)

@@ -200,6 +200,16 @@ impl BaseRecords {
         Self::of_parts(archive, entry, log.into_iter().map(Wanted::Part).collect())
     }
 
+    /// Only these pieces of the log of the base backup's timeline.
+    pub(crate) fn of_pieces(
+        archive: &Archive,
+        entry: &BaseEntry,
+        pieces: Vec<TailPiece>,
+    ) -> Result<Self, Error> {
+        let tail = Tail::of_pieces(entry.header.facts.timeline, pieces);
+        Self::of_parts(archive, entry, vec![Wanted::Tail(tail)])
+    }
+
     fn of_parts(archive: &Archive, entry: &BaseEntry, parts: Vec<Wanted>) -> Result<Self, Error> {
         let parts: Arc<[Wanted]> = parts.into();
         let sources = sources(archive, entry, &parts)?;

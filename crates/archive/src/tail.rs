@@ -86,6 +86,23 @@ pub struct Tail {
     pub(crate) pieces: Vec<TailPiece>,
 }
 
+impl Tail {
+    /// A tail that is only read, never restored: its size and time are not set.
+    pub(crate) fn of_pieces(timeline: TimelineId, pieces: Vec<TailPiece>) -> Self {
+        Self {
+            timeline,
+            from: pieces.first().map(|piece| piece.from).unwrap_or_default(),
+            to: pieces.last().map(|piece| piece.to).unwrap_or_default(),
+            records: 0,
+            bytes: 0,
+            at: Moment::default(),
+            reckoned: false,
+            erased: false,
+            pieces,
+        }
+    }
+}
+
 impl Archive {
     /// Whether all of a tail is there still, and nothing was erased from it since it was planned.
     ///

@@ -150,6 +150,13 @@ impl Journal {
         Ok(newest.filter(|kept| !kept.is_old(now)))
     }
 
+    /// The cuts in a directory, without locking or changing the journal. `None` if the directory cannot be listed.
+    pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<LogView> {
+        let paths = files(directory, EXTENSION).ok()?;
+        let kept = paths.iter().filter_map(|path| Kept::open(path)).collect();
+        Some(LogView { timeline, kept, next: None })
+    }
+
     /// Whether what lies in a directory went into an archive, from here or from another host, whoever uses it.
     #[must_use]
     pub fn is_of(directory: &Path, archive: ArchiveId) -> bool {
@@ -799,6 +806,14 @@ pub struct LogView {
 }
 
 impl LogView {
+    /// The first revision from which the journal has no gap up to `last`.
+    pub(crate) fn unbroken_before(&self, last: Revision) -> Option<Revision> {
+        let mut runs = self.kept.chunk_by(|one, next| one.last.later(1) == Some(next.first));
+        let run =
+            runs.find(|run| run.iter().any(|kept| (kept.first..=kept.last).contains(&last)))?;
+        run.first().map(|kept| kept.first)
+    }
+
     /// The pieces that have all revisions of a range between them, of which the first and the last may have more.
     pub(crate) fn around(&self, first: Revision, last: Revision) -> Option<&[Kept]> {
         let begin = self.kept.partition_point(|kept| kept.last < first);

@@ -24,7 +24,7 @@ pub enum Word {
     Lost,
     /// A member has said that its keyspace was another one.
     Contradicts,
-    /// Another segment has the same revisions in another way.
+    /// Another segment or base backup holds different records for the same revisions.
     Forked,
     /// The store does not hand it out now; that may pass.
     Delayed,
@@ -82,6 +82,8 @@ pub struct Verdict {
     pub witnesses: usize,
     /// Names of the bases that a member contradicts: they are what their snapshots were, and no more is known.
     pub contradicted: BTreeSet<String>,
+    /// Base backups that could not be compared with the rest of their timeline, by object name, with the reason.
+    pub not_compared: BTreeMap<String, String>,
     /// All that is not as it should be, the worst first.
     pub findings: Vec<Finding>,
 }

@@ -3,6 +3,7 @@
 //! What may never happen here: an object that is changed; a restore point called good of which a
 //! needed object was not seen; a store that fails for a moment taken for data that are lost.
 
+mod consistency;
 pub(crate) mod proof;
 pub(crate) mod reading;
 mod testimony;
@@ -91,6 +92,8 @@ pub struct Verification<'a> {
     proven: BTreeSet<usize>,
     /// Only some restore points are asked for.
     is_part: bool,
+    /// All base backups, including those that are not verified.
+    bases: Vec<BaseEntry>,
 }
 
 impl<'a> Verification<'a> {
@@ -120,6 +123,7 @@ impl<'a> Verification<'a> {
             log: BTreeMap::new(),
             proven: BTreeSet::new(),
             is_part: request.only.is_some(),
+            bases: listing.bases.clone(),
         };
         let wanted = |name: &str| {
             request.only.as_ref().is_none_or(|only| only.iter().any(|wanted| wanted == name))
@@ -321,6 +325,9 @@ impl<'a> Verification<'a> {
             is_gap: false,
         }));
         verdict.sort();
+        if self.level >= Level::Read {
+            consistency::compare(self.archive, &self.bases, &mut verdict, progress)?;
+        }
         if self.level == Level::Proven {
             testimony::compare(self.archive, &mut verdict, progress)?;
         }

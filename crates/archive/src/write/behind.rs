@@ -72,7 +72,12 @@ fn went_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> b
 pub(super) enum Verdict {
     /// It has the same records, or there are none.
     Same,
-    /// Nothing shows it: all was compacted, or cannot be read.
+    /// The snapshot has compacted the whole range, and none of the remaining records differs.
+    Compacted {
+        /// A record of the range's last revision remains.
+        has_last: bool,
+    },
+    /// The records cannot be read.
     Unknown,
     /// It has something else.
     Differs(Contradiction),
@@ -156,15 +161,25 @@ fn has_last_of<S: ReadAt>(
 
 /// Compares a range of the log with a snapshot, which may lack what compaction could take. What is left of that alone does not
 /// show that both are of one history.
-fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, Error> {
+pub(super) fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, Error> {
+    let (revisions, marks) = ((range.first, range.last), Marks::random()?);
+    let mut rows = range.rows(marks);
+    compare_rows(backend, revisions, marks, || rows.next_row())
+}
+
+/// Compares a snapshot with the rows of all records in a range of revisions.
+pub(super) fn compare_rows<S: ReadAt>(
+    backend: &Backend<S>,
+    (first, last): (Revision, Revision),
+    marks: Marks,
+    mut next_row: impl FnMut() -> Result<Option<Row>, Error>,
+) -> Result<Verdict, Error> {
     let compact = backend.facts()?.compaction.revision().unwrap_or_default();
     let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(Verdict::Unknown) };
-    let (start, last) = (RecordKey::first_of(range.first).to_bytes(), range.last);
-    let marks = Marks::random()?;
-    let mut rows = range.rows(marks);
+    let (start, mut has_last) = (RecordKey::first_of(first).to_bytes(), false);
     // The next row that is the record, or that the snapshot has to have.
     let mut next = |record: Option<RecordKey>| loop {
-        match rows.next_row()? {
+        match next_row()? {
             Some(row) if row.key.revision <= compact && record.is_none_or(|it| row.key < it) => {}
             row => break Ok::<_, Error>(row),
         }
@@ -177,6 +192,7 @@ fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, 
             if key.revision > last {
                 break 'range;
             }
+            has_last = key.revision == last;
             let own =
                 Row { key, number: 0, name: KeyHash::of(kv.key), value: marks.of(pair.value) };
             return Ok(match next(Some(key))? {
@@ -189,7 +205,7 @@ fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, 
     }
     Ok(match next(None)? {
         Some(row) => differs(row.key, ContradictionKind::Missing),
-        None if compact >= last => Verdict::Unknown,
+        None if compact >= last => Verdict::Compacted { has_last },
         None => Verdict::Same,
     })
 }
@@ -257,7 +273,7 @@ fn known(
 }
 
 /// What the headers of segments say, by their names; none of one that is damaged.
-fn facts_of(
+pub(super) fn facts_of(
     archive: &Archive,
     segments: &[SegmentEntry],
 ) -> Result<BTreeMap<String, Facts>, Error> {
@@ -274,7 +290,7 @@ fn facts_of(
 
 /// Whether a segment was made of pieces of a journal. What two hosts have followed, or what one has followed of
 /// two histories, did not come to them at the same milliseconds.
-fn is_fed(log: &LogView, segment: &SegmentEntry, facts: &Facts) -> bool {
+pub(super) fn is_fed(log: &LogView, segment: &SegmentEntry, facts: &Facts) -> bool {
     let pieces = log.pieces(segment.first, segment.last);
     let Some(last) = pieces.last() else { return false };
     let records: u64 = pieces.iter().map(|kept| kept.records).sum();

@@ -5,6 +5,7 @@
 //! last: what it names is there by then.
 
 mod behind;
+mod continuity;
 mod join;
 mod pack;
 mod table;
@@ -12,6 +13,7 @@ mod timeline;
 mod together;
 mod walk;
 
+pub use continuity::{Continuity, ContinuityNotice};
 pub use join::{Contradiction, ContradictionKind, Counts};
 pub(crate) use pack::PACK_TARGET;
 pub(crate) use table::{Marks, Row};
@@ -29,6 +31,7 @@ use crate::store::{Listed, StoreFaultKind};
 use crate::tail::{self, LogRange};
 use crate::{names, object};
 use behind::{Behind, Verdict};
+use continuity::Decision;
 use join::{Bounds, Join, Known};
 use pack::{Packed, Packer, Shared};
 use rekindle_bolt::ReadAt;
@@ -95,6 +98,9 @@ pub struct BaseRequest<'a> {
     /// The cluster is known to have what the archive's log has; otherwise that is looked at, and where it
     /// cannot be, a history begins.
     pub followed: bool,
+    /// Set by a writer that does not watch the cluster: the snapshot then joins a timeline only with evidence that it continues
+    /// the timeline's log.
+    pub continuity: Option<Continuity<'a>>,
     /// What the archive's log had before the snapshot was asked for, as [`Archive::log`] tells it: a cluster that is not there
     /// yet went back.
     pub logged: &'a [LogRange],
@@ -128,6 +134,7 @@ impl<'a> BaseRequest<'a> {
             log,
             leaves,
             followed,
+            continuity: None,
             logged,
             first,
             full,
@@ -231,16 +238,15 @@ pub fn prepare_base<'a, S: ReadAt>(
         let log = log.filter(|log| !followed && log.timeline == timeline);
         followed = followed || log.map_or(Ok(false), |log| request.archive.has_seen(log))?;
         let from = last.as_ref().map(|last| last.revision);
-        let newest = timeline::newest_base(&listing, timeline);
-        let of = (timeline, newest, from);
+        let of = (timeline, &listing, from);
         match look_behind(request, backend, of, followed, &mut unreadable)? {
             Outlook::GoesOn(found) => behind = found,
             Outlook::Leaves(found) => (behind, choice) = (found, Choice::leaves(timeline)),
-            Outlook::Contradicts(older, contradiction) if request.forks => {
-                (last, choice) = (None, Choice::forks(request, (older, timeline), contradiction));
+            Outlook::Contradicts(older, contradiction, fork) if request.forks => {
+                (last, choice) = (None, fork);
                 comparison = Some(Comparison::Contradicted { older, contradiction });
             }
-            Outlook::Contradicts(_, found) => return Err(Error::Contradiction(found)),
+            Outlook::Contradicts(_, found, _) => return Err(Error::Contradiction(found)),
         }
     }
     let header = header(request, &etcd)?;
@@ -296,19 +302,20 @@ enum Outlook {
     GoesOn(Behind),
     /// Nothing shows that the snapshot is of it.
     Leaves(Behind),
-    /// What was followed behind the base of that revision is not what the snapshot has.
-    Contradicts(Revision, Contradiction),
+    /// What was followed behind the base of that revision is not what the snapshot has, which starts this timeline.
+    Contradicts(Revision, Contradiction, Choice),
 }
 
 /// What the log of a timeline has behind its last base, and whether the timeline goes on with the snapshot. `from`: the
-/// revision of the last base, where this host has digests of that; `newest`: the newest base that anybody has made.
+/// revision of the last base, where this host has digests of that.
 fn look_behind<S: ReadAt>(
     request: &BaseRequest<'_>,
     backend: &Backend<S>,
-    (timeline, newest, from): (TimelineId, Option<&BaseEntry>, Option<Revision>),
+    (timeline, listing, from): (TimelineId, &Listing, Option<Revision>),
     followed: bool,
     unreadable: &mut Vec<Error>,
 ) -> Result<Outlook, Error> {
+    let newest = timeline::newest_base(listing, timeline);
     let begin = from.or(newest.map(|newest| newest.header.facts.last)).unwrap_or_default();
     let range = (begin, backend.facts()?.revision());
     let (mut behind, mut goes_on, may_name) = behind::look(request, timeline, followed, range)?;
@@ -320,13 +327,30 @@ fn look_behind<S: ReadAt>(
             match found.compare(backend, unreadable)? {
                 Verdict::Same => {}
                 Verdict::Differs(found) if followed => {
-                    return Ok(Outlook::Contradicts(begin, found));
+                    let fork = Choice::forks(request, (begin, timeline), found);
+                    return Ok(Outlook::Contradicts(begin, found, fork));
                 }
-                Verdict::Differs(_) | Verdict::Unknown => goes_on &= followed,
+                Verdict::Differs(_) | Verdict::Compacted { .. } | Verdict::Unknown => {
+                    goes_on &= followed;
+                }
             }
         }
     }
-    if let Some(newest) = newest.filter(|_| from.is_none()) {
+    if let Some(continuity) = request.continuity.filter(|_| goes_on) {
+        let check =
+            continuity::Check { request, continuity, backend, listing, timeline, table: from };
+        match check.run()? {
+            Decision::Continues => {}
+            Decision::Unconfirmed => goes_on = false,
+            Decision::Differs { contradiction, is_fork_known } => {
+                let fork = match is_fork_known {
+                    true => Choice::forks(request, (begin, timeline), contradiction),
+                    false => Choice::leaves(timeline),
+                };
+                return Ok(Outlook::Contradicts(begin, contradiction, fork));
+            }
+        }
+    } else if let Some(newest) = newest.filter(|_| from.is_none()) {
         goes_on &= behind::goes_on_from(request.archive, newest, backend)?;
     }
     Ok(if goes_on { Outlook::GoesOn(behind) } else { Outlook::Leaves(behind) })

@@ -6,7 +6,7 @@ use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdic
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseRequest, Comparison, Cut, Cutter, Identity, Journal, Level, Origin, Progress,
-    Protection, Sealing, Store, Witness, prepare_base,
+    Protection, Sealing, Store, Witness, Word, prepare_base,
 };
 use rekindle_etcd::{ClusterId, RaftTerm};
 
@@ -137,7 +137,9 @@ fn a_base_names_no_log_that_is_not_its_own() {
         let back = crate::keyspaces::read_back(&archive, &entry.unwrap()).unwrap();
         assert!(back == other.pairs(), "{case}");
         let found = verdict(&archive, now_is()).unwrap().findings;
-        assert!(found.is_empty(), "{case}: {found:?}");
+        // A writer that wrongly claims to have watched the cluster cannot be stopped, but verification finds it out.
+        let words: Vec<_> = found.iter().map(|finding| finding.word).collect();
+        assert_eq!(words, Vec::from_iter(goes_on.then_some(Word::Forked)), "{case}: {found:?}");
     }
 }
 

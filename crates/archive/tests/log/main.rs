@@ -13,6 +13,7 @@ mod keyspaces;
 mod large;
 mod lost;
 mod merging;
+mod rollback;
 mod turns;
 mod unnoticed;
 mod witnesses;

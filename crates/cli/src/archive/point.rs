@@ -194,6 +194,15 @@ impl Point {
         }
     }
 
+    /// Whether the point selects one base backup by name.
+    pub(crate) fn names_base(&self) -> bool {
+        match self {
+            Self::OfBase(..) | Self::Object(_) => true,
+            Self::OfCluster(_, point) | Self::OfTimeline(_, point) => point.names_base(),
+            _ => false,
+        }
+    }
+
     /// What brings it back.
     pub(crate) fn find(&self, archive: &Archive, listing: &Listing) -> Result<Meant, Failure> {
         self.check_cluster(listing)?;
@@ -245,7 +254,13 @@ impl Point {
     /// The same behind this base.
     fn find_behind(&self, archive: &Archive, entry: &BaseEntry) -> Result<Meant, Failure> {
         let (own, following) = (entry.header.facts.last, archive.following(entry)?);
+        // A base backup also holds the earlier revisions that were not compacted.
+        let is_inside =
+            |to| Revision::FIRST < to && to < own && entry.header.facts.compact <= Some(to);
         let (to, perhaps) = match self {
+            Self::Revision(to) if is_inside(*to) => {
+                return Ok(Meant { entry: entry.clone(), to: Some(*to), perhaps: None });
+            }
             Self::Latest => (Some(following.last()), None),
             Self::Revision(to) if (own..=following.last()).contains(to) => (Some(*to), None),
             Self::Time(time) if entry.header.facts.state <= *time => {

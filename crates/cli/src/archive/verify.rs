@@ -23,15 +23,21 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         (None, true) => Some(Point::Latest),
     };
     let level = level(args.level);
-    let only = point.map(|point| needed(&archive, &point)).transpose()?;
+    let only = point.as_ref().map(|point| needed(&archive, point)).transpose()?;
     let request = VerifyRequest { level, only, now: now() };
     let stop = terminal::stop_flag()?;
     let verification = Verification::begin(&archive, &request)?;
     let (done, total) = (AtomicU64::new(0), verification.bytes());
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
-    let verdict =
+    let mut verdict =
         terminal::watching("verifying", Some(total), position, || verification.run(progress))?;
+    if let Some(point) = point.filter(|_| level >= Level::Read) {
+        let listing = archive.list()?;
+        let Meant { entry, to, .. } = point.find(&archive, &listing)?;
+        let to = to.unwrap_or(entry.header.facts.last);
+        verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
+    }
     if let Err(error) = archive.keep_verdict(&verdict, now()) {
         eprintln!("note: the archive does not keep what was found: {error}");
     }
@@ -92,6 +98,9 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     out.json.insert("restorePoints".to_owned(), points.into());
     let findings: Vec<Value> = verdict.findings.iter().map(finding_json).collect();
     out.json.insert("findings".to_owned(), findings.into());
+    let not_compared = verdict.not_compared.iter();
+    let not_compared = not_compared.map(|(object, why)| json!({ "object": object, "why": why }));
+    out.json.insert("notCompared".to_owned(), not_compared.collect());
     let mut rows = vec![("verdict", word), ("level", level_name(level).to_owned())];
     rows.push(("restore points", points_line(verdict, &remain)));
     if verdict.witnesses > 0 {
@@ -102,6 +111,9 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     if erased > 0 {
         let line = format!("on demand from {}: these prove what is left", grouped(erased));
         rows.push(("records erased", line));
+    }
+    for (object, why) in &verdict.not_compared {
+        rows.push(("not compared", format!("{object}: {why}")));
     }
     out.text = output::lines(&rows);
     if !verdict.findings.is_empty() {
@@ -194,10 +206,11 @@ fn failure(verdict: &Verdict) -> Result<(), Failure> {
             ))
         }
         Some(Word::Forked) => {
-            let what = "segments of the log have the same revisions in different ways";
+            let what =
+                "conflicting histories: a timeline holds different records for the same revisions";
             Err(Failure::new(Code::BadData, what).remedy(
-                "two histories were written as one: no restore goes there; the next rekindle save --full is a \
-                 restore point of the cluster as it is",
+                "restores of these revisions are refused. Each base backup is still valid by itself, and the next \
+                 rekindle save --full is a restore point of the cluster as it is",
             ))
         }
         Some(_) => {

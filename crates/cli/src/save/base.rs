@@ -1,7 +1,7 @@
 //! A snapshot that becomes a base of an archive.
 
 use super::{Checked, Saved, of_member};
-use crate::archive::{Pin, now, shown, with_signing_key};
+use crate::archive::{Pin, ReadKeys, now, shown, unlock, with_signing_key};
 use crate::args::SaveArgs;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
@@ -9,15 +9,21 @@ use crate::source::Source;
 use crate::spool::Spool;
 use crate::terminal;
 use rekindle_archive::{
-    Archive, BaseRequest, BaseWritten, Comparison, Counts, Error, LogRange, Origin, Progress,
-    prepare_base,
+    Archive, BaseRequest, BaseWritten, Comparison, Continuity, ContinuityNotice, Counts, Error,
+    LogRange, Origin, Progress, prepare_base,
 };
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Minimum wait for a running `capture` to confirm a timeline: four default flush intervals.
+const CAPTURE_WAIT: Duration = Duration::from_secs(20);
 
 /// An archive that a base is saved into.
 pub(super) struct Place {
     archive: Archive,
+    /// The same archive, opened with a private key if this host is configured with one.
+    reader: Archive,
     pin: Pin,
     /// All records are written anew.
     full: bool,
@@ -36,7 +42,10 @@ impl Place {
         let pin = Pin::check(spool.directory(), &archive, said)?;
         let archive = with_signing_key(archive, &args.keys)?;
         let logged = archive.log()?;
-        Ok(Self { archive, pin, full: args.full, logged, spool })
+        // Saving must work without a private key, and with one that no longer fits.
+        let reader =
+            unlock(archive.clone(), &ReadKeys::default()).unwrap_or_else(|_| archive.clone());
+        Ok(Self { archive, reader, pin, full: args.full, logged, spool })
     }
 
     /// Makes a base of the snapshot at `part`, if it is judged good. The outer failure is the
@@ -61,8 +70,15 @@ impl Place {
                 let progress = Progress { walked: &walked, stop };
                 let plain = BaseRequest::new(&self.archive, origin, &now, progress);
                 let tables = Some(self.spool.directory());
-                let request =
-                    BaseRequest { tables, full: self.full, logged: &self.logged, ..plain };
+                let continuity =
+                    Some(Continuity { reader: &self.reader, wait: CAPTURE_WAIT, notify: &report });
+                let request = BaseRequest {
+                    tables,
+                    continuity,
+                    full: self.full,
+                    logged: &self.logged,
+                    ..plain
+                };
                 let prepared = prepare_base(&request, &backend);
                 let panicked =
                     |_| Err(Failure::new(Code::Failed, "the reading thread has panicked"));
@@ -95,6 +111,19 @@ impl Place {
             eprintln!("warning: {}", failure.what);
         }
         Ok(Ok((checked, Base { archive: &self.archive, written })))
+    }
+}
+
+fn report(notice: ContinuityNotice) {
+    match notice {
+        ContinuityNotice::Waiting(limit) => eprintln!(
+            "cannot compare the snapshot with the change log on this host; waiting up to {} s for a running capture to \
+             confirm the timeline",
+            limit.as_secs()
+        ),
+        ContinuityNotice::Unconfirmed(timeline) => eprintln!(
+            "warning: cannot confirm that the cluster continues timeline {timeline}, so this base backup starts a new timeline"
+        ),
     }
 }
 
@@ -152,7 +181,7 @@ impl Base<'_> {
             return None;
         };
         let what = format!(
-            "the snapshot contradicts the base of revision {older}: {contradiction}. The base was \
+            "the snapshot contradicts the base of revision {older} or the change log: {contradiction}. The base was \
              saved in full, into a history of its own"
         );
         Some(Failure::new(Code::BadData, what).remedy(

@@ -1,5 +1,6 @@
 //! A base of an archive as a source, with what the log has behind it, and whose users it comes with.
 
+use super::conflicts::check_one_history;
 use super::doubts::{check_is_undisputed, check_users_of_log};
 use super::newest::{before_damage, check_nothing_is_missing, named};
 use crate::archive::{Life, Meant, Point, came_after, came_before, now, shown, with_what_remains};
@@ -57,6 +58,8 @@ pub(crate) struct ArchivedBase {
     after: Vec<Life>,
     /// Users, roles and passwords are as they were then, and not, or not for certain, as at the point.
     pub users_of: Option<Moment>,
+    /// `BASE:REVISION`, set if the timeline holds two histories and only the base backup's name identifies this point.
+    pub pinned: Option<String>,
 }
 
 /// The newest base of a base's cluster, in whichever of its histories.
@@ -438,7 +441,9 @@ impl ArchivedBase {
             let what = format!("{} is in the future", shown(*asked));
             return Err(Failure::usage(what).remedy("--latest is the newest that there is"));
         }
-        let (listing, Meant { entry, to, perhaps }, base) = find(&archive, point)?;
+        let (listing, meant, base) = find(&archive, point)?;
+        let pinned = check_one_history(&archive, &listing, point, &meant)?;
+        let Meant { entry, to, perhaps } = meant;
         let own_revision = entry.header.facts.last;
         let taken = Taken::up_to(&archive, &listing, entry.clone(), base, to);
         let taken = taken.map_err(|failure| with_what_is_before(failure, &archive, &entry));
@@ -478,6 +483,7 @@ impl ArchivedBase {
             newest,
             after,
             users_of,
+            pinned,
         };
         if let Point::Time(asked) = point.bare() {
             base.tell_of_time(*asked, perhaps, &listing)?;
@@ -519,8 +525,8 @@ impl ArchivedBase {
     pub(crate) fn named(&self) -> String {
         match self.own_revision {
             // Whoever looks for it finds the same later base.
-            Some(_) => named(&self.archive, &self.entry, self.revision()),
-            None => {
+            Some(_) if self.pinned.is_none() => named(&self.archive, &self.entry, self.revision()),
+            _ => {
                 let base = self.entry.name.rsplit('/').next().unwrap_or_default();
                 format!("{}@{base}:{}", self.archive.store().place(), self.revision())
             }

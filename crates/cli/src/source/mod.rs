@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 mod base;
 mod bundle;
+mod conflicts;
 mod doubts;
 mod newest;
 

@@ -13,5 +13,6 @@ mod lies;
 mod looking;
 mod others;
 mod put_back;
+mod rollback;
 mod users;
 mod workload;

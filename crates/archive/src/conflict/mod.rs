@@ -1,0 +1,248 @@
+//! Finds two histories in one timeline, by comparing its base backups with its change log and with each other.
+//!
+//! After etcd's disk is rolled back, the cluster reuses revision numbers. A writer without the archive's private key cannot
+//! always see that. A reader has the key, so it checks before it relies on a timeline.
+
+mod records;
+mod sources;
+
+use crate::archive::{Archive, BaseEntry, Listing};
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::index::Clip;
+use crate::names;
+use crate::plan::cover::ranges_of;
+use crate::tail::Erased;
+use records::Outcome;
+use rekindle_etcd::Revision;
+use sources::{Against, Check, Reader};
+use std::fmt;
+
+/// Number of revisions compared next to a point when the full range would be the whole database.
+const WINDOW: u64 = 10_000;
+
+/// A base backup that contradicts other data of its timeline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    /// The base backup.
+    pub base: BaseEntry,
+    /// The object name of the older base backup that it contradicts, or the directory of the change log.
+    pub other: String,
+    /// The first revision that differs. Compaction can hide earlier differences.
+    pub revision: Revision,
+    /// The last revision before that at which both agree, if any.
+    agreed: Option<Revision>,
+}
+
+impl Conflict {
+    /// Whether the two histories may already differ at `revision`.
+    fn affects(&self, revision: Revision) -> bool {
+        self.agreed < Some(revision)
+    }
+
+    pub(crate) fn into_error(self, archive: &Archive) -> Error {
+        let objects = [self.base.name, self.other].map(|name| archive.store().full_name(&name));
+        Error::Forked { objects, revision: self.revision }
+    }
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let other = match self.other.ends_with(".base") {
+            true => "an older base backup",
+            false => "the change log",
+        };
+        let (own, revision) = (self.base.header.facts.last, self.revision);
+        write!(f, "the base backup of revision {own} and {other} differ at revision {revision}")
+    }
+}
+
+/// A comparison that could not run. It has not passed.
+#[derive(Debug)]
+pub struct NotCompared {
+    /// The object name of the base backup.
+    pub base: String,
+    /// The failure to read; `None` if compaction or erasure left no record to compare.
+    pub error: Option<Error>,
+}
+
+/// The results of some comparisons.
+#[derive(Debug, Default)]
+pub struct Consistency {
+    /// The contradictions found.
+    pub conflicts: Vec<Conflict>,
+    /// The comparisons that could not run.
+    pub not_compared: Vec<NotCompared>,
+}
+
+impl Consistency {
+    /// Fails if the store did not answer, because a retry may let that comparison run.
+    fn unless_store_failed(mut self) -> Result<Self, Error> {
+        let failed = self.not_compared.iter_mut().find_map(|skipped| {
+            skipped.error.take_if(|error| matches!(error, Error::Store(_)) && !error.is_damage())
+        });
+        failed.map_or(Ok(self), Err)
+    }
+}
+
+/// The base backups and the change log of one timeline.
+pub(crate) struct Timeline<'a> {
+    reader: Reader<'a>,
+    /// Ordered by revision.
+    bases: Vec<&'a BaseEntry>,
+}
+
+impl<'a> Timeline<'a> {
+    pub(crate) fn open(
+        archive: &'a Archive,
+        bases: &'a [BaseEntry],
+        timeline: TimelineId,
+        go_on: &'a dyn Fn() -> Result<(), Error>,
+    ) -> Result<Self, Error> {
+        let erased = Erased::read(archive)?;
+        let mut log = erased.log_to_read(&archive.stock(std::iter::once(timeline))?, timeline);
+        log.retain(|segment| !segment.is_empty());
+        let mut bases: Vec<_> =
+            bases.iter().filter(|base| base.header.facts.timeline == timeline).collect();
+        bases.sort_by_cached_key(|base| (revision_of(base), base.position()));
+        Ok(Self { reader: Reader { archive, timeline, log, go_on }, bases })
+    }
+
+    /// Compares a base backup with the log below it and with the base backup before it.
+    pub(crate) fn check_base(
+        &self,
+        base: &BaseEntry,
+        found: &mut Consistency,
+    ) -> Result<(), Error> {
+        self.checks_below(base).into_iter().try_for_each(|check| self.run(check, found))
+    }
+
+    fn checks_below<'b>(&'b self, base: &'b BaseEntry) -> Vec<Check<'b>> {
+        let enough = Revision::MAX;
+        let range = (self.after_previous(base), revision_of(base));
+        let mut checks = vec![Check { base, against: Against::Log, range, enough }];
+        let before = self.bases.iter().take_while(|other| other.name != base.name).last();
+        checks.extend(before.map(|older| {
+            let range = (window_start(revision_of(older)), revision_of(older));
+            Check { base, against: Against::Base(older), range, enough }
+        }));
+        checks
+    }
+
+    /// The first revision after the base backup that precedes `base`.
+    fn after_previous(&self, base: &BaseEntry) -> Revision {
+        let mut revisions = self.bases.iter().map(|other| revision_of(other));
+        let previous = revisions.rfind(|revision| *revision < revision_of(base));
+        previous.and_then(|previous| previous.later(1)).unwrap_or(Revision::FIRST)
+    }
+
+    /// The comparisons that a restore of revision `to` from `base` depends on.
+    fn checks_of_point<'b>(&'b self, base: &'b BaseEntry, to: Revision) -> Vec<Check<'b>> {
+        let own = revision_of(base);
+        let mut checks = Vec::new();
+        // The log after a base backup must continue that backup. Across a gap, the log below says nothing about it.
+        let across = ranges_of(&self.reader.log).find(|(first, last)| *first <= own && own < *last);
+        if let Some((first, _)) = across.filter(|_| to > own) {
+            let range = (first.max(self.after_previous(base)), own);
+            checks.push(Check { base, against: Against::Log, range, enough: Revision::MAX });
+        }
+        let window = (window_start(to), to.later(WINDOW).unwrap_or(to));
+        for (number, later) in self.judges(base, to).into_iter().enumerate() {
+            let end = revision_of(later);
+            let (against, range) = match own.later(1).filter(|_| to > own) {
+                Some(tail) if number == 0 => (Against::Log, (tail, end)),
+                Some(tail) => (Against::Log, (tail.max(window.0), end.min(window.1))),
+                None => (Against::Base(base), (window.0, own.min(window.1))),
+            };
+            checks.push(Check { base: later, against, range, enough: to });
+        }
+        checks
+    }
+
+    /// The later base backups that say most about a revision: the next one, the last one that has not compacted the
+    /// revision, and the newest.
+    fn judges(&self, base: &BaseEntry, revision: Revision) -> Vec<&'a BaseEntry> {
+        let later = self.bases.iter().copied().skip_while(|other| other.name != base.name).skip(1);
+        let later: Vec<_> = later.collect();
+        let complete = later.iter().rfind(|later| later.header.facts.compact < Some(revision));
+        let mut judges: Vec<_> =
+            later.first().into_iter().chain(complete).chain(later.last()).copied().collect();
+        judges.dedup_by_key(|judge| &judge.name);
+        judges
+    }
+
+    fn run(&self, check: Check<'_>, found: &mut Consistency) -> Result<(), Error> {
+        let not_compared = |error| NotCompared { base: check.base.name.clone(), error };
+        match self.reader.run(check) {
+            Ok(Some(Outcome { agreed, differs: Some(revision) })) => {
+                let other = match check.against {
+                    Against::Log => names::log(self.reader.timeline),
+                    Against::Base(older) => older.name.clone(),
+                };
+                let conflict = Conflict { base: check.base.clone(), other, revision, agreed };
+                if conflict.affects(check.enough) {
+                    found.conflicts.push(conflict);
+                }
+            }
+            Ok(Some(Outcome { agreed: None, .. })) if matches!(check.against, Against::Log) => {
+                found.not_compared.push(not_compared(None));
+            }
+            Ok(_) => {}
+            Err(error @ (Error::Stopped | Error::Machine { .. } | Error::Panicked)) => {
+                return Err(error);
+            }
+            Err(error) => found.not_compared.push(not_compared(Some(error))),
+        }
+        Ok(())
+    }
+}
+
+fn revision_of(base: &BaseEntry) -> Revision {
+    base.header.facts.last
+}
+
+/// The first revision of the window that ends at `last`.
+fn window_start(last: Revision) -> Revision {
+    Revision::new(last.get().saturating_sub_unsigned(WINDOW)).unwrap_or_default()
+}
+
+impl Archive {
+    /// Checks that revision `to`, as restored from `base` and the log after it, is not contradicted by a base backup of the
+    /// same timeline.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the store does not answer. Corrupt objects are reported in [`Consistency::not_compared`].
+    pub fn check_point(
+        &self,
+        listing: &Listing,
+        base: &BaseEntry,
+        to: Revision,
+    ) -> Result<Consistency, Error> {
+        let timeline =
+            Timeline::open(self, &listing.bases, base.header.facts.timeline, &|| Ok(()))?;
+        let mut found = Consistency::default();
+        for check in timeline.checks_of_point(base, to) {
+            timeline.run(check, &mut found)?;
+        }
+        found.unless_store_failed()
+    }
+
+    /// The conflicts of a timeline that affect any of these ranges of revisions.
+    pub(crate) fn conflicts_in(
+        &self,
+        timeline: TimelineId,
+        ranges: &[Clip],
+    ) -> Result<Vec<Conflict>, Error> {
+        let listing = self.list()?;
+        let timeline = Timeline::open(self, &listing.bases, timeline, &|| Ok(()))?;
+        let mut found = Consistency::default();
+        for check in timeline.bases.iter().flat_map(|base| timeline.checks_below(base)) {
+            let (first, last) = check.range;
+            let touched = ranges.iter().filter(|(from, to)| *from <= last && *to >= first);
+            if let Some(enough) = touched.map(|(_, to)| *to).max() {
+                timeline.run(Check { enough, ..check }, &mut found)?;
+            }
+        }
+        Ok(found.unless_store_failed()?.conflicts)
+    }
+}

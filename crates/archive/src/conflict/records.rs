@@ -1,0 +1,106 @@
+//! Record-by-record comparison of two sources that should hold the same history.
+
+use crate::error::Error;
+use crate::format::FormatFault;
+use crate::index::Clip;
+use crate::read::BaseRecords;
+use crate::verify::proof::of_fault;
+use rekindle_etcd::{RecordKey, Records, Revision};
+
+/// The records that a base backup or the change log holds in a range of revisions.
+pub(super) struct Cursor {
+    records: BaseRecords,
+    /// The base backup, for error messages.
+    name: String,
+    range: Clip,
+    /// Records up to this revision may be absent, because they were compacted or erased.
+    pub incomplete_to: Revision,
+    /// The current record; `None` after the last one.
+    pub key: Option<RecordKey>,
+    value: Vec<u8>,
+}
+
+impl Cursor {
+    /// Positions a cursor on the first record in `range`.
+    pub(super) fn new(
+        records: BaseRecords,
+        name: &str,
+        range: Clip,
+        incomplete_to: Revision,
+    ) -> Result<Self, Error> {
+        let name = name.to_owned();
+        let mut cursor = Self { records, name, range, incomplete_to, key: None, value: Vec::new() };
+        cursor.advance()?;
+        Ok(cursor)
+    }
+
+    fn advance(&mut self) -> Result<(), Error> {
+        let (first, last) = self.range;
+        self.key = None;
+        while let Some(pair) = self.records.next_record().map_err(of_fault)? {
+            let key = RecordKey::parse(pair.key).map_err(|_| {
+                Error::damaged(&self.name, FormatFault::Senseless { what: "a record" })
+            })?;
+            if key.revision > last {
+                break;
+            }
+            // An empty value is the placeholder of an erased record or of a revision bump.
+            if key.revision >= first && !pair.value.is_empty() {
+                self.key = Some(key);
+                self.value.clear();
+                self.value.extend_from_slice(pair.value);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the remaining records of another source can no longer contradict this one.
+    fn is_exhausted(&self) -> bool {
+        self.key.is_none() && self.incomplete_to >= self.range.1
+    }
+}
+
+/// The result of a comparison.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outcome {
+    /// The last revision before any difference at which both sources hold an equal record.
+    pub agreed: Option<Revision>,
+    /// The first revision at which the sources differ.
+    pub differs: Option<Revision>,
+}
+
+/// Compares two sources up to their first difference, or until they agree on a record after revision `enough`.
+pub(super) fn compare(
+    mut one: Cursor,
+    mut other: Cursor,
+    enough: Revision,
+    go_on: &dyn Fn() -> Result<(), Error>,
+) -> Result<Outcome, Error> {
+    // `agreed` lags one revision behind `matched`: a later record of the same transaction may still differ.
+    let (mut agreed, mut matched) = (None, None);
+    while let Some(key) = one.key.into_iter().chain(other.key).min() {
+        go_on()?;
+        if matched < Some(key.revision) {
+            agreed = matched;
+        }
+        if agreed >= Some(enough) || one.is_exhausted() || other.is_exhausted() {
+            break;
+        }
+        let is_consistent = match (one.key == Some(key), other.key == Some(key)) {
+            (true, true) => {
+                matched = Some(key.revision);
+                one.value == other.value
+            }
+            (true, false) => key.revision <= other.incomplete_to,
+            (false, _) => key.revision <= one.incomplete_to,
+        };
+        if !is_consistent {
+            return Ok(Outcome { agreed, differs: Some(key.revision) });
+        }
+        for cursor in [&mut one, &mut other].into_iter().filter(|cursor| cursor.key == Some(key)) {
+            cursor.advance()?;
+        }
+    }
+    Ok(Outcome { agreed: matched, differs: None })
+}

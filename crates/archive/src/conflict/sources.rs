@@ -1,0 +1,158 @@
+//! Compares one base backup with the change log or with another base backup, reading only what they do not share.
+
+use super::records::{self, Cursor, Outcome};
+use crate::archive::{Archive, BaseEntry};
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::format::base::{Part, PartKind};
+use crate::index::Clip;
+use crate::names::Epoch;
+use crate::plan::cover::{SegmentEntry, cover, merged, only_in, ranges_of};
+use crate::read::{BaseRecords, read_base};
+use crate::tail::TailPiece;
+use rekindle_etcd::Revision;
+
+/// What a base backup is compared with.
+#[derive(Clone, Copy)]
+pub(super) enum Against<'a> {
+    /// The change log of its timeline.
+    Log,
+    /// An older base backup of its timeline.
+    Base(&'a BaseEntry),
+}
+
+/// One comparison.
+#[derive(Clone, Copy)]
+pub(super) struct Check<'a> {
+    pub base: &'a BaseEntry,
+    pub against: Against<'a>,
+    /// The revisions to compare.
+    pub range: Clip,
+    /// The comparison may stop once both sources agree at or after this revision.
+    pub enough: Revision,
+}
+
+/// Runs comparisons within one timeline.
+pub(super) struct Reader<'a> {
+    pub archive: &'a Archive,
+    pub timeline: TimelineId,
+    /// The segments of the timeline that hold records.
+    pub log: Vec<SegmentEntry>,
+    /// Polled for each record, so that the user can interrupt.
+    pub go_on: &'a dyn Fn() -> Result<(), Error>,
+}
+
+impl Reader<'_> {
+    /// Runs a comparison. Returns `None` if the sources have no revision in common.
+    pub(super) fn run(&self, check: Check<'_>) -> Result<Option<Outcome>, Error> {
+        let held = match check.against {
+            Against::Log => ranges_of(&self.log).collect(),
+            Against::Base(older) => vec![(Revision::FIRST, older.header.facts.last)],
+        };
+        let ranges = intersection(&held, check.range);
+        if ranges.is_empty() {
+            return Ok(None);
+        }
+        let parts = read_base(self.archive, check.base)?.parts;
+        let older_parts = match check.against {
+            Against::Log => Vec::new(),
+            Against::Base(older) => read_base(self.archive, older)?.parts,
+        };
+        let shared = parts.iter().filter(|part| match check.against {
+            Against::Log => self.is_the_log(part),
+            Against::Base(_) => older_parts.iter().any(|older| older.what == part.what),
+        });
+        let shared = merged(shared.map(|part| (part.first.revision, part.last.revision)).collect());
+        let shared_before = |limit: Revision| {
+            intersection(&shared, (check.range.0, limit)).last().map(|(_, last)| *last)
+        };
+        let mut agreed = None;
+        for range in only_in(&ranges, &shared) {
+            agreed = agreed.max(shared_before(range.0));
+            if agreed >= Some(check.enough) {
+                break;
+            }
+            let outcome = self.compare_range(Check { range, ..check }, &parts, &older_parts)?;
+            agreed = agreed.max(outcome.agreed);
+            if outcome.differs.is_some() {
+                return Ok(Some(Outcome { agreed, ..outcome }));
+            }
+        }
+        Ok(Some(Outcome { agreed: agreed.max(shared_before(check.range.1)), differs: None }))
+    }
+
+    /// Whether a part refers to the very segments that a restore from the log reads. A segment that a base backup wrote
+    /// itself may have a counterpart from `capture` with other content.
+    fn is_the_log(&self, part: &Part) -> bool {
+        let range = (part.first.revision, part.last.revision);
+        let segments = || self.log.iter().filter(|segment| overlaps(segment, range));
+        matches!(part.what, PartKind::Log { .. })
+            && part.timeline == self.timeline
+            && (segments().all(is_captured) || !segments().any(is_captured))
+    }
+
+    fn compare_range(
+        &self,
+        check: Check<'_>,
+        parts: &[Part],
+        older_parts: &[Part],
+    ) -> Result<Outcome, Error> {
+        let base = self.base_cursor(check.base, parts, check.range)?;
+        // The other source need not be read where this one holds nothing to contradict it.
+        let complete_from = base.incomplete_to.later(1);
+        let first = base.key.map(|key| key.revision).into_iter().chain(complete_from).min();
+        let Some(first) = first.filter(|first| *first <= check.range.1) else {
+            return Ok(Outcome::default());
+        };
+        let range = (first.max(check.range.0), check.range.1);
+        let other = match check.against {
+            Against::Log => self.log_cursor(check.base, range)?,
+            Against::Base(older) => self.base_cursor(older, older_parts, range)?,
+        };
+        records::compare(base, other, check.enough, self.go_on)
+    }
+
+    fn base_cursor(&self, entry: &BaseEntry, parts: &[Part], range: Clip) -> Result<Cursor, Error> {
+        let in_range =
+            |part: &&Part| part.first.revision <= range.1 && part.last.revision >= range.0;
+        let parts = parts.iter().filter(in_range).cloned().collect();
+        let facts = &entry.header.facts;
+        let incomplete_to =
+            if facts.erased { Revision::MAX } else { facts.compact.unwrap_or_default() };
+        let records = BaseRecords::of_log(self.archive, entry, parts)?;
+        Cursor::new(records, &entry.name, range, incomplete_to)
+    }
+
+    /// Reads the log, preferring what `capture` wrote to what base backups wrote.
+    fn log_cursor(&self, entry: &BaseEntry, range: Clip) -> Result<Cursor, Error> {
+        let captured: Vec<_> = self.log.iter().filter(|it| is_captured(it)).cloned().collect();
+        let mut ranges = intersection(&ranges_of(&captured).collect::<Vec<_>>(), range);
+        ranges.extend(only_in(&[range], &ranges));
+        ranges.sort_unstable();
+        let mut pieces = Vec::new();
+        for (first, last) in ranges {
+            let covered = cover(&captured, first, last).or_else(|_| cover(&self.log, first, last));
+            let missing = |missing| Error::LogMissing { base: entry.name.clone(), missing };
+            pieces.extend(covered.map_err(missing)?);
+        }
+        let is_redacted = pieces.iter().any(|piece| piece.segment.is_redacted());
+        let incomplete_to = if is_redacted { Revision::MAX } else { Revision::default() };
+        let pieces = pieces.iter().map(TailPiece::from).collect();
+        let records = BaseRecords::of_pieces(self.archive, entry, pieces)?;
+        Cursor::new(records, &entry.name, range, incomplete_to)
+    }
+}
+
+fn is_captured(segment: &SegmentEntry) -> bool {
+    segment.epoch != Epoch::NONE
+}
+
+fn overlaps(segment: &SegmentEntry, (first, last): Clip) -> bool {
+    segment.first <= last && segment.last >= first
+}
+
+/// The parts of sorted `ranges` that lie within another range.
+fn intersection(ranges: &[Clip], (first, last): Clip) -> Vec<Clip> {
+    let clipped = ranges.iter().map(|(from, to)| (first.max(*from), last.min(*to)));
+    clipped.filter(|(from, to)| from <= to).collect()
+}

@@ -1,0 +1,61 @@
+//! Verifies that each timeline holds one history.
+
+use super::VerifyProgress;
+use crate::archive::{Archive, BaseEntry};
+use crate::conflict::{Consistency, NotCompared, Timeline};
+use crate::error::Error;
+use crate::plan::verdict::{Finding, Verdict, Word};
+use std::collections::BTreeSet;
+
+/// Compares every intact base backup of the verdict with the log below it and with the base backup before it.
+pub(super) fn compare(
+    archive: &Archive,
+    bases: &[BaseEntry],
+    verdict: &mut Verdict,
+    progress: VerifyProgress<'_>,
+) -> Result<(), Error> {
+    let intact = || verdict.points.iter().filter(|point| point.level.is_some()).map(|it| &it.entry);
+    let timelines: BTreeSet<_> = intact().map(|base| base.header.facts.timeline).collect();
+    let (go_on, mut found) = (|| progress.go_on(), Consistency::default());
+    for id in timelines {
+        let timeline = Timeline::open(archive, bases, id, &go_on)?;
+        for base in intact().filter(|base| base.header.facts.timeline == id) {
+            timeline.check_base(base, &mut found)?;
+        }
+    }
+    verdict.add_consistency(found);
+    Ok(())
+}
+
+impl Verdict {
+    /// Adds the results of comparing base backups with the rest of their timelines.
+    pub fn add_consistency(&mut self, found: Consistency) {
+        let finding = |word, object, reason, revisions| Finding {
+            word,
+            object,
+            reason,
+            revisions,
+            takes: Vec::new(),
+            is_gap: false,
+        };
+        for conflict in found.conflicts {
+            let (reason, revisions) =
+                (conflict.to_string(), (conflict.revision, conflict.revision));
+            self.findings.push(finding(Word::Forked, conflict.base.name, reason, Some(revisions)));
+        }
+        for NotCompared { base, error } in found.not_compared {
+            let reason = match &error {
+                Some(error) => error.to_string(),
+                None => "compaction or erasure left no record in common with the log".to_owned(),
+            };
+            let is_transient =
+                |error: Error| matches!(error, Error::Store(_)) && !error.is_damage();
+            if error.is_some_and(is_transient) && !self.has(Word::Delayed) {
+                self.findings.push(finding(Word::Delayed, base.clone(), reason.clone(), None));
+            }
+            self.not_compared.insert(base, reason);
+        }
+        self.sort();
+        self.findings.dedup();
+    }
+}

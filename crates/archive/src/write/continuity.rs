@@ -1,0 +1,261 @@
+//! Decides whether the snapshot of a one-off `save` continues a timeline.
+//!
+//! `capture` knows that from its watch. A `save` has no watch and may have no private key, so it needs other evidence that the
+//! cluster still has the history in the change log. In order of preference:
+//!
+//! 1. The log's records equal the snapshot's. They are read from the journal in this host's spool, or from the archive.
+//! 2. Compaction removed those records, none of the remaining ones differs, and there was no election since the newest base
+//!    backup. An etcd that restarts from an older disk holds an election.
+//! 3. A running `capture` extends the log after the snapshot was taken.
+
+use super::behind::{self, Verdict, compare_rows, facts_of, is_fed};
+use super::table::Table;
+use super::timeline::newest_base;
+use super::{BaseRequest, Contradiction, table_path};
+use crate::archive::{Archive, Listing};
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::format::header::Moment;
+use crate::index::Clip;
+use crate::log::{Journal, LogRange, LogSource, Stored};
+use crate::names::Epoch;
+use crate::plan::cover::{SegmentEntry, cover, ranges_of};
+use crate::tail::Erased;
+use rekindle_bolt::ReadAt;
+use rekindle_etcd::{Backend, Revision};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Minimum number of revisions at the end of the log that a host without a digest table compares.
+const RECENT_REVISIONS: i64 = 10_000;
+/// Number of segments from which the flush interval of `capture` is estimated.
+const RECENT_SEGMENTS: usize = 8;
+/// Upper limit of the wait for a `capture` with a long flush interval.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The means of a writer that does not watch the cluster to confirm that it continues a timeline.
+#[derive(Clone, Copy)]
+pub struct Continuity<'a> {
+    /// The archive, opened with a private key if this host has one.
+    pub reader: &'a Archive,
+    /// Minimum time to wait for a running `capture`, if no other evidence is available.
+    pub wait: Duration,
+    /// Receives what the user should know.
+    pub notify: &'a (dyn Fn(ContinuityNotice) + Sync),
+}
+
+/// An event during the continuity check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContinuityNotice {
+    /// The writer waits at most this long for a running `capture`.
+    Waiting(Duration),
+    /// Nothing shows that the cluster continues this timeline, so the base backup starts a new one.
+    Unconfirmed(TimelineId),
+}
+
+/// The result of the check.
+pub(super) enum Decision {
+    Continues,
+    Unconfirmed,
+    /// The snapshot differs from the archive.
+    Differs {
+        contradiction: Contradiction,
+        /// The revision before the contradiction is known to be common to both histories.
+        is_fork_known: bool,
+    },
+}
+
+/// The continuity check of one snapshot.
+pub(super) struct Check<'a, S> {
+    pub request: &'a BaseRequest<'a>,
+    pub continuity: Continuity<'a>,
+    pub backend: &'a Backend<S>,
+    pub listing: &'a Listing,
+    pub timeline: TimelineId,
+    /// The revision of the base backup whose digest table the snapshot will be compared with.
+    pub table: Option<Revision>,
+}
+
+impl<S: ReadAt> Check<'_, S> {
+    pub(super) fn run(&self) -> Result<Decision, Error> {
+        let decision = self.decide()?;
+        if matches!(decision, Decision::Unconfirmed) {
+            (self.continuity.notify)(ContinuityNotice::Unconfirmed(self.timeline));
+        }
+        Ok(decision)
+    }
+
+    fn decide(&self) -> Result<Decision, Error> {
+        let Some(newest) = newest_base(self.listing, self.timeline) else {
+            return Ok(Decision::Continues);
+        };
+        let (base, snapshot) = (&newest.header.facts, self.backend.facts()?);
+        if let Some(contradiction) = self.compare_unused_table()? {
+            return Ok(Decision::Differs { contradiction, is_fork_known: false });
+        }
+        if self.table < Some(base.last)
+            && !behind::goes_on_from(self.continuity.reader, newest, self.backend)?
+        {
+            return Ok(Decision::Unconfirmed);
+        }
+        let log = self.captured_log()?;
+        let Some((first, last)) = ranges_of(&log).last() else { return Ok(Decision::Continues) };
+        let last = last.min(snapshot.revision());
+        let recent = Revision::new(last.get() - RECENT_REVISIONS).unwrap_or_default();
+        let after = self.table.unwrap_or(base.last.min(recent));
+        let first = first.max(after.later(1).unwrap_or(after));
+        let (verdict, first) = self.compare_log(&log, (first, last))?;
+        let is_confirmed = match verdict {
+            Verdict::Differs(contradiction) => {
+                let agreed = Some(contradiction.agreed());
+                let is_fork_known =
+                    agreed >= Some(first) && agreed > snapshot.compaction.revision();
+                return Ok(Decision::Differs { contradiction, is_fork_known });
+            }
+            Verdict::Same => true,
+            Verdict::Compacted { has_last } => has_last || snapshot.term == Some(base.term),
+            Verdict::Unknown => false,
+        };
+        // A log that ends before the newest base backup is not what this snapshot would continue.
+        Ok(match is_confirmed || last <= base.last || self.wait_for_capture(&log)? {
+            true => Decision::Continues,
+            false => Decision::Unconfirmed,
+        })
+    }
+
+    /// Compares the snapshot with this host's digest table when the new base backup does not build on it, as with `--full`.
+    fn compare_unused_table(&self) -> Result<Option<Contradiction>, Error> {
+        let path = table_path(self.request).filter(|_| self.table.is_none());
+        let Some(table) = path.and_then(|path| Table::open(&path).ok().flatten()) else {
+            return Ok(None);
+        };
+        let base = self.listing.bases.iter().find(|base| base.name == table.base);
+        let base = base.map(|base| &base.header.facts).filter(|it| it.timeline == self.timeline);
+        let Some(base) = base else { return Ok(None) };
+        let Some(first) = base.compact.unwrap_or_default().later(1) else { return Ok(None) };
+        let last = base.last.min(self.backend.facts()?.revision());
+        let mut rows = table.into_rows();
+        let marks = rows.marks;
+        let next_row = || loop {
+            match rows.next_row()? {
+                Some(row) if row.key.revision < first => {}
+                row => break Ok(row.filter(|row| row.key.revision <= last)),
+            }
+        };
+        Ok(match compare_rows(self.backend, (first, last), marks, next_row)? {
+            Verdict::Differs(contradiction) => Some(contradiction),
+            _ => None,
+        })
+    }
+
+    /// The segments that `capture` wrote, including heartbeats.
+    fn captured_log(&self) -> Result<Vec<SegmentEntry>, Error> {
+        let archive = self.request.archive;
+        let erased = Erased::read(archive)?;
+        let stock = archive.stock(std::iter::once(self.timeline))?;
+        let mut log = erased.living_log(&stock, self.timeline);
+        log.retain(|segment| segment.epoch != Epoch::NONE);
+        Ok(log)
+    }
+
+    /// Compares a range of the log with the snapshot. Also returns the first revision that was available.
+    fn compare_log(&self, log: &[SegmentEntry], range: Clip) -> Result<(Verdict, Revision), Error> {
+        if range.0 > range.1 {
+            return Ok((Verdict::Unknown, range.0));
+        }
+        for source in [Self::read_archive, Self::read_journal] {
+            let Some(records) = source(self, log, range)? else { continue };
+            let first = records.first;
+            match behind::compare(self.backend, records) {
+                Ok(Verdict::Unknown) | Err(Error::Journal { .. }) => {}
+                verdict => return Ok((verdict?, first)),
+            }
+        }
+        Ok((Verdict::Unknown, range.0))
+    }
+
+    /// The range as stored in the archive, after the last segment from which records were erased.
+    fn read_archive(
+        &self,
+        log: &[SegmentEntry],
+        (first, last): Clip,
+    ) -> Result<Option<LogRange>, Error> {
+        let archive = self.continuity.reader;
+        let redacted = log.iter().filter(|segment| segment.is_redacted());
+        let first = redacted.filter_map(|segment| segment.last.later(1)).fold(first, Ord::max);
+        if !archive.can_open() || first > last {
+            return Ok(None);
+        }
+        let Ok(pieces) = cover(log, first, last) else { return Ok(None) };
+        let segments: Vec<_> = pieces.into_iter().map(|piece| piece.segment.clone()).collect();
+        let facts = facts_of(archive, &segments)?;
+        let stored = |segment: SegmentEntry| {
+            let facts = facts.get(&segment.name)?.clone();
+            Some(LogSource::Stored(Box::new(Stored { archive: archive.clone(), segment, facts })))
+        };
+        let sources: Option<_> = segments.into_iter().map(stored).collect();
+        Ok(sources.map(|sources| LogRange { first, last, sources }))
+    }
+
+    /// As much of the range's end as the journal holds from which the log's last segment was written.
+    fn read_journal(
+        &self,
+        log: &[SegmentEntry],
+        (first, last): Clip,
+    ) -> Result<Option<LogRange>, Error> {
+        let with_records = log.iter().filter(|segment| !segment.is_empty());
+        let Some(end) = with_records.max_by_key(|segment| (segment.last, segment.first)) else {
+            return Ok(None);
+        };
+        let facts = facts_of(self.request.archive, std::slice::from_ref(end))?;
+        let spool = self.request.tables.and_then(|spool| std::fs::read_dir(spool).ok());
+        let directories = spool.into_iter().flatten().flatten();
+        let mut journals = directories.filter_map(|it| Journal::peek(&it.path(), self.timeline));
+        Ok(journals.find_map(|journal| {
+            facts.get(&end.name).filter(|facts| is_fed(&journal, end, facts))?;
+            let first = first.max(journal.unbroken_before(end.last)?);
+            let pieces = journal.around(first, last).filter(|_| first <= last)?;
+            let sources = pieces.iter().cloned().map(LogSource::Kept).collect();
+            Some(LogRange { first, last, sources })
+        }))
+    }
+
+    /// Waits for a new segment or heartbeat from after the snapshot. A `capture` leaves the timeline when the cluster goes
+    /// back, so it writes neither after a rollback.
+    fn wait_for_capture(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
+        let wait = self.flush_interval(log)?.saturating_mul(3).min(WAIT_MAX);
+        let wait = wait.max(self.continuity.wait);
+        (self.continuity.notify)(ContinuityNotice::Waiting(wait));
+        let mut seen: BTreeSet<_> = log.iter().map(|segment| segment.name.clone()).collect();
+        let started = Instant::now();
+        loop {
+            let mut new = self.captured_log()?;
+            new.retain(|segment| seen.insert(segment.name.clone()));
+            let facts = facts_of(self.request.archive, &new)?;
+            if facts.values().any(|facts| facts.state >= self.request.origin.state) {
+                return Ok(true);
+            }
+            if self.request.progress.stop.load(Ordering::Relaxed) {
+                return Err(Error::Stopped);
+            }
+            if started.elapsed() >= wait {
+                return Ok(false);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Estimates the flush interval as the shortest time between the most recent segments with records.
+    fn flush_interval(&self, log: &[SegmentEntry]) -> Result<Duration, Error> {
+        let is_flush = |segment: &&SegmentEntry| segment.level == 0 && !segment.is_empty();
+        let mut recent: Vec<_> = log.iter().filter(is_flush).cloned().collect();
+        recent.sort_by_key(|segment| std::cmp::Reverse(segment.last));
+        recent.truncate(RECENT_SEGMENTS);
+        let facts = facts_of(self.request.archive, &recent)?;
+        let written: BTreeSet<Moment> = facts.values().map(|facts| facts.ended).collect();
+        let gaps = written.iter().zip(written.iter().skip(1)).map(|(a, b)| a.0.abs_diff(b.0));
+        Ok(Duration::from_millis(gaps.min().unwrap_or_default()))
+    }
+}

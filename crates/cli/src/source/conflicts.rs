@@ -1,0 +1,44 @@
+//! Refuses a restore point whose timeline holds two histories.
+
+use crate::archive::{Meant, Point};
+use crate::failure::Failure;
+use rekindle_archive::{Archive, BaseEntry, Listing};
+
+/// Compares a restore point with the base backups of its timeline.
+///
+/// Naming a base backup chooses between the histories. In that case the result is the point as other hosts must name it.
+pub(super) fn check_one_history(
+    archive: &Archive,
+    listing: &Listing,
+    point: &Point,
+    meant: &Meant,
+) -> Result<Option<String>, Failure> {
+    let to = meant.to.unwrap_or(meant.entry.header.facts.last);
+    let found = archive.check_point(listing, &meant.entry, to)?;
+    if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
+        eprintln!(
+            "warning: revision {to} could not be compared with the other backups of its timeline: {error}"
+        );
+    }
+    let Some(conflict) = found.conflicts.last() else { return Ok(None) };
+    let what = format!(
+        "conflicting histories in timeline {}: {conflict}. etcd's data was probably rolled back",
+        meant.entry.header.facts.timeline
+    );
+    let as_found = format!("{}:{to}", file_name(&meant.entry));
+    if point.names_base() {
+        eprintln!("warning: {what}");
+        return Ok(Some(as_found));
+    }
+    let (place, facts) = (archive.store().place(), &conflict.base.header.facts);
+    let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
+    Err(Failure::refused(what).remedy(format!(
+        "choose a history by naming its base backup, without other flags for the point: {place}@{}:{revision} is revision \
+         {revision} as that base backup has it; {place}@{as_found} uses the contradicted data anyway",
+        file_name(&conflict.base)
+    )))
+}
+
+fn file_name(base: &BaseEntry) -> &str {
+    base.name.rsplit('/').next().unwrap_or_default()
+}
