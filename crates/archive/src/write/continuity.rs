@@ -4,18 +4,19 @@
 //! cluster still has the history in the change log. In order of preference:
 //!
 //! 1. The log's records equal the snapshot's. They are read from the journal in this host's spool, or from the archive.
-//! 2. Compaction removed those records, none of the remaining ones differs, and there was no election since the newest base
-//!    backup. An etcd that restarts from an older disk holds an election.
+//! 2. The records cannot be compared, but there was no election since the newest base backup, and the newest segments have the
+//!    sizes that the snapshot gives them. An etcd that restarts from an older disk holds an election.
 //! 3. A running `capture` extends the log after the snapshot was taken.
 
 use super::behind::{self, Verdict, compare_rows, facts_of, is_fed};
+use super::sizes::has_same_size;
 use super::table::Table;
 use super::timeline::newest_base;
 use super::{BaseRequest, Contradiction, table_path};
 use crate::archive::{Archive, Listing};
 use crate::error::Error;
-use crate::format::TimelineId;
 use crate::format::header::Moment;
+use crate::format::{Facts, TimelineId};
 use crate::index::Clip;
 use crate::log::{Journal, LogRange, LogSource, Stored};
 use crate::names::Epoch;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 
 /// Minimum number of revisions at the end of the log that a host without a digest table compares.
 const RECENT_REVISIONS: i64 = 10_000;
-/// Number of segments from which the flush interval of `capture` is estimated.
+/// Number of segments whose sizes are compared, and from which the flush interval of `capture` is estimated.
 const RECENT_SEGMENTS: usize = 8;
 /// Upper limit of the wait for a `capture` with a long flush interval.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -92,9 +93,6 @@ impl<S: ReadAt> Check<'_, S> {
             return Ok(Decision::Continues);
         };
         let (base, snapshot) = (&newest.header.facts, self.backend.facts()?);
-        if let Some(contradiction) = self.compare_unused_table()? {
-            return Ok(Decision::Differs { contradiction, is_fork_known: false });
-        }
         if self.table < Some(base.last)
             && !behind::goes_on_from(self.continuity.reader, newest, self.backend)?
         {
@@ -107,6 +105,7 @@ impl<S: ReadAt> Check<'_, S> {
         let after = self.table.unwrap_or(base.last.min(recent));
         let first = first.max(after.later(1).unwrap_or(after));
         let (verdict, first) = self.compare_log(&log, (first, last))?;
+        let has_no_election = snapshot.term == Some(base.term);
         let is_confirmed = match verdict {
             Verdict::Differs(contradiction) => {
                 let agreed = Some(contradiction.agreed());
@@ -115,38 +114,13 @@ impl<S: ReadAt> Check<'_, S> {
                 return Ok(Decision::Differs { contradiction, is_fork_known });
             }
             Verdict::Same => true,
-            Verdict::Compacted { has_last } => has_last || snapshot.term == Some(base.term),
-            Verdict::Unknown => false,
+            Verdict::Compacted { has_last } => has_last || has_no_election,
+            Verdict::Unknown => has_no_election && self.sizes_agree(&log)?,
         };
         // A log that ends before the newest base backup is not what this snapshot would continue.
         Ok(match is_confirmed || last <= base.last || self.wait_for_capture(&log)? {
             true => Decision::Continues,
             false => Decision::Unconfirmed,
-        })
-    }
-
-    /// Compares the snapshot with this host's digest table when the new base backup does not build on it, as with `--full`.
-    fn compare_unused_table(&self) -> Result<Option<Contradiction>, Error> {
-        let path = table_path(self.request).filter(|_| self.table.is_none());
-        let Some(table) = path.and_then(|path| Table::open(&path).ok().flatten()) else {
-            return Ok(None);
-        };
-        let base = self.listing.bases.iter().find(|base| base.name == table.base);
-        let base = base.map(|base| &base.header.facts).filter(|it| it.timeline == self.timeline);
-        let Some(base) = base else { return Ok(None) };
-        let Some(first) = base.compact.unwrap_or_default().later(1) else { return Ok(None) };
-        let last = base.last.min(self.backend.facts()?.revision());
-        let mut rows = table.into_rows();
-        let marks = rows.marks;
-        let next_row = || loop {
-            match rows.next_row()? {
-                Some(row) if row.key.revision < first => {}
-                row => break Ok(row.filter(|row| row.key.revision <= last)),
-            }
-        };
-        Ok(match compare_rows(self.backend, (first, last), marks, next_row)? {
-            Verdict::Differs(contradiction) => Some(contradiction),
-            _ => None,
         })
     }
 
@@ -247,15 +221,62 @@ impl<S: ReadAt> Check<'_, S> {
         }
     }
 
-    /// Estimates the flush interval as the shortest time between the most recent segments with records.
-    fn flush_interval(&self, log: &[SegmentEntry]) -> Result<Duration, Error> {
+    /// The headers of the newest segments that hold records and are not merged.
+    fn recent_flushes(&self, log: &[SegmentEntry]) -> Result<Vec<Facts>, Error> {
         let is_flush = |segment: &&SegmentEntry| segment.level == 0 && !segment.is_empty();
         let mut recent: Vec<_> = log.iter().filter(is_flush).cloned().collect();
         recent.sort_by_key(|segment| std::cmp::Reverse(segment.last));
         recent.truncate(RECENT_SEGMENTS);
-        let facts = facts_of(self.request.archive, &recent)?;
-        let written: BTreeSet<Moment> = facts.values().map(|facts| facts.ended).collect();
+        Ok(facts_of(self.request.archive, &recent)?.into_values().collect())
+    }
+
+    /// Whether the newest segments have the sizes that the snapshot gives them, as far as it has all their records.
+    fn sizes_agree(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
+        let snapshot = self.backend.facts()?;
+        for segment in self.recent_flushes(log)? {
+            let is_complete = Some(segment.first) > snapshot.compaction.revision()
+                && segment.last <= snapshot.revision();
+            if is_complete && !has_same_size(self.backend, &segment)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Estimates the flush interval as the shortest time between the most recent segments with records.
+    fn flush_interval(&self, log: &[SegmentEntry]) -> Result<Duration, Error> {
+        let written: BTreeSet<Moment> =
+            self.recent_flushes(log)?.iter().map(|facts| facts.ended).collect();
         let gaps = written.iter().zip(written.iter().skip(1)).map(|(a, b)| a.0.abs_diff(b.0));
         Ok(Duration::from_millis(gaps.min().unwrap_or_default()))
     }
+}
+
+/// Compares a snapshot with this host's digest table when the new base backup does not build on it, as with `--full`.
+pub(super) fn compare_unused_table<S: ReadAt>(
+    request: &BaseRequest<'_>,
+    backend: &Backend<S>,
+    listing: &Listing,
+    timeline: TimelineId,
+) -> Result<Option<Contradiction>, Error> {
+    let Some(table) = table_path(request).and_then(|path| Table::open(&path).ok().flatten()) else {
+        return Ok(None);
+    };
+    let base = listing.bases.iter().find(|base| base.name == table.base);
+    let base = base.map(|base| &base.header.facts).filter(|base| base.timeline == timeline);
+    let Some(base) = base else { return Ok(None) };
+    let Some(first) = base.compact.unwrap_or_default().later(1) else { return Ok(None) };
+    let last = base.last.min(backend.facts()?.revision());
+    let mut rows = table.into_rows();
+    let marks = rows.marks;
+    let next_row = || loop {
+        match rows.next_row()? {
+            Some(row) if row.key.revision < first => {}
+            row => break Ok(row.filter(|row| row.key.revision <= last)),
+        }
+    };
+    Ok(match compare_rows(backend, (first, last), marks, next_row)? {
+        Verdict::Differs(contradiction) => Some(contradiction),
+        _ => None,
+    })
 }

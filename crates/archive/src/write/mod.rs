@@ -8,6 +8,7 @@ mod behind;
 mod continuity;
 mod join;
 mod pack;
+mod sizes;
 mod table;
 mod timeline;
 mod together;
@@ -335,6 +336,12 @@ fn look_behind<S: ReadAt>(
                 }
             }
         }
+    }
+    if goes_on
+        && from.is_none()
+        && let Some(found) = continuity::compare_unused_table(request, backend, listing, timeline)?
+    {
+        return Ok(Outlook::Contradicts(begin, found, Choice::leaves(timeline)));
     }
     if let Some(continuity) = request.continuity.filter(|_| goes_on) {
         let check =

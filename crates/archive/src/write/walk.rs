@@ -84,7 +84,7 @@ impl<'a> Walk<'a> {
     fn record(&mut self, pair: Pair<'_>) -> Result<(), Error> {
         let (key, kv) =
             read_record(pair).map_err(|fault| rekindle_etcd::Error::from(damage(pair, fault)))?;
-        self.small.kubernetes |= schema::is_kubernetes(kv.key);
+        self.small.kubernetes |= schema::is_kubernetes_record(&kv);
         if let Some(hasher) = &mut self.hasher {
             // None is of a later revision than the last.
             let _ = hasher.add(pair)?;

@@ -95,6 +95,8 @@ pub struct Keyspace {
     pub scheduled: i64,
     /// What other buckets have, by their names and keys.
     pub small: BTreeMap<(&'static [u8], Vec<u8>), Vec<u8>>,
+    /// Elections since the cluster started.
+    pub elections: u64,
     index: u64,
 }
 
@@ -174,7 +176,7 @@ impl Keyspace {
         let at = |revision| RecordKey::first_of(Revision::new(revision).unwrap()).to_bytes();
         let mut meta = vec![
             (schema::meta::CONSISTENT_INDEX.to_vec(), self.index.to_be_bytes().to_vec()),
-            (schema::meta::TERM.to_vec(), 5_u64.to_be_bytes().to_vec()),
+            (schema::meta::TERM.to_vec(), (5 + self.elections).to_be_bytes().to_vec()),
         ];
         if self.scheduled > 0 {
             meta.push((schema::meta::SCHEDULED_COMPACTION.to_vec(), at(self.scheduled)));

@@ -34,6 +34,11 @@ fn write_up_to(keyspace: &mut Keyspace, prefix: &str, last: i64) {
     }
 }
 
+fn restarted(mut keyspace: Keyspace) -> Keyspace {
+    keyspace.elections += 1;
+    keyspace
+}
+
 impl Scene {
     fn new() -> Self {
         let owner = Identity::generate();
@@ -137,7 +142,8 @@ fn a_save_without_evidence_starts_one_timeline_and_stays_incremental() {
         let scene = Scene::new();
         std::fs::remove_dir_all(scene.spool().join("journal")).unwrap();
         let save = Save::without_key(scene.archive(), scene.spool());
-        let [first, second] = [44, 50].map(|last| save.run(&scene.cluster(is_rolled_back, last)));
+        let [first, second] =
+            [44, 50].map(|last| save.run(&restarted(scene.cluster(is_rolled_back, last))));
         assert!(!scene.is_same_timeline(&first));
         assert!(matches!(first.comparison, Comparison::Agreed { .. }), "{:?}", first.comparison);
         assert_eq!(second.facts.timeline, first.facts.timeline);
@@ -145,11 +151,23 @@ fn a_save_without_evidence_starts_one_timeline_and_stays_incremental() {
     }
 }
 
+/// A virtual machine that is rolled back with its memory holds no election.
+#[test]
+fn without_an_election_the_sizes_of_segments_decide() {
+    for is_rolled_back in [false, true] {
+        let (scene, elsewhere) = (Scene::new(), a_spool());
+        let mut cluster = scene.cluster(is_rolled_back, 0);
+        write_up_to(&mut cluster, "longer", 44);
+        let base = Save::without_key(scene.archive(), elsewhere.path()).run(&cluster);
+        assert_eq!(scene.is_same_timeline(&base), !is_rolled_back);
+    }
+}
+
 #[test]
 fn a_running_capture_confirms_the_timeline_but_its_backlog_does_not() {
     for (offset, confirms) in [(60_000, true), (-60_000, false)] {
         let (mut scene, elsewhere) = (Scene::new(), a_spool());
-        let (archive, cluster) = (scene.archive().clone(), scene.cluster(false, 44));
+        let (archive, cluster) = (scene.archive().clone(), restarted(scene.cluster(false, 44)));
         let (writer, at) = (Mutex::new(&mut scene.capture.writer), Moment(now_is().0 + offset));
         let notify = |notice| {
             if let ContinuityNotice::Waiting(_) = notice {

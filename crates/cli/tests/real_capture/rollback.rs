@@ -37,7 +37,7 @@ fn a_save_starts_a_timeline_only_after_a_rollback() {
     };
     write("first", 1);
 
-    // Another host has no journal, but the running capture confirms the timeline.
+    // Another host has neither the journal nor a digest table.
     let capturing = capture_some("both");
     let (code, beside) = save(&place, &cluster, "other host");
     assert_eq!(code, Some(0));

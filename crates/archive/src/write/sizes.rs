@@ -1,0 +1,44 @@
+//! Compares a snapshot with the headers of segments, which are readable without the private key.
+
+use crate::error::Error;
+use crate::format::Facts;
+use crate::log::{Change, Cutter, Witness};
+use rekindle_bolt::{ReadAt, Scan};
+use rekindle_etcd::{Backend, RecordKey, read_record, schema};
+
+/// Whether the snapshot's records of a segment's revisions would make a segment with as many records and bytes.
+///
+/// The segment must not be merged, and the snapshot must not have compacted any of its revisions.
+pub(super) fn has_same_size<S: ReadAt>(
+    backend: &Backend<S>,
+    segment: &Facts,
+) -> Result<bool, Error> {
+    let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(false) };
+    let start = RecordKey::first_of(segment.first).to_bytes();
+    let mut records = Vec::new();
+    let mut scan = Scan::starting_at(backend.db(), &bucket, &start);
+    let mut bytes = 0;
+    'segment: while let Some(leaf) = scan.next_leaf().map_err(rekindle_etcd::Error::from)? {
+        for pair in leaf.pairs().filter(|pair| pair.key >= start.as_slice()) {
+            let Ok((key, _)) = read_record(pair) else { return Ok(false) };
+            if key.revision > segment.last {
+                break 'segment;
+            }
+            bytes += pair.value.len() as u64;
+            if bytes > segment.logical_bytes {
+                return Ok(false);
+            }
+            records.push((key, pair.value.to_vec()));
+        }
+    }
+    let mut cutter = Cutter::new(segment.first);
+    for revision in records.chunk_by(|(one, _), (next, _)| one.revision == next.revision) {
+        let changes = revision.iter().filter_map(|(key, value)| {
+            let kv = rekindle_etcd::KeyValue::parse(value).ok()?;
+            Some(Change { kv, is_delete: key.tombstone })
+        });
+        cutter.add(&changes.collect::<Vec<_>>(), segment.state)?;
+    }
+    let cut = cutter.cut(Witness::default(), segment.state)?;
+    Ok((cut.records, cut.logical_bytes) == (segment.records, segment.logical_bytes))
+}
