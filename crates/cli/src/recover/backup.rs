@@ -74,6 +74,16 @@ pub(super) fn names_a_point(args: &RecoverArgs) -> Result<bool, Failure> {
     Ok(point.is_some_and(|point| point != Point::Latest))
 }
 
+/// The arguments of `restore` that select the same point on every host.
+fn point_words(place: &str, base: &crate::source::ArchivedBase) -> Vec<OsString> {
+    if let Some(point) = &base.pinned {
+        return vec![format!("{place}@{point}").into()];
+    }
+    let revision = base.revision().get().to_string();
+    let timeline = base.entry.header.facts.timeline.to_string();
+    [place, "--to-revision", &revision, "--timeline", &timeline].map(OsString::from).to_vec()
+}
+
 impl Backup {
     /// What the command was told to take.
     pub(super) fn find(args: &RecoverArgs) -> Result<Self, Failure> {
@@ -97,9 +107,7 @@ impl Backup {
         if let Kind::Base(base) = &source.kind {
             let place = name.rsplit_once('@').map_or(&*name, |it| it.0);
             let (revision, time) = (base.revision().get(), base.time());
-            let timeline = base.entry.header.facts.timeline;
-            words.extend([place.into(), "--to-revision".into(), revision.to_string().into()]);
-            words.extend(["--timeline".into(), timeline.to_string().into()]);
+            words.extend(point_words(place, base));
             if let Some(which) = args.accept_auth_from.and_then(|it| it.to_possible_value()) {
                 words.extend(["--accept-auth-from".into(), which.get_name().into()]);
             }
