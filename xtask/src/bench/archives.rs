@@ -61,7 +61,7 @@ impl Bench<'_> {
             data::remove(&kept.files)?;
         }
         if self.wants(names::RESTORE_KUBERNETES) {
-            self.kubernetes_log(snapshot, &mut all)?;
+            self.registry_log(snapshot, &mut all)?;
         }
         if self.wants(names::RESTORE_MERGED) || self.wants(names::HISTORY_MERGED) {
             self.merged_log(snapshot, &mut all)?;
@@ -116,7 +116,7 @@ impl Bench<'_> {
         Ok((plain, sealed, bytes))
     }
 
-    fn kubernetes_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {
+    fn registry_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {
         let kept = self.in_folder("registry", false);
         self.init(&kept)?;
         let words = [&self.programs.a_log, &kept.place, LOG_KEYS, "300000", "--registry"];
