@@ -117,8 +117,8 @@ pub(crate) struct RecoverArgs {
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
-    /// Quota that etcd will run with, in bytes. A database that does not fit is refused [default: the quota in each
-    /// host's manifest or unit, else etcd's default of 2 GiB unless the backup is larger]
+    /// Quota that etcd will run with, in bytes. A database that does not fit is refused [default: the quota that
+    /// each host's manifest or unit gives etcd; with a start command, 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Most time until all serve.
