@@ -1,8 +1,11 @@
 //! Hundreds of databases that the real bbolt has written, shaped as etcd's: what we say of them and
 //! make of them against what etcdutl says and makes.
 
+use rekindle_bolt::Scan;
+use rekindle_etcd::{Backend, KeyValue, RecordKey, schema};
 use rekindle_testkit::{Version, oracle};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -217,9 +220,36 @@ fn restored_content_is_what_etcdutl_restores() {
     let dumps = oracle::dump(ours.iter().map(PathBuf::as_path))
         .into_iter()
         .zip(oracle::dump(theirs.iter().map(PathBuf::as_path)));
-    for ((case, ..), (ours, theirs)) in restored.iter().zip(dumps) {
+    for ((case, _, their_directory), (ours, mut theirs)) in restored.iter().zip(dumps) {
+        if case.is_bumped() {
+            let (count, sha256) = live_records(&db(their_directory));
+            let key = theirs.get_mut("key").unwrap();
+            (key["count"], key["sha256"]) = (count.into(), sha256.into());
+        }
         check_content(case, ours, theirs);
     }
+}
+
+/// The count and the oracle's digest of the records that remain of etcdutl's bumped database once etcd has compacted it.
+fn live_records(database: &Path) -> (usize, String) {
+    let backend = Backend::open(std::fs::read(database).unwrap()).unwrap();
+    let bucket = backend.bucket(schema::KEY).unwrap().unwrap();
+    let (mut scan, mut records) = (Scan::new(backend.db(), &bucket), Vec::new());
+    while let Some(leaf) = scan.next_leaf().unwrap() {
+        records.extend(leaf.pairs().map(|pair| (pair.key.to_vec(), pair.value.to_vec())));
+    }
+    let bump = records.pop().unwrap();
+    let by_name =
+        |record: (Vec<u8>, Vec<u8>)| (KeyValue::parse(&record.1).unwrap().key.to_vec(), record);
+    let newest: BTreeMap<_, _> = records.into_iter().map(by_name).collect();
+    let is_put = |(key, _): &(Vec<u8>, Vec<u8>)| !RecordKey::parse(key).unwrap().tombstone;
+    let live: BTreeMap<_, _> = newest.into_values().filter(is_put).chain([bump]).collect();
+    let mut digest = Sha256::new();
+    for bytes in live.iter().flat_map(|(key, value)| [key, value]) {
+        digest.update((bytes.len() as u64).to_be_bytes());
+        digest.update(bytes);
+    }
+    (live.len(), digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 type Buckets = BTreeMap<String, Value>;
@@ -249,7 +279,10 @@ fn is_changed(case: &Case, bucket: &str, key: &str) -> bool {
     match bucket {
         // The old cluster's voters, which etcdutl leaves.
         "meta" if key == hex("confState") => true,
-        "meta" => case.is_bumped() && key == hex("scheduledCompactRev"),
+        "meta" => {
+            case.is_bumped()
+                && ["scheduledCompactRev", "finishedCompactRev"].map(hex).contains(&key.to_owned())
+        }
         "cluster" => key == hex("downgrade"),
         // NOSPACE (kind 1) is cleared where the database fits its quota.
         "alarm" => key.ends_with("1001"),
