@@ -29,7 +29,11 @@ pub(crate) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
     let configured = configured::cluster();
-    let manifest = manifest(args, &environment, configured)?;
+    let path = configured.and_then(|cluster| cluster.manifest.as_ref());
+    let manifest = match path.zip(configured::state()).filter(|_| args.from_manifest.is_none()) {
+        Some((path, state)) => Some(Manifest::read_or_remembered(path, &state)?),
+        None => manifest(args, &environment, configured)?,
+    };
     let (config, all_members) = config(args, &environment, manifest.as_ref(), configured)?;
     let client = Client::new(config).map_err(explain)?;
     Ok(Connection { client, all_members })

@@ -228,14 +228,23 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     }
     for member in observed.members.iter().filter(|member| member.unchecked) {
         out.text += &format!(
-            "note: {} was not checked, because it cannot be reached at {} from this host. To check it, add one of its \
+            "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
              endpoints to --endpoints or to the configuration.\n",
             member.label(),
-            member.client_urls.join(", ")
+            member.client_urls.join(", "),
+            member
+                .seen
+                .iter()
+                .find_map(|seen| seen.status.as_ref().err())
+                .map_or("", String::as_str)
         );
     }
+    let unchecked = observed.members.iter().filter(|it| it.unchecked && it.votes).count();
     out.text += &match health.verdict {
         Verdict::Unreached => format!("{verdict}: who is in the cluster is not known\n"),
+        _ if unchecked > 0 => format!(
+            "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
+        ),
         _ => format!("{verdict}: {serving} of {voters} voting members serve, {quorum} have to\n"),
     };
     out

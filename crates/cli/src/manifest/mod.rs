@@ -7,6 +7,7 @@
 //! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
 
 mod pod;
+mod remembered;
 
 use crate::failure::{Code, Failure};
 use pod::{Etcd, Pod, has_reference};
@@ -64,6 +65,19 @@ impl Manifest {
         self.etcd.flags.get(name).map(String::as_str)
     }
 
+    /// Whether the manifest sets a flag, directly or in the script that starts etcd.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        let in_script =
+            [format!("--{name}="), format!("--{name} "), format!("{}=", variable(name))];
+        self.flag(name).is_some()
+            || self.etcd.opaque.is_some() && in_script.iter().any(|text| self.yaml.contains(text))
+    }
+
+    /// Whether a volume is mounted over the WAL directory inside a data directory.
+    pub(crate) fn mounts_wal(&self) -> bool {
+        self.etcd.mounts_wal()
+    }
+
     /// The path that a flag names: on the host if it can be mapped, else as in the container.
     pub(crate) fn path_flag(&self, name: &str) -> Option<PathBuf> {
         let inside = Path::new(self.flag(name)?);
@@ -92,7 +106,7 @@ impl Manifest {
     /// The refusal for a setting that the command line has to supply.
     pub(crate) fn unresolved(&self, name: &str, why: &str) -> Failure {
         let path = self.path.display();
-        let remedy = match self.etcd.opaque.is_some() {
+        let remedy = match self.etcd.opaque.is_some() && name != "quota-backend-bytes" {
             true => "give --name, --data-dir and --initial-advertise-peer-urls as etcd has them, and --wal-dir if it has one".to_owned(),
             false => format!("give --{name}"),
         };

@@ -188,6 +188,10 @@ impl Container {
 }
 
 impl Etcd {
+    pub(super) fn mounts_wal(&self) -> bool {
+        self.mounts.iter().any(|(mount, _)| mount.ends_with("member/wal"))
+    }
+
     /// Where a path of the container is on the host. The error is the reason why that is not known.
     pub(super) fn on_host(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();

@@ -101,7 +101,8 @@ fn unusable_advertised_urls_fail_no_backup_and_raise_no_alert() {
     assert_eq!((code, &checked["findings"]), (0, &json!([])));
     assert_eq!(column(&checked["members"], "unchecked"), json!([true, true, false]));
     assert_eq!(checked["next"]["decision"], "nothing");
-    let (_, deep) = run(&["check", "--config", &config, "--deep"]);
+    let (code, deep) = run(&["check", "--config", &config, "--deep"]);
+    assert_eq!(code, 10);
     assert_eq!(column(&deep["findings"], "name"), json!(["Unhashed", "Unhashed"]));
 
     // Defragmenting one member is safe only if the others are known to be healthy.
@@ -178,4 +179,39 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     let (_, checked) = check();
     assert_eq!((&checked["voters"], &checked["findings"]), (&json!(1), &json!([])));
     assert_eq!(saved_owner(&place, &config), "restored");
+}
+
+/// This is how a member of kubeadm is stopped.
+#[test]
+fn the_other_members_are_used_while_the_manifest_is_moved_away() {
+    let cluster = Cluster::start(Version::LATEST, Members(3));
+    cluster.etcdctl(["put", "/owner", "wanted"]);
+    let (place, url) = (Place::new(), cluster.member(0).client_url());
+    let (config, manifest) = (configure(&place, url), place.path("etcd.yaml"));
+    let text = std::fs::read_to_string(&config).unwrap();
+    let text = text.replace(&format!("endpoints: ['{url}']"), &format!("manifest: {manifest}"));
+    std::fs::write(&config, text).unwrap();
+    let command = json!(["etcd", format!("--listen-client-urls={url}")]);
+    let pod = format!("kind: Pod\nspec: {{containers: [{{command: {command}}}]}}");
+    std::fs::write(&manifest, pod).unwrap();
+    let mut agent = Guarding::start(config.as_ref());
+    let serving = |count: u32| format!("rekindle_serving_members{{cluster=\"prod\"}} {count}");
+    Guarding::wait_for_metric(&agent.address(), &serving(3));
+
+    std::fs::remove_file(manifest).unwrap();
+    cluster.member(0).stop();
+    Guarding::wait_for_metric(&agent.address(), &serving(2));
+    agent.stop();
+    assert_eq!(run(&["check", "--config", &config]).0, 10);
+    assert_eq!(saved_owner(&place, &config), "wanted");
+}
+
+#[test]
+fn one_silent_endpoint_is_no_evidence_of_a_lost_quorum() {
+    let (place, unused) = (Place::new(), Sites::new(Members(1)));
+    let config = configure(&place, &unused.iter().next().unwrap().client_url());
+    let state = place.path("check.json");
+    let (code, checked) =
+        run(&["check", "--config", &config, "--state", &state, "--fails-after=1"]);
+    assert_eq!((code, &checked["next"]["decision"]), (12, &json!("wait")));
 }

@@ -88,7 +88,9 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
         let has_no_url = member.seen.iter().all(leads_to_peer);
         let is_hidden = has_no_url || quorum_is_hidden || !advertised_urls_work;
         let is_expected = member.id.is_some_and(|id| expected.contains(&id));
-        member.unchecked = !is_expected && (no_answer || serving > 0 && is_hidden);
+        // Such a URL is reachable, and the member fails its clients there.
+        let is_outdated = member.seen.iter().any(|seen| seen.certificate_outdated);
+        member.unchecked = !is_expected && !is_outdated && (no_answer || serving > 0 && is_hidden);
         if member.seen.is_empty() {
             let why = "its advertised URL does not lead to this member from this host";
             member.seen.push(Seen::failed(url.clone(), why.to_owned()));
@@ -109,10 +111,15 @@ mod tests {
     use std::time::Duration;
 
     const CLUSTER: u64 = 7;
+    /// Stands for a server whose certificate has expired.
+    const EXPIRED: u64 = u64::MAX;
 
     /// Member `id` serves at the endpoint; with 0 nothing answers there.
     fn probe(endpoint: &str, advertised_by: Option<u64>, id: u64) -> Probe {
         let mut seen = Seen::failed(endpoint.to_owned(), "refused".to_owned());
+        if id == EXPIRED {
+            return Probe { seen: Seen { certificate_outdated: true, ..seen }, advertised_by };
+        }
         seen.identity = (id != 0).then_some(Identity { cluster: CLUSTER, member: id });
         if id != 0 && advertised_by.is_none_or(|advertiser| advertiser == id) {
             (seen.status, seen.read) = (Ok(Status::default()), Ok(Duration::ZERO));
@@ -162,6 +169,11 @@ mod tests {
         check(&[("local", 1)], [1, 2, 1], &[], "++?");
         check(&[("a", 1), ("b", 2)], [0, 0, 0], &[], "++?");
         check(&[("local", 0)], [0, 0, 0], &[("local", 1)], "-??");
+    }
+
+    #[test]
+    fn a_member_with_an_expired_certificate_is_never_unchecked() {
+        check(&[("local", 1)], [1, EXPIRED, EXPIRED], &[], "+--");
     }
 
     #[test]

@@ -352,7 +352,7 @@ impl Judge {
             for member in observed.members.iter().filter(|member| member.unchecked) {
                 let what = "its data were not compared: no endpoint leads to it from this host";
                 let remedy = "add an endpoint of this member to --endpoints";
-                self.find(("Unhashed", Severity::Warning), Some(member), what, remedy);
+                self.find(("Unhashed", Severity::Urgent), Some(member), what, remedy);
             }
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
@@ -399,6 +399,7 @@ mod tests {
             certificate: Some(at(90 * 86_400)),
             ahead: Some(SignedDuration::from_secs(1)),
             barred: false,
+            certificate_outdated: false,
             hash: None,
         }
     }

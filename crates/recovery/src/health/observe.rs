@@ -63,6 +63,8 @@ pub struct Seen {
     pub read: Result<Duration, String>,
     /// It did not let itself be asked, and will not: TLS, or the user. Whether it serves is not known.
     pub barred: bool,
+    /// The server presented a certificate that has expired or is not valid yet.
+    pub certificate_outdated: bool,
     /// When its certificate expires; none without TLS.
     pub certificate: Option<Timestamp>,
     /// Its clock is ahead of this host's by so much, give or take a second; none where it does not say.
@@ -88,15 +90,16 @@ impl Observed {
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
     }
 
-    /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, or another
-    /// cluster answers where its members were, as after a restore.
+    /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, only
+    /// one endpoint is known, or another cluster answers where its members were, as after a restore.
     #[must_use]
     pub fn may_serve_unseen(&self) -> bool {
         let voters = || self.members.iter().filter(|member| member.votes);
         let mut seen = self.members.iter().flat_map(|member| &member.seen);
         let is_replaced = seen.any(|seen| seen.identity.is_some());
         let unchecked = voters().filter(|member| member.unchecked).count();
-        self.is_silent() && (is_replaced || unchecked > voters().count() / 2)
+        let is_size_unknown = matches!(&*self.members, [only] if !only.is_listed());
+        self.is_silent() && (is_replaced || is_size_unknown || unchecked > voters().count() / 2)
     }
 
     /// Whether no member answers, not even with a member list.
@@ -114,6 +117,7 @@ impl Seen {
             status: Err(why.clone()),
             read: Err(why),
             barred: false,
+            certificate_outdated: false,
             certificate: None,
             ahead: None,
             hash: None,
@@ -262,18 +266,26 @@ async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
     agreed.or(known)
 }
 
+fn is_outdated(error: &rekindle_client::Error) -> bool {
+    use rekindle_client::{Error, TlsFault};
+    let Error::Tls { fault, .. } = error else { return false };
+    matches!(**fault, TlsFault::Expired { .. } | TlsFault::NotYetValid { .. })
+}
+
 async fn ask(member: Member, until: Instant) -> Seen {
     let left = until.saturating_duration_since(Instant::now());
     let began = Instant::now();
-    let ((status, identity), (read, barred), introduction) = tokio::join!(
+    let ((status, identity), (read, barred, certificate_outdated), introduction) = tokio::join!(
         status_and_identity(&member, until),
         async {
-            let mut barred = false;
+            let (mut barred, mut outdated) = (false, false);
             let read = async {
                 let read = member.read_as_of_now().await.map(|()| began.elapsed());
-                read.inspect_err(|error| barred = !error.is_transient())
+                read.inspect_err(|error| {
+                    (barred, outdated) = (!error.is_transient(), is_outdated(error));
+                })
             };
-            (timed(left, read).await, barred)
+            (timed(left, read).await, barred, outdated)
         },
         timed(left, async {
             let introduction = member.introduction().await?;
@@ -286,10 +298,23 @@ async fn ask(member: Member, until: Instant) -> Seen {
     let endpoint = member.endpoint().to_string();
     let is_verified = member.expected().is_none_or(|expected| identity == Some(expected));
     match status {
-        Err(why) if !is_verified => {
-            Seen { identity, barred: barred && identity.is_none(), ..Seen::failed(endpoint, why) }
-        }
-        status => Seen { endpoint, identity, status, read, barred, certificate, ahead, hash: None },
+        Err(why) if !is_verified => Seen {
+            identity,
+            barred: barred && identity.is_none(),
+            certificate_outdated,
+            ..Seen::failed(endpoint, why)
+        },
+        status => Seen {
+            endpoint,
+            identity,
+            status,
+            read,
+            barred,
+            certificate_outdated,
+            certificate,
+            ahead,
+            hash: None,
+        },
     }
 }
 
