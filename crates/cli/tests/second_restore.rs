@@ -371,3 +371,47 @@ fn a_manifest_that_does_not_determine_the_member_needs_flags() {
         host.run(0, &[&restore[..], &flags, &["--dry-run"]].concat());
     }
 }
+
+#[test]
+fn a_wal_directory_or_quota_that_a_manifest_hides_needs_its_flag() {
+    let host = Host::new();
+    let restore = [
+        "restore",
+        "saved.db",
+        "--from-manifest=etcd.yaml",
+        "--allow-live-peers",
+        "--dry-run",
+        "--name=a",
+        "--data-dir=data",
+        "--initial-advertise-peer-urls=http://127.0.0.1:1",
+    ];
+    for (container, flag) in [
+        ("command: [sh, -c, 'exec etcd --wal-dir=$W']", "--wal-dir=wal"),
+        (
+            "command: [sh, -c, 'exec etcd --quota-backend-bytes=$Q']",
+            "--quota-backend-bytes=9000000",
+        ),
+        (
+            "command: [etcd, --name=a, --data-dir=/d], volumeMounts: [{name: w, mountPath: /d/member/wal}]",
+            "--wal-dir=wal",
+        ),
+    ] {
+        let yaml = format!("kind: Pod\nspec: {{containers: [{{name: etcd, {container}}}]}}");
+        fs::write(host.path("etcd.yaml"), yaml).unwrap();
+        host.run(4, &restore);
+        host.run(0, &[&restore[..], &[flag]].concat());
+    }
+}
+
+#[test]
+fn the_quota_of_the_configured_manifest_applies() {
+    let host = Host::new();
+    let pod = "kind: Pod\nspec: {containers: [{command: [etcd, --quota-backend-bytes=10]}]}";
+    fs::write(host.path("etcd.yaml"), pod).unwrap();
+    let config = format!("clusters: [{{name: a, manifest: {}}}]", host.path("etcd.yaml").display());
+    fs::write(host.path("config.yaml"), config).unwrap();
+    let restore =
+        ["restore", "saved.db", "--config=config.yaml", "--allow-live-peers", "--dry-run"];
+    host.run(4, &restore);
+    host.run(0, &[&restore[..], &["--quota-backend-bytes=9000000"]].concat());
+}

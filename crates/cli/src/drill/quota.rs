@@ -2,22 +2,17 @@
 
 use super::DrillArgs;
 use crate::failure::Failure;
-use crate::manifest::Manifest;
 use crate::output;
-use crate::restore::quota::{Quota, parse_setting, sufficient};
+use crate::restore::quota::{Quota, configured, sufficient};
 use crate::restore::{History, Keep, is_kubernetes};
 use crate::source::Source;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 
 /// The cluster's quota in bytes, if the flag or the configured manifest sets one.
 pub(super) fn of_cluster(args: &DrillArgs) -> Option<u64> {
-    let from_manifest = || {
-        let manifest = Manifest::read(crate::configured::cluster()?.manifest.as_ref()?).ok()?;
-        parse_setting(manifest.flag("quota-backend-bytes")?)
-    };
     let given =
         args.quota_backend_bytes.map(|bytes| if bytes == 0 { DEFAULT_QUOTA } else { bytes });
-    given.or_else(from_manifest)
+    given.or_else(configured)
 }
 
 /// A drill restores the cluster's history too, because that verifies more records. A real restore of

@@ -75,7 +75,9 @@ impl<'a> History<'a> {
     /// Whether only the current version of each key is written.
     pub(crate) fn is_live_only(&self) -> bool {
         let facts = self.source.backend().ok().and_then(|backend| backend.facts().ok());
-        facts.is_some_and(|facts| self.compact_revision >= Some(facts.revision()))
+        facts.is_some_and(|facts| {
+            self.compact_revision.max(facts.compaction.finished) >= Some(facts.revision())
+        })
     }
 
     /// A lower bound of the new database's size. Reads all records.

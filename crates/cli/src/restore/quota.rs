@@ -2,6 +2,7 @@
 
 use super::history::History;
 use crate::failure::Failure;
+use crate::manifest::Manifest;
 use crate::output;
 use crate::source::{Kind, Source};
 use rekindle_bolt::ReadAt;
@@ -10,6 +11,8 @@ use rekindle_etcd::{AlarmKind, Facts};
 
 /// Room below the quota for etcd's own first transactions and a first write.
 const HEADROOM: u64 = 1 << 20;
+/// Bytes of change log below which its history is no reason for a warning.
+const LONG_HISTORY: u64 = 16 << 20;
 
 /// The `--quota-backend-bytes` that the restored etcd will run with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,9 +109,28 @@ impl Quota {
                  Add --quota-backend-bytes to check the size"
                     .to_owned(),
             ),
+            Self::Assumed if has_long_history(history) => Some(
+                "the change log records no compaction, so every version since the base backup will \
+                 be restored. If the cluster compacted its history, add --compact. Add \
+                 --quota-backend-bytes to check the size"
+                    .to_owned(),
+            ),
             Self::Known(_) | Self::Assumed => None,
         }
     }
+}
+
+/// The quota in the manifest that `--config` names, if it sets one.
+pub(crate) fn configured() -> Option<u64> {
+    let manifest = Manifest::read(crate::configured::cluster()?.manifest.as_ref()?).ok()?;
+    parse_setting(manifest.flag("quota-backend-bytes")?)
+}
+
+/// Whether the change log adds much history that no recorded compaction removes.
+fn has_long_history(history: &History<'_>) -> bool {
+    let Kind::Base(base) = &history.source.kind else { return false };
+    let least = base.entry.header.facts.logical_bytes.max(LONG_HISTORY);
+    history.compact_revision.is_none() && base.tail.as_ref().is_some_and(|tail| tail.bytes > least)
 }
 
 /// A quota under which a database of `size` bytes can double.

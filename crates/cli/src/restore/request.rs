@@ -63,7 +63,7 @@ impl<'a> Merged<'a> {
 
     /// Whether a manifest shows the flag, resolvable or not.
     fn shows(&self, flag: &str) -> bool {
-        self.manifest.is_some_and(|manifest| manifest.flag(flag).is_some())
+        self.manifest.is_some_and(|manifest| manifest.mentions(flag))
     }
 
     /// Refuses to use the default of a setting that the user expects from a manifest.
@@ -95,7 +95,10 @@ impl<'a> Merged<'a> {
         let is_given = |(name, urls)| {
             name_at(&cluster, urls).is_some_and(|given| given == name || is_placeholder(given))
         };
-        if !known.iter().all(is_given) {
+        // The manifest may also list members that were removed since. Only its own member must be given.
+        let own = self.manifest.and_then(|manifest| manifest.flag("name"));
+        let own = own.filter(|own| known.peer_urls(own).is_some());
+        if !known.iter().filter(|(name, _)| own.is_none_or(|own| own == *name)).all(is_given) {
             return Err(self.contradiction("initial-cluster", given, listed));
         }
         Ok(Some(cluster))
@@ -186,8 +189,12 @@ fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
 
 fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
     const FLAG: &str = "quota-backend-bytes";
-    let Some((manifest, text)) = manifest.and_then(|it| Some((it, it.flag(FLAG)?))) else {
-        return Ok(None);
+    let Some(manifest) = manifest else { return Ok(super::quota::configured()) };
+    let Some(text) = manifest.flag(FLAG) else {
+        return match manifest.mentions(FLAG) {
+            true => Err(manifest.unresolved(FLAG, "a script sets it")),
+            false => Ok(None),
+        };
     };
     if text.contains('$') {
         return Err(manifest.unresolved(FLAG, &format!("it is \"{text}\"")));
@@ -230,6 +237,9 @@ fn one_member(
         true => merged.path("wal-dir", args.wal_dir.as_ref())?,
         false => args.wal_dir.clone(),
     };
+    if let Some(manifest) = merged.manifest.filter(|it| it.mounts_wal() && wal_dir.is_none()) {
+        return Err(manifest.unresolved("wal-dir", "a separate volume is mounted at member/wal"));
+    }
     Ok((cluster, Directories::One { name, data_dir, wal_dir }))
 }
 

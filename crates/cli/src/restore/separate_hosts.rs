@@ -8,7 +8,7 @@ use crate::member::VotersAt;
 use crate::recover::quoted;
 use crate::source::{Kind, Source};
 use rekindle_archive::format::header::Moment;
-use rekindle_etcd::{InitialCluster, Member};
+use rekindle_etcd::{InitialCluster, Member, Url};
 
 /// Starts the name that stands for a member whose real name a backup lacks (etcd 3.5.1 to 3.5.19). etcd uses its own `--name` from
 /// its first start on.
@@ -46,12 +46,19 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
     }
 }
 
-/// kubeadm lists only the members that existed when the node joined, and only the node itself after an upgrade.
+/// kubeadm lists only the members that existed when the node joined, and only the node itself after an upgrade. A
+/// manifest that shares no peer URL with the backup describes a new cluster, and only its size is compared.
 fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
     let evidence = VotersAt::of_source(source)?;
     let voters = evidence.iter().flat_map(|at| at.voters.sets()).max_by_key(|set| set.len());
     let count = listed.iter().count();
-    let Some(voters) = voters.filter(|voters| voters.len() > count) else { return Ok(()) };
+    let Some(voters) = voters else { return Ok(()) };
+    let urls: Vec<_> = listed.iter().flat_map(|(_, urls)| urls).map(Url::as_str).collect();
+    let is_listed = |peer_urls: &[String]| peer_urls.iter().any(|url| urls.contains(&url.as_str()));
+    let shared = voters.iter().filter(|voter| is_listed(&voter.peer_urls)).count();
+    if (shared == 0 && voters.len() <= count) || (shared == voters.len() && shared == count) {
+        return Ok(());
+    }
     let mut members = Vec::new();
     for voter in voters {
         let name = name_or_placeholder(voter.id, &voter.name);
@@ -59,15 +66,20 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
     }
     members.sort();
     let mut failure = Failure::refused(format!(
-        "the manifest lists {count} of the {} voting members that the backup has, so each host would restore a cluster of its own",
-        voters.len()
+        "the manifest lists {shared} of the {} voting members that the backup has{}, so the hosts would restore different clusters",
+        voters.len(),
+        if count > shared {
+            format!(", and {} that it does not have", count - shared)
+        } else {
+            String::new()
+        }
     ));
     if voters.iter().any(|voter| voter.peer_urls.is_empty()) {
         failure = failure
             .and("the backup does not have the peer URL of every member: add the missing ones");
     }
     Err(failure.remedy(format!(
-        "run this command on every host with --initial-cluster={} (to restore a smaller cluster on purpose, give only its members)",
+        "run this command on every host with --initial-cluster={} (to restore other members on purpose, list those instead)",
         quoted(&members.join(","))
     )))
 }

@@ -53,8 +53,16 @@ fn the_first_member_is_not_recovered_beside_the_promoted_ones() {
 
 /// `restore --from-manifest` on a host, whose manifest lists the members up to itself, as kubeadm writes it.
 fn restore_from_manifest(scene: &Scene, number: usize, words: &[&str]) -> Output {
-    let host = scene.hosts.host(number);
     let listed: Vec<_> = scene.hosts.iter().take(number + 1).map(Host::initial).collect();
+    restore_from_manifest_listing(scene, scene.hosts.host(number), &listed, words)
+}
+
+fn restore_from_manifest_listing(
+    scene: &Scene,
+    host: &Host,
+    listed: &[String],
+    words: &[&str],
+) -> Output {
     let command = serde_json::json!([
         "etcd",
         format!("--name={}", host.name),
@@ -74,6 +82,17 @@ fn kubeadm_manifests_restore_one_cluster_with_the_printed_member_list() {
     scene.fill(0, 5);
     let snapshot = snapshot(&scene);
     scene.hosts.iter().for_each(Host::lose);
+    // After a node was replaced, the other manifests list as many members, but one that is gone.
+    let (first, gone) = (scene.hosts.host(0), "gone=http://127.0.0.1:1".to_owned());
+    let stale = [first.initial(), scene.hosts.host(1).initial(), gone];
+    let refused = restore_from_manifest_listing(&scene, first, &stale, &[&snapshot]);
+    let text = told(&refused);
+    assert_eq!(refused.status.code(), Some(4), "{text}");
+    let flag = text.split(' ').find(|word| word.starts_with("--initial-cluster=")).unwrap();
+    let planned =
+        restore_from_manifest_listing(&scene, first, &stale, &[&snapshot, flag, "--dry-run"]);
+    assert!(planned.status.success(), "{}", told(&planned));
+
     for number in [0, 1] {
         let refused = restore_from_manifest(&scene, number, &[&snapshot]);
         let text = told(&refused);
