@@ -184,7 +184,7 @@ impl<'a> Timeline<'a> {
                     found.conflicts.push(conflict);
                 }
             }
-            Ok(Some(Outcome { agreed: None, .. })) if matches!(check.against, Against::Log) => {
+            Ok(Some(Outcome { agreed, .. })) if self.is_inconclusive(check, agreed) => {
                 found.not_compared.push(not_compared(None));
             }
             Ok(_) => {}
@@ -194,6 +194,16 @@ impl<'a> Timeline<'a> {
             Err(error) => found.not_compared.push(not_compared(Some(error))),
         }
         Ok(())
+    }
+
+    /// Whether a comparison with the log found no common record, or none at the end of a log that stops below the base backup.
+    /// The histories may have parted after the last common record.
+    fn is_inconclusive(&self, check: Check<'_>, agreed: Option<Revision>) -> bool {
+        let (first, last) = check.range;
+        let starts = ranges_of(&self.reader.log).filter(|(start, _)| *start <= last);
+        let end = starts.map(|(_, end)| end).max().filter(|end| (first..last).contains(end));
+        let needed = end.map(|end| end.min(check.enough));
+        matches!(check.against, Against::Log) && (agreed.is_none() || agreed < needed)
     }
 }
 

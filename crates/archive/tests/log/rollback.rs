@@ -279,3 +279,15 @@ fn a_comparison_that_cannot_run_is_reported() {
     let found = scene.archive().check_point(&listing, &listing.bases[0], revision(30)).unwrap();
     assert!(found.not_compared[0].error.is_some());
 }
+
+#[test]
+fn a_log_whose_end_cannot_be_compared_is_reported() {
+    let scene = Scene::new();
+    let mut cluster = scene.image.clone();
+    // The records up to the disk image survive the compaction and agree. None after it does.
+    (0..20).for_each(|_| cluster.write(&[("/hot", false)], 1));
+    cluster.compact(40);
+    let base = save_plainly(scene.archive(), &cluster, scene.spool()).unwrap();
+    let skipped = verdict(&scene.reader, now_is()).unwrap().not_compared;
+    assert_eq!(skipped.into_keys().collect::<Vec<_>>(), [base.name]);
+}

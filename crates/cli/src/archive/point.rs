@@ -10,6 +10,7 @@ use jiff::tz::{Disambiguation, TimeZone};
 use jiff::{Timestamp, civil};
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment::Instant;
 use rekindle_archive::{Archive, AtMoment, BaseEntry, Error, Listing, last_certain};
 use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
@@ -237,7 +238,9 @@ impl Point {
             return Ok(Meant { entry, to: Some(*revision), perhaps: None });
         }
         if let Self::Time(time) = self.bare() {
-            return self.find_time(archive, listing, *time);
+            let meant = self.find_time(archive, listing, *time)?;
+            self.refuse_overlap(archive, listing, &meant, *time)?;
+            return Ok(meant);
         }
         let entry = self.choose(listing)?.clone();
         if let Self::Revision(revision) = self.bare() {
@@ -326,6 +329,46 @@ impl Point {
             )),
             None => self.no_base(),
         })
+    }
+
+    /// Refuses a time at which another timeline of the cluster has later changes. A `capture` that was stalled during a `save`
+    /// continues its own timeline until its next base backup.
+    fn refuse_overlap(
+        &self,
+        archive: &Archive,
+        listing: &Listing,
+        meant: &Meant,
+        time: Moment,
+    ) -> Result<(), Failure> {
+        let own = &meant.entry.header.facts;
+        let is_other = |base: &&BaseEntry| {
+            let facts = &base.header.facts;
+            facts.cluster == own.cluster && facts.timeline != own.timeline && self.fits(base)
+        };
+        let Some(other) = listing.bases.iter().rfind(is_other) else { return Ok(()) };
+        // An unreadable timeline does not block the one that is meant.
+        let Ok(following) = archive.following(other) else { return Ok(()) };
+        let revision = meant.to.unwrap_or(own.last);
+        let is_later = |seen: &Instant| seen.at > own.ended && seen.revision > revision;
+        if following.newest().ok().flatten().filter(is_later).is_none() {
+            return Ok(());
+        }
+        let seen = following.at(time).ok().and_then(|known| known.seen);
+        let Some(later) = seen.filter(is_later) else { return Ok(()) };
+        let what = format!(
+            "two timelines cover that time: {} has revision {revision}, and {} has revision {} of {}",
+            own.timeline,
+            other.header.facts.timeline,
+            later.revision,
+            shown(later.at)
+        );
+        Err(Failure::refused(what).remedy(format!(
+            "use the point @{}:{}, which has the later changes, unless etcd was rolled back before {}; then use @{}:{revision}",
+            other.header.facts.timeline,
+            later.revision,
+            shown(own.state),
+            own.timeline
+        )))
     }
 
     /// The first base from after a time, of the history of the one before it; without one, of the only history that there

@@ -111,3 +111,30 @@ fn two_histories_that_the_released_version_joined_are_not_mixed_up() {
     let offered = refusal.split_whitespace().filter(|word| word.contains(".base:"));
     assert_eq!(offered.map(hash).collect::<Vec<_>>(), [3_730_763_962, 1_901_766_960]);
 }
+
+#[test]
+fn a_time_that_two_timelines_cover_is_refused() {
+    let (cluster, keys) =
+        (Cluster::start(Version::LATEST, Members(1)), tempfile::tempdir().unwrap());
+    let identity = keys.path().join("identity").display().to_string();
+    let place = Place::with(&["--generate-keys", &identity]);
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing into");
+    place.wait_until_it_has(put(&cluster, "key", "captured"));
+    // After an election, and without a running capture, another host cannot confirm the timeline.
+    capturing.freeze();
+    cluster.member(0).stop();
+    cluster.member(0).start();
+    let saved = put(&cluster, "key", "saved");
+    assert_eq!(save(&place, &cluster, "other host").0, Some(0));
+    capturing.thaw();
+    place.wait_until_it_has(saved);
+    place.wait_until_it_has(put(&cluster, "key", "later"));
+    capturing.stop();
+
+    let key = ["--identity", &identity];
+    let (code, text) = place.plan(jiff::Timestamp::now(), &key);
+    assert_eq!(code, Some(4), "{text}");
+    let advised = text.split([' ', ',']).find_map(|word| word.strip_prefix('@')).unwrap();
+    assert_eq!(opened_hash(&place.at(advised), &key), hash(&cluster, saved + 1));
+}
