@@ -4,6 +4,10 @@ use crate::packing::{Packing, UnpackFault, copy, is_database, peek};
 use rekindle_etcd::digest::has_digest;
 use std::io::{self, BufReader, Read, Seek, Write};
 
+/// The first bytes of gzip, zstd, zip, xz, bzip2 and age files.
+const PACKED: [&[u8]; 6] =
+    [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04", b"\xfd7zXZ", b"BZh", b"age-encryption.org/"];
+
 /// The container format of a bundle.
 #[derive(Clone, Copy)]
 pub(crate) enum Format {
@@ -40,6 +44,8 @@ pub struct Selection {
     pub others: Vec<Database>,
     /// Whether the extracted database belongs to a data directory whose WAL is in the bundle, too.
     pub has_wal: bool,
+    /// The names of compressed or encrypted entries. They may contain snapshots, and are not opened.
+    pub packed: Vec<String>,
 }
 
 /// Why no database of a bundle was selected.
@@ -62,6 +68,7 @@ struct Contents {
     databases: Vec<Database>,
     /// The directories that contain `wal/*.wal`, each with a trailing slash or empty.
     wal_parents: Vec<String>,
+    packed: Vec<String>,
     /// The position of the entry that is in the output, if it was copied completely.
     extracted: Option<usize>,
     /// The first read error.
@@ -96,7 +103,7 @@ pub(crate) fn extract(
     let member = used.name.strip_suffix("snap/db");
     let has_wal = contents.wal_parents.iter().any(|parent| Some(parent.as_str()) == member);
     contents.databases.retain(|other| *other != used);
-    Ok(Selection { used, others: contents.databases, has_wal })
+    Ok(Selection { used, others: contents.databases, has_wal, packed: contents.packed })
 }
 
 impl Contents {
@@ -188,6 +195,9 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
         }
         let head = peek(&mut content)?;
         if !is_database(&head) {
+            if PACKED.iter().any(|magic| head.starts_with(magic)) {
+                self.contents.packed.push(name);
+            }
             return Ok(());
         }
         let found = Database { name, bytes, position };

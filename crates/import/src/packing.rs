@@ -339,6 +339,9 @@ mod tests {
             let (found, mark) = selected(&mixed, Some("./m/snap/db")).unwrap();
             assert_eq!((found.has_wal, mark), (true, 1));
 
+            let nested = bundle(&[("old.db", &old), ("new.db.gz", &gzip(&new))]);
+            assert_eq!(selected(&nested, None).unwrap().0.packed, ["new.db.gz"]);
+
             let nightly = bundle(&[("old.db", &old), ("new.db", &new)]);
             assert!(matches!(selected(&nightly, None), Err(SelectFault::Ambiguous)));
             assert!(matches!(selected(&nightly, Some("x")), Err(SelectFault::NoSuchEntry)));

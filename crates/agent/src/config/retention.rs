@@ -79,7 +79,8 @@ fn describe(keep: &Keep) -> String {
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let mut parts: Vec<_> = keep.within.iter().map(|age| format!("all within {age}")).collect();
     parts.extend(counts.map(|(count, unit)| format!("{count} {unit}")));
-    if parts.is_empty() {
+    if parts.is_empty() && (keep.log.is_some() || keep.ttl.is_none() && keep.max_backups.is_none())
+    {
         let rest = if keep.log.is_some() { "only those that the change log needs" } else { "all" };
         parts.push(rest.to_owned());
     }

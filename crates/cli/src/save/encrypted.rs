@@ -7,7 +7,7 @@ use crate::failure::{Code, Failure};
 use crate::snapshots::Encryption;
 use crate::terminal::Calls;
 use bytes::Bytes;
-use rekindle_archive::Recipient;
+use rekindle_archive::{Place, Recipient};
 use rekindle_etcd::Crc32c;
 use std::fs::File;
 use std::io::Read;
@@ -28,11 +28,22 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
         }
         recipients.extend(listed);
     }
-    let job = configured::cluster().and_then(|cluster| cluster.snapshots_to(target));
-    match job.filter(|_| recipients.is_empty()) {
-        Some(job) => job.parsed_recipients().map_err(Failure::usage),
-        None => Ok(recipients),
+    let Some(cluster) = configured::cluster().filter(|_| recipients.is_empty()) else {
+        return Ok(recipients);
+    };
+    if let Some(job) = cluster.snapshots_to(target) {
+        return job.parsed_recipients().map_err(Failure::usage);
     }
+    let encrypts = cluster.snapshots.iter().any(|job| !job.recipients.is_empty())
+        || cluster.archives.iter().any(|archive| !archive.identities.is_empty());
+    let is_remote = matches!(Place::parse(target), Ok(Place::Bucket { .. }));
+    if encrypts && is_remote && cluster.archive(target).is_none() {
+        eprintln!(
+            "warning: other backups of this cluster are encrypted, but this command has no public key. A snapshot \
+             file at {target} will be unencrypted. Add --recipient to encrypt it"
+        );
+    }
+    Ok(recipients)
 }
 
 /// A checked snapshot in the spool.

@@ -69,6 +69,12 @@ impl Previous {
         new: &Lineage,
         recipients: &[Recipient],
     ) -> Result<Option<String>, Failure> {
+        if self.stored.is_encrypted && recipients.is_empty() {
+            eprintln!(
+                "warning: the previous snapshot {} is encrypted, and this one is not. Add --recipient to encrypt it",
+                self.storage.location(&self.name)
+            );
+        }
         let preserve = || {
             let copy = self.storage.preserve(&self.name, &self.stored, recipients)?;
             Ok::<_, Failure>(self.storage.location(&copy))

@@ -69,6 +69,13 @@ fn report(selection: &Selection, path: &Path, was_named: bool) {
             sources(path, &selection.others)
         );
     }
+    if !was_named && !selection.packed.is_empty() {
+        eprintln!(
+            "warning: {bundle} also contains compressed or encrypted files, which were not opened and may hold a newer \
+             snapshot: {}. To use one, unpack it first",
+            selection.packed.join(", ")
+        );
+    }
     if selection.has_wal {
         eprintln!(
             "warning: {bundle} contains a data directory, and its WAL is not read. Confirmed writes that are only \
