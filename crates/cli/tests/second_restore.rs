@@ -408,7 +408,9 @@ fn the_quota_of_the_configured_manifest_applies() {
     let host = Host::new();
     let pod = "kind: Pod\nspec: {containers: [{command: [etcd, --quota-backend-bytes=10]}]}";
     fs::write(host.path("etcd.yaml"), pod).unwrap();
-    let config = format!("clusters: [{{name: a, manifest: {}}}]", host.path("etcd.yaml").display());
+    let manifest = host.path("etcd.yaml").display().to_string();
+    let config =
+        format!("clusters: [{{name: a, manifest: {manifest}, archives: [{{place: /a}}]}}]");
     fs::write(host.path("config.yaml"), config).unwrap();
     let restore =
         ["restore", "saved.db", "--config=config.yaml", "--allow-live-peers", "--dry-run"];

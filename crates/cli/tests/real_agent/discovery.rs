@@ -196,11 +196,12 @@ fn the_other_members_are_used_while_the_manifest_is_moved_away() {
     std::fs::write(&manifest, pod).unwrap();
     let mut agent = Guarding::start(config.as_ref());
     let serving = |count: u32| format!("rekindle_serving_members{{cluster=\"prod\"}} {count}");
-    Guarding::wait_for_metric(&agent.address(), &serving(3));
+    let address = agent.address();
+    Guarding::wait_for_metric(&address, &serving(3));
 
     std::fs::remove_file(manifest).unwrap();
     cluster.member(0).stop();
-    Guarding::wait_for_metric(&agent.address(), &serving(2));
+    Guarding::wait_for_metric(&address, &serving(2));
     agent.stop();
     assert_eq!(run(&["check", "--config", &config]).0, 10);
     assert_eq!(saved_owner(&place, &config), "wanted");
