@@ -169,9 +169,10 @@ impl Runner<'_> {
         self.time(job).map(drop)
     }
 
-    /// Bytes of the db that our restore makes.
+    /// Bytes of the db that our restore makes. No etcd is started, because it would grow the file.
     pub fn restored_bytes(&self, restore: &Row) -> Result<u64> {
-        self.once(restore)?;
+        let job = restore.jobs.first().context("a row has a job")?;
+        self.time(&Job { boots: None, ..job.clone() })?;
         let db: &Path = &self.store.output().join("member/snap/db");
         Ok(db.metadata().with_context(|| format!("no {}", db.display()))?.len())
     }
