@@ -36,7 +36,7 @@ pub struct Member {
     pub version: Option<String>,
     /// It has answered a read as of now.
     pub serves: bool,
-    /// No endpoint leads to this member from the agent's host, so whether it serves is unknown.
+    /// No endpoint leads to this member from the agent's host, so its health is unknown.
     pub unchecked: bool,
     /// How long that took.
     pub read_seconds: Option<f64>,
