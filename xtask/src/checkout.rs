@@ -77,7 +77,7 @@ pub fn build_unoptimised() -> Result<PathBuf> {
 /// Builds all there is, as tests do, and says where a binary of it is.
 pub fn build_workspace(name: &str) -> Result<PathBuf> {
     let mut build = cargo();
-    build.args(["build", "--locked"]).args(TESTED);
+    build.args(["build", "--locked", "--bin", name]).args(TESTED);
     build_binary(build, name)
 }
 

@@ -55,7 +55,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         return Err(arg.unexpected().into());
     }
     let interrupt = Interrupt::listen()?;
-    let rekindle = checkout::build_rekindle()?;
+    let rekindle = checkout::build_workspace("rekindle")?;
     let etcd = tools::folder(ETCD)?;
     interrupt.check()?;
     let folder = tempfile::Builder::new().prefix("rekindle-quickstart-").tempdir()?;
