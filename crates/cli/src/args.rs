@@ -1,5 +1,4 @@
-//! The command line, as it is typed. Nothing is decided here: each command turns its flags into
-//! what it needs and refuses what makes no sense.
+//! Command-line definitions. Each command validates its own flags.
 
 use crate::agent::AgentArgs;
 use crate::archive::{ForgetArgs, ProtectArgs, PruneArgs, ReadKeys, RekeyArgs, WriteKeys};
@@ -27,17 +26,19 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Backs up etcd, keeps the backups provably good, and brings a cluster back.
+/// Backup, point-in-time recovery and disaster recovery for etcd.
 #[derive(Debug, Parser)]
 #[command(version, about, disable_help_subcommand = true, max_term_width = 100)]
-#[command(after_help = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad or damaged data, \
-    4 refused for safety, 5 transient (try again), 6 not found, 130 interrupted.")]
+#[command(
+    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 corrupt data, 4 refused for \
+                  safety, 5 temporary failure (try again), 6 not found, 130 interrupted."
+)]
 pub(crate) struct Args {
-    /// Configuration of rekindle agent: endpoints, certificates, stores and keys that flags do not name are
-    /// taken from there.
+    /// Agent configuration file. It supplies the endpoints, certificates, archive, storage settings
+    /// and keys that flags do not give.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Configuration")]
     pub config: Option<PathBuf>,
-    /// Which of its clusters is meant, where it has several.
+    /// Cluster to use, if the configuration has more than one.
     #[arg(long, global = true, value_name = "NAME", help_heading = "Configuration")]
     pub config_cluster: Option<String>,
     #[command(subcommand)]
@@ -81,10 +82,10 @@ pub(crate) enum Command {
     Manual(ManualArgs),
 }
 
-/// Make archives and look at them.
+/// Create, inspect and maintain archives.
 ///
-/// An archive keeps every record of a cluster once, compressed and with its digest. Save bases into
-/// it with `rekindle save ARCHIVE`, and restore them with `rekindle restore ARCHIVE[@POINT]`.
+/// An archive stores each key version of a cluster once, compressed and with a checksum. Add a base
+/// backup with `rekindle save ARCHIVE`. Restore with `rekindle restore ARCHIVE[@POINT]`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ArchiveArgs {
     #[command(subcommand)]
@@ -107,45 +108,47 @@ pub(crate) enum ArchiveCommand {
     Import(Box<ImportArgs>),
 }
 
-/// How an object store is reached, where a place is a URL.
+/// Settings for object storage, used if a location is a URL.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct StoreArgs {
-    /// Where the store is, if not at its provider's: https://HOST:PORT [default: AWS_ENDPOINT_URL_S3,
-    /// AWS_ENDPOINT_URL, STORAGE_EMULATOR_HOST or AZURE_STORAGE_ENDPOINT]
+    /// URL of the storage service, such as https://minio:9000 [default: AWS_ENDPOINT_URL_S3,
+    /// AWS_ENDPOINT_URL, STORAGE_EMULATOR_HOST or AZURE_STORAGE_ENDPOINT, else the provider's
+    /// public URL]
     #[arg(long, value_name = "URL", help_heading = STORES)]
     pub endpoint_url: Option<String>,
     /// Region of the bucket [default: AWS_REGION, else us-east-1]
     #[arg(long, help_heading = STORES)]
     pub region: Option<String>,
-    /// Ask for BUCKET.HOST instead of HOST/BUCKET at an endpoint of one's own.
+    /// Use virtual-hosted addressing (BUCKET.HOST) instead of HOST/BUCKET with a custom endpoint.
     #[arg(long, help_heading = STORES)]
     pub virtual_host_style: bool,
-    /// Bundle of authorities that may have signed the store's certificate, too [default:
+    /// Additional CA bundle for verifying the storage service's certificate [default:
     /// AWS_CA_BUNDLE]
-    #[arg(long, value_name = "FILE", help_heading = STORES)]
+    #[arg(long = "store-cacert", alias = "store-ca", value_name = "FILE", help_heading = STORES)]
     pub store_ca: Option<PathBuf>,
-    /// Most bytes a second to and from the store, such as 50MiB.
+    /// Limit transfers to and from object storage to this many bytes per second, such as 50MiB.
     #[arg(long, value_name = "BYTES", value_parser = crate::stores::parse_bytes,
           help_heading = STORES)]
     pub bandwidth: Option<NonZeroU64>,
-    /// Lock what is created in an S3 bucket for so long, such as 30d: nobody can remove it before.
-    #[arg(long, value_name = "TIME", value_parser = crate::stores::parse_lock,
+    /// Protect new objects from deletion with S3 Object Lock for this duration, such as 30d.
+    #[arg(long, value_name = "DURATION", value_parser = crate::stores::parse_lock,
           help_heading = STORES)]
     pub object_lock: Option<Duration>,
-    /// Whether who has the right to may lift such a lock (governance) or nobody can (compliance).
+    /// Object Lock mode: privileged users can remove a governance lock; a compliance lock cannot be
+    /// removed.
     #[arg(long, value_name = "MODE", default_value = "compliance", requires = "object_lock",
           help_heading = STORES)]
     pub object_lock_mode: LockMode,
-    /// Which of a command's places is meant.
+    /// The location of a two-location command that these settings apply to.
     #[arg(skip)]
     pub role: Role,
-    /// etcdbrctl's way to name a place: S3, GCS, ABS, ECS, OCS or Local.
+    /// Storage provider, as in etcdbrctl: S3, GCS, ABS, ECS, OCS or Local.
     #[arg(long, value_name = "PROVIDER", help_heading = STORES)]
     pub storage_provider: Option<String>,
-    /// Its bucket, container or directory [default: STORAGE_CONTAINER]
+    /// Bucket, container or directory for --storage-provider [default: STORAGE_CONTAINER]
     #[arg(long, value_name = "NAME", help_heading = STORES)]
     pub store_container: Option<String>,
-    /// What all names in it begin with.
+    /// Object name prefix for --storage-provider.
     #[arg(long, value_name = "PREFIX", help_heading = STORES)]
     pub store_prefix: Option<String>,
 }
@@ -153,12 +156,12 @@ pub(crate) struct StoreArgs {
 /// See [`RestoreArgs::leases`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LeasesArg {
-    /// They begin their time anew.
+    /// Keep the leases, and restart each one's TTL.
     #[default]
     Restore,
-    /// They end within seconds of the start, and their keys with them.
+    /// Expire the leases, and delete their keys, seconds after etcd starts.
     Expire,
-    /// They are gone, and their keys stay.
+    /// Remove the leases and keep their keys.
     Detach,
 }
 
@@ -167,7 +170,7 @@ pub(crate) enum LeasesArg {
 pub(crate) enum AuthFrom {
     /// As they were at the restore point.
     Point,
-    /// As the newest base has them.
+    /// As they are in the newest base backup.
     Latest,
 }
 
@@ -180,13 +183,13 @@ impl From<AuthFrom> for UsersFrom {
     }
 }
 
-/// Which point of an archive is meant, where that is not said behind an `@`.
+/// Flags that select a restore point, as an alternative to `@POINT`.
 #[derive(Clone, Debug, Default, ClapArgs)]
-#[command(next_help_heading = "Point of an archive")]
+#[command(next_help_heading = "Restore point")]
 pub(crate) struct PointArgs {
     #[command(flatten)]
     pub moment: MomentArgs,
-    /// Of this history, where the cluster was restored and has several: rekindle archive list shows them.
+    /// Timeline to use, if the archive has several. rekindle archive list shows their IDs.
     #[arg(long, value_name = "ID")]
     pub timeline: Option<String>,
 }
@@ -195,49 +198,51 @@ pub(crate) struct PointArgs {
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[group(multiple = false)]
 pub(crate) struct MomentArgs {
-    /// As it was at this revision.
+    /// Use the data as it was at this revision.
     #[arg(long, value_name = "REVISION")]
     pub to_revision: Option<String>,
-    /// As it was at this time, such as 2026-11-20T10:00:00Z, 2026-11-20T10:00 where the clock on the wall
-    /// said so, or 10m for ten minutes ago.
+    /// Use the data as it was at this time, such as "10 minutes ago", 10m, yesterday, "2026-11-20
+    /// 10:00" (this host's time zone) or 2026-11-20T10:00:00Z.
     #[arg(long, value_name = "TIME")]
     pub to_time: Option<String>,
-    /// The newest that it has; so it is where nothing is said.
+    /// Use the newest restore point (the default).
     #[arg(long)]
     pub latest: bool,
 }
 
-/// Which of a command's places is reached.
+/// Identifies one location of a command that may have two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Role {
     #[default]
     Only,
-    /// The first one of two, of which either may be a path.
+    /// The first of two locations. Either may be a path.
     First,
     /// See [`OtherStoreArgs`].
     Other,
 }
 
-/// How the other one of two places is reached, where that is not as the first one.
+/// Storage settings of the second location, if they differ from those of the first.
 ///
-/// Credentials of its own are in variables with REKINDLE_OTHER_ before their names, such as
-/// REKINDLE_OTHER_AWS_ACCESS_KEY_ID: one of a provider's takes the place of all of that provider's.
+/// Its credentials come from variables with the prefix REKINDLE_OTHER_, such as
+/// REKINDLE_OTHER_AWS_ACCESS_KEY_ID. If one such variable is set, all unprefixed variables of that
+/// provider are ignored.
 #[derive(Debug, Default, ClapArgs)]
-#[command(next_help_heading = "The other place")]
+#[command(next_help_heading = "Second location")]
 pub(crate) struct OtherStoreArgs {
-    /// Where its store is [default: as --endpoint-url, unless REKINDLE_OTHER_AWS_ENDPOINT_URL and the
-    /// like say so; all variables of a provider may stand with REKINDLE_OTHER_ before their names]
+    /// URL of the second location's storage service. Every provider variable, including
+    /// credentials, can be set for it with the prefix REKINDLE_OTHER_ [default:
+    /// REKINDLE_OTHER_AWS_ENDPOINT_URL, else --endpoint-url]
     #[arg(long, value_name = "URL")]
     pub other_endpoint_url: Option<String>,
-    /// Region of its bucket.
+    /// Region of the second location's bucket.
     #[arg(long, value_name = "REGION")]
     pub other_region: Option<String>,
-    /// Bundle of authorities that may have signed its certificate, too.
-    #[arg(long, value_name = "FILE")]
+    /// Additional CA bundle for verifying the second location's certificate.
+    #[arg(long = "other-store-cacert", alias = "other-store-ca", value_name = "FILE")]
     pub other_store_ca: Option<PathBuf>,
 }
 
-/// How objects are locked.
+/// S3 Object Lock mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LockMode {
     Governance,
@@ -245,33 +250,33 @@ pub(crate) enum LockMode {
     Compliance,
 }
 
-const STORES: &str = "Object stores";
+const STORES: &str = "Object storage";
 
-/// Where a snapshot lies while it is worked on.
+/// The staging directory for snapshots.
 #[derive(Debug, Default, ClapArgs)]
 pub(crate) struct SpoolArgs {
-    /// Where a snapshot lies on its way into an archive, or to and from an object store; not on
-    /// etcd's own disk [default: /var/lib/rekindle/spool, or ~/.cache/rekindle/spool where one is
-    /// not root]
+    /// Staging directory for a snapshot that is uploaded, downloaded or added to an archive. Do not
+    /// use etcd's disk [default: /var/lib/rekindle/spool for root, else ~/.cache/rekindle/spool]
     #[arg(long, value_name = "DIR")]
     spool: Option<PathBuf>,
 }
 
 impl SpoolArgs {
-    /// The directory that is named.
+    /// The directory given with `--spool`.
     pub(crate) fn directory(&self) -> Option<&Path> {
         self.spool.as_deref()
     }
 }
 
-/// Make an archive of an empty place.
+/// Create an empty archive.
 ///
-/// A place is a directory, or a part of a bucket: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX,
-/// az://CONTAINER/PREFIX. It is probed first: a store in which one object can take the place of
-/// another is refused.
+/// The location is a directory or a URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+/// az://CONTAINER/PREFIX. The storage is tested first, and refused if it cannot prevent an object
+/// from being overwritten. To also write a configuration and take a first backup, use `rekindle
+/// init`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct InitArgs {
-    /// A directory, a network mount, or a URL.
+    /// Directory, network mount or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
     #[command(flatten)]
@@ -280,14 +285,14 @@ pub(crate) struct InitArgs {
     pub protect: ProtectArgs,
 }
 
-/// Find out whether a place does what an archive needs.
+/// Test whether a storage location is suitable for an archive.
 ///
-/// Sends every kind of request that archives and plain snapshots use, with a few small objects that are
-/// removed afterwards. With --object-lock, one of them is locked for 20 minutes. Exit code 4 if a
-/// check fails.
+/// Sends every kind of request that archives and plain snapshots use, with a few small objects that
+/// are removed afterwards. With --object-lock, one of them is locked for 20 minutes. Exit code 4 if
+/// a check fails.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ProbeArgs {
-    /// A directory, a network mount, or a URL.
+    /// Directory, network mount or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
     #[command(flatten)]
@@ -296,10 +301,10 @@ pub(crate) struct ProbeArgs {
     pub output: OutputArgs,
 }
 
-/// List what an archive can bring back.
+/// List the restore points of an archive.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ListArgs {
-    /// The archive: a directory or a URL.
+    /// Archive directory or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
     #[command(flatten)]
@@ -308,19 +313,20 @@ pub(crate) struct ListArgs {
     pub output: OutputArgs,
 }
 
-/// Say which restore points can be brought back, and what is wrong with the others.
+/// Verify that an archive's restore points can be restored.
 ///
-/// Findings are LOST (missing or damaged), DELAYED (the store does not hand it out now), UPLOADING (no
-/// base names it yet: a save is under way, or was cut off less than a day ago) and ORPHAN (no base names
-/// it). Exit code 3 where something is lost, 5 where something is delayed.
+/// Findings are LOST (an object is missing or corrupt), DELAYED (the storage cannot return the
+/// object now), UPLOADING (the object belongs to a save that is running or was interrupted less
+/// than a day ago) and ORPHAN (no base backup uses the object). Exit code 3 if an object is lost, 5
+/// if one is delayed.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct VerifyArgs {
-    /// The archive, or one point of it: ARCHIVE[@POINT]. Without one all of it is verified.
+    /// Archive to verify, or one of its restore points: ARCHIVE[@POINT].
     pub archive: String,
-    /// How thoroughly.
+    /// Verification level.
     #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
     pub level: VerifyLevel,
-    /// Only the newest restore point.
+    /// Verify only the newest restore point.
     #[arg(long)]
     pub latest: bool,
     #[command(flatten)]
@@ -334,25 +340,26 @@ pub(crate) struct VerifyArgs {
 /// How thoroughly an archive is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum VerifyLevel {
-    /// Every object that a restore point needs is there, with the right size.
+    /// Check that every required object exists and has the right size.
     Listed,
-    /// Every byte of them is read once and compared with its digests.
+    /// Read every required object and verify its checksums.
     Read,
-    /// Each keyspace is put together, and its HashKV compared with that of the snapshot.
+    /// Also rebuild each keyspace and compare its HashKV with that of the original snapshot.
     Proven,
 }
 
-/// Write a restore point as a plain snapshot file, for etcd's own tools.
+/// Export a restore point as a plain etcd snapshot file.
 ///
-/// The file has every key and value, users, leases and members as they were: `etcdutl snapshot restore`
-/// takes it. It gets its name only when it was read back and its HashKV is that of the cluster.
+/// The file contains the keys, values, users, leases and members of the restore point, and `etcdutl
+/// snapshot restore` accepts it. The file gets its final name only after it has been read back and
+/// its HashKV verified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ExportArgs {
-    /// The archive, and which point of it: ARCHIVE[@POINT], the newest where none is named.
+    /// Archive and restore point: ARCHIVE[@POINT]. The default point is the newest.
     pub source: PathBuf,
-    /// File to write.
+    /// Snapshot file to write.
     pub file: PathBuf,
-    /// Replace the file if it is there, once the new one is whole.
+    /// Replace an existing file after the new one is complete.
     #[arg(long)]
     pub force: bool,
     /// Export only the current version of each key, mark all history as compacted, and clear a NOSPACE alarm.
@@ -360,8 +367,8 @@ pub(crate) struct ExportArgs {
     pub compact: bool,
     #[command(flatten)]
     pub point: PointArgs,
-    /// Whose users, roles and passwords the snapshot has: of the point, or the latest. Without it they are those of the
-    /// point, and it is told where these could give anybody rights that he has no more.
+    /// Which users, roles and passwords to export. The default is those of the restore point, with
+    /// a warning if they grant access that has since been revoked.
     #[arg(long, value_name = "WHICH", value_enum)]
     pub accept_auth_from: Option<AuthFrom>,
     #[command(flatten)]
@@ -372,13 +379,13 @@ pub(crate) struct ExportArgs {
     pub output: OutputArgs,
 }
 
-/// Say what an archive holds, and what that costs.
+/// Show the contents and storage use of an archive.
 ///
-/// Nothing is read but headers and bases, so dead bytes (of records that no base has any more) are
-/// reckoned by the number of records.
+/// Only headers and base backups are read. The size of unused data (key versions that no base
+/// backup needs) is estimated from the number of key versions.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct StatsArgs {
-    /// The archive: a directory or a URL.
+    /// Archive directory or URL.
     pub archive: String,
     #[command(flatten)]
     pub store: StoreArgs,
@@ -388,17 +395,17 @@ pub(crate) struct StatsArgs {
     pub output: OutputArgs,
 }
 
-/// Copy an archive to another place, or what is new of it since the last copy.
+/// Copy an archive to another location, or update an earlier copy.
 ///
-/// Every object is compared with its digests before it is created there, and data come before the bases
-/// that name them. Interrupted, it goes on with what is missing when it is run again.
+/// Each object's checksums are verified before it is written, and data is copied before the base
+/// backups that use it. After an interruption, run the command again to copy the rest.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CopyArgs {
-    /// The archive, or one point of it: ARCHIVE[@POINT].
+    /// Archive to copy, or one of its restore points: ARCHIVE[@POINT].
     pub from: String,
-    /// The place of the copy: an empty or new directory, or an earlier copy.
+    /// Destination: a new or empty directory or URL, or an earlier copy.
     pub to: String,
-    /// Only the newest restore point.
+    /// Copy only the newest restore point.
     #[arg(long)]
     pub latest: bool,
     #[command(flatten)]
@@ -411,26 +418,28 @@ pub(crate) struct CopyArgs {
     pub output: OutputArgs,
 }
 
-/// Bring lost objects of an archive back from a copy.
+/// Replace an archive's missing or corrupt objects from a copy.
 ///
-/// Verifies the archive first. A damaged object is removed only when the copy's own is read and good.
+/// The archive is verified first. A corrupt object is removed only after its replacement has been
+/// read and verified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RepairArgs {
-    /// The archive that is damaged.
+    /// Archive to repair.
     pub archive: String,
-    /// A copy of it.
+    /// Copy of the archive to take objects from.
     #[arg(long, value_name = "ARCHIVE")]
     pub from: String,
-    /// How thoroughly damage is looked for.
+    /// Verification level.
     #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
     pub level: VerifyLevel,
-    /// All that was erased here by rekindle archive forget was erased in the copy, too: take log of it that is lost here.
-    #[arg(long)]
+    /// Confirm that every rekindle archive forget on this archive was also run on the copy. This
+    /// allows missing change-log segments to be taken from the copy.
+    #[arg(long = "copy-already-erased", alias = "erased-there")]
     pub erased_there: bool,
-    /// Print the plan and stop.
+    /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask before a damaged object is replaced.
+    /// Do not ask for confirmation before replacing a corrupt object.
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -446,20 +455,20 @@ pub(crate) struct RepairArgs {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// One JSON object with etcdutl's names and more.
+    /// JSON, with etcdutl's field names where they exist.
     Json,
-    /// `"Name" : value`, a line each.
+    /// One `"Name" : value` pair on each line.
     Fields,
-    /// etcdutl's line and nothing else.
+    /// One line of comma-separated values, as etcdutl prints.
     Simple,
 }
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct OutputArgs {
-    /// Output format [default: that of ETCDCTL_WRITE_OUT, else table]
+    /// Output format [default: ETCDCTL_WRITE_OUT, else table]
     #[arg(
         short = 'w',
         long = "write-out",
@@ -471,7 +480,8 @@ pub(crate) struct OutputArgs {
 }
 
 impl OutputArgs {
-    /// The format that is meant, also by the environment; what etcdctl has beyond ours is no fault.
+    /// The format from the flag or the environment. A format in the environment that only etcdctl
+    /// has is ignored.
     pub(crate) fn format(&self) -> Format {
         self.format_with(&crate::connect::environment)
     }
@@ -482,97 +492,99 @@ impl OutputArgs {
     }
 }
 
-/// How a cluster is reached: etcdctl's flags, with its environment (ETCDCTL_ENDPOINTS and so on;
-/// REKINDLE_ENDPOINTS and so on go before them).
+/// etcdctl's connection flags. Each falls back to a REKINDLE_ variable, then to an ETCDCTL_
+/// variable.
 #[derive(Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectArgs {
-    /// Endpoints, separated by commas [default: the manifest's, or 127.0.0.1:2379]
+    /// Comma-separated etcd endpoints [default: from the static pod manifest, else 127.0.0.1:2379]
     #[arg(long, value_name = "URLS")]
     pub endpoints: Option<String>,
-    /// Use all members that the cluster lists, not only the endpoints given.
+    /// Use all endpoints from the cluster's member list.
     #[arg(long)]
     pub cluster: bool,
-    /// Bundle of the authorities that may have signed the servers' certificates.
+    /// CA bundle for verifying the etcd servers' certificates.
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
     /// Client certificate.
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// Private key of the client certificate.
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// USER[:PASSWORD]; the password is asked for where it is missing.
+    /// etcd user, as USER[:PASSWORD]. Prompts for the password if none is given.
     #[arg(long)]
     pub user: Option<String>,
-    /// Password; better given as ETCDCTL_PASSWORD, which no process list shows.
+    /// Password of the etcd user. Prefer ETCDCTL_PASSWORD, which does not appear in the process
+    /// list.
     #[arg(long)]
     pub password: Option<String>,
     /// Do not verify the servers' certificates. Only for tests.
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
-    /// Most time for a connection [default: 2s]
-    #[arg(long, value_name = "TIME", value_parser = crate::time::parse_duration)]
+    /// Timeout for connecting to an endpoint [default: 2s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub dial_timeout: Option<Duration>,
-    /// Most time for a short command [default: 5s]
-    #[arg(long, value_name = "TIME", value_parser = crate::time::parse_duration)]
+    /// Timeout for short requests [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub command_timeout: Option<Duration>,
-    /// Most time without a byte from a snapshot [default: 30s]
-    #[arg(long, value_name = "TIME", value_parser = crate::time::parse_duration)]
+    /// Abort a snapshot if no data arrives for this duration [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub stall_timeout: Option<Duration>,
-    /// Silence after which a server is asked whether it is there [default: 10s]
-    #[arg(long, value_name = "TIME", value_parser = crate::time::parse_duration)]
+    /// Idle time before a keepalive ping is sent [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub keepalive_time: Option<Duration>,
-    /// Most time for the answer to that [default: 6s]
-    #[arg(long, value_name = "TIME", value_parser = crate::time::parse_duration)]
+    /// Timeout for the reply to a keepalive ping [default: 6s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub keepalive_timeout: Option<Duration>,
-    /// Take endpoints and certificates from a static pod manifest; done without asking where no
-    /// endpoint is given and kubeadm's manifest is there.
+    /// Read endpoints and certificates from a static pod manifest. kubeadm's manifest is used
+    /// automatically if it exists and no endpoint is given.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = crate::manifest::KUBEADM)]
     pub from_manifest: Option<PathBuf>,
-    /// Accepted for etcdctl's sake: the scheme of an endpoint says it.
+    /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true)]
     pub insecure_transport: Option<Option<bool>>,
     /// Accepted for etcdctl's sake.
     #[arg(long, hide = true)]
     pub debug: bool,
-    /// Not supported; named so that the error can say what to do instead.
+    /// Not supported. Defined so that the error can name an alternative.
     #[arg(short = 'd', long, hide = true)]
     pub discovery_srv: Option<String>,
 }
 
-/// What [`crate::connect`] reads where a flag is missing.
-pub(crate) const ENVIRONMENT: &str = "Environment, where a flag is not given: ETCDCTL_ENDPOINTS, \
-    ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER, ETCDCTL_PASSWORD, \
-    ETCDCTL_INSECURE_SKIP_TLS_VERIFY, ETCDCTL_DIAL_TIMEOUT, ETCDCTL_COMMAND_TIMEOUT, \
-    ETCDCTL_STALL_TIMEOUT, ETCDCTL_KEEPALIVE_TIME, ETCDCTL_KEEPALIVE_TIMEOUT, ETCDCTL_WRITE_OUT. \
-    The same names with REKINDLE_ go before them.";
+/// The variables that [`crate::connect`] reads.
+pub(crate) const ENVIRONMENT: &str = "Environment variables, used if the flag is not given: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, \
+     ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_INSECURE_SKIP_TLS_VERIFY, \
+     ETCDCTL_DIAL_TIMEOUT, ETCDCTL_COMMAND_TIMEOUT, ETCDCTL_STALL_TIMEOUT, \
+     ETCDCTL_KEEPALIVE_TIME, ETCDCTL_KEEPALIVE_TIMEOUT, ETCDCTL_WRITE_OUT. The same names with \
+     the prefix REKINDLE_ take precedence.";
 
-/// Save a snapshot of a running cluster to a file, a URL, or into an archive.
+/// Save a snapshot to a file, a URL or an archive.
 ///
-/// Chooses a healthy member that is not behind (a follower before the leader), verifies the SHA-256
-/// while the snapshot streams, checks every page and record, and only then gives the file its name.
+/// Selects a healthy, up-to-date member, preferably a follower. Verifies the SHA-256 while the
+/// snapshot streams, and checks every page and key. The file gets its final name only after these
+/// checks.
 #[derive(Debug, ClapArgs)]
 #[command(after_help = ENVIRONMENT)]
 pub(crate) struct SaveArgs {
-    /// File or URL to write, or an archive to save a base into. Date patterns such as %Y-%m-%d are
-    /// filled in (UTC); a file or object of that name is replaced once the new one is whole.
+    /// File, URL or archive to write to. Date patterns such as %Y-%m-%d are expanded in UTC. An
+    /// existing file or object is replaced after the new one is complete.
     #[arg(required_unless_present = "storage_provider")]
     pub target: Option<String>,
     #[command(flatten)]
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// Into an archive: write all records anew, and share none with older restore points, which may be
-    /// damaged.
+    /// For an archive: store all data again instead of sharing it with older restore points, which
+    /// may be corrupt.
     #[arg(long)]
     pub full: bool,
-    /// Save what a member has although the cluster has no quorum: it may be behind.
-    #[arg(long)]
+    /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
+    #[arg(long = "allow-no-quorum", alias = "without-quorum")]
     pub without_quorum: bool,
-    /// Replace the file or object even if the cluster went back since it was saved. By default it is then kept as
-    /// NAME.kept-TIME-rREVISION.
+    /// Replace the existing file or object even if it has history that the cluster has lost. By
+    /// default it is kept as NAME.kept-TIME-rREVISION.
     #[arg(long)]
     pub allow_history_loss: bool,
     #[command(flatten)]
@@ -585,10 +597,10 @@ pub(crate) struct SaveArgs {
     pub output: OutputArgs,
 }
 
-/// Say what a snapshot, a stopped member or a base of an archive holds, and check it completely.
+/// Check a snapshot, data directory or restore point.
 ///
-/// Prints etcdutl's numbers, the checker's verdict, every bucket, and what of it is Kubernetes'.
-/// Nothing is ever written. Exit code 3 where something is damaged.
+/// Checks every page, and prints the hash, revision, key count, size, buckets and Kubernetes
+/// resources. The source is never modified. Exit code 3 if it is corrupt.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct StatusArgs {
     /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
@@ -598,11 +610,11 @@ pub(crate) struct StatusArgs {
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// Also compare the SHA-256 at the end of a snapshot (reads every byte once more). Nothing else
-    /// proves the bytes of values. Exit code 3 if the file has no SHA-256.
+    /// Also verify the snapshot's SHA-256 checksum. This reads the file again, and is the only
+    /// check that covers the bytes of values. Exit code 3 if the file has no checksum.
     #[arg(long)]
     pub verify_hash: bool,
-    /// The member's WAL directory, where it is not below its data directory.
+    /// WAL directory of the member, if it is outside the data directory.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -611,10 +623,10 @@ pub(crate) struct StatusArgs {
     pub output: OutputArgs,
 }
 
-/// Compute HashKV of a snapshot, a stopped member or a base of an archive, as etcd would answer it.
+/// Compute the HashKV of a backup or data directory.
 ///
-/// Compare it with `etcdctl endpoint hashkv`: equal revision and equal compact revision mean equal
-/// keyspaces. Nothing is ever written (etcdutl's own hashkv changes its input).
+/// Compare the result with `etcdctl endpoint hashkv`. At the same revision and compact revision,
+/// equal hashes mean equal data. The source is never modified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct HashkvArgs {
     /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
@@ -624,13 +636,13 @@ pub(crate) struct HashkvArgs {
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// Hash up to this revision; 0: the latest.
+    /// Hash the keys up to this revision; 0 means the latest.
     #[arg(long, default_value_t = 0, value_name = "REVISION")]
     pub rev: i64,
-    /// Hash as if compacted at this revision; default: the source's own compaction.
+    /// Hash as if compacted at this revision [default: the source's compact revision]
     #[arg(long, value_name = "REVISION", allow_negative_numbers = true)]
     pub compact_rev: Option<i64>,
-    /// Hash a tombstone exactly at the compact revision, as etcd before 3.4.34 and 3.5.16 does.
+    /// Include a tombstone at exactly the compact revision, as etcd before 3.4.34 and 3.5.16 does.
     #[arg(long)]
     pub old_tombstone_rule: bool,
     #[command(flatten)]
@@ -639,10 +651,11 @@ pub(crate) struct HashkvArgs {
     pub output: OutputArgs,
 }
 
-/// Make data directories for a new cluster out of a snapshot or a stopped member.
+/// Restore a backup into new etcd data directories.
 ///
-/// Builds beside what is there, checks everything, and only then exchanges; what was there is set
-/// aside as <data-dir>.before-<time> and never deleted. The database comes out defragmented.
+/// Builds and verifies the new data directory, then moves it into place. An existing data directory
+/// is renamed to <data-dir>.before-<time> and never deleted. The restored database is defragmented.
+/// This command does not stop or start etcd; `rekindle recover` does.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreArgs {
     /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
@@ -652,45 +665,49 @@ pub(crate) struct RestoreArgs {
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// Name of this member [default: the member of --initial-cluster at --initial-advertise-peer-urls, else default]
+    /// Name of this member [default: the --initial-cluster member at --initial-advertise-peer-urls,
+    /// else "default"]
     #[arg(long)]
     pub name: Option<String>,
     /// All members as NAME=PEER-URL,... [default: <name>=<initial-advertise-peer-urls>]
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
-    /// Token that goes into the ids of members and cluster, of an archive with the point's revision; the same on every host
-    /// [default: rekindle-<hash of source, revision and initial cluster>]
+    /// Token from which the member and cluster IDs are derived; use the same on every host. For an
+    /// archive, the restored revision is added to it [default: rekindle-<hash of source, revision
+    /// and initial cluster>]
     #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
     /// Peer URLs of this member [default: those in --initial-cluster, or http://localhost:2380]
     #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,
-    /// Data directory to make [default: <name>.etcd]
+    /// Data directory to create [default: <name>.etcd]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// WAL directory [default: <data-dir>/member/wal]
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
-    /// Make the data directories of all members, DIR/<name> each, from one read.
+    /// Create the data directories of all members, as DIR/<name>, reading the source once.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "data_dir", "wal_dir", "initial_advertise_peer_urls"])]
     pub members: Option<PathBuf>,
-    /// Take name, URLs and directories from a static pod manifest.
+    /// Read the member's name, URLs and directories from a static pod manifest.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = crate::manifest::KUBEADM)]
     pub from_manifest: Option<PathBuf>,
-    /// Do not compare the SHA-256 (a db file copied out of a data directory has none).
+    /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
+    /// which has none.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Raise the revision by this much, with --mark-compacted [default: 1000000000 where the
-    /// keyspace is Kubernetes', or so many times that as it takes to come out above any revision
-    /// that archive or data directory know; else 0]
+    /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
+    /// data, the smallest multiple of 1000000000 that exceeds every revision in the archive and the
+    /// data directory]
     #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
-    /// Mark everything before the raised revision as compacted, so that watches start anew.
+    /// Mark all revisions before the bumped revision as compacted, so that watchers reload their
+    /// data.
     #[arg(long)]
     pub mark_compacted: bool,
-    /// The highest revision that is known of the cluster; without it archive and data directory are asked. Whoever
-    /// restores several hosts tells them all the same, and they raise theirs alike.
+    /// Highest known revision of the cluster [default: from the archive and the data directory].
+    /// The coordinator of a recovery gives every host the same value.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub highest_revision: Option<i64>,
     /// Restore only the current version of each key, and mark all history as compacted. A restore that bumps the
@@ -705,39 +722,40 @@ pub(crate) struct RestoreArgs {
     /// cleared [default: the manifest's quota, else etcd's default of 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// Restore although something answers at the peer URLs.
+    /// Restore even if a server is listening at the peer URLs.
     #[arg(long)]
     pub allow_live_peers: bool,
-    /// Try although the file system may be too small: where it is, nothing changes.
-    #[arg(long)]
+    /// Skip the check for free disk space. If the disk fills up, the existing data directory is
+    /// unchanged.
+    #[arg(long = "skip-space-check", alias = "allow-little-space")]
     pub allow_little_space: bool,
-    /// The WAL directory of a source that is a data directory, where it is not below it.
+    /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Print the plan and stop.
+    /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask before an existing data directory is set aside.
+    /// Do not ask for confirmation before moving an existing data directory aside.
     #[arg(long)]
     pub yes: bool,
-    /// Bring back what the last restore has set aside.
+    /// Undo the last restore: move the previous data directory back into place.
     #[arg(long, conflicts_with_all = ["source", "resume", "members"])]
     pub rollback: bool,
-    /// Go on with a restore that was interrupted while it exchanged directories.
+    /// Resume a restore that was interrupted while it was moving directories.
     #[arg(long, conflicts_with_all = ["source", "members"])]
     pub resume: bool,
     #[command(flatten)]
     pub point: PointArgs,
-    /// Whose users, roles and passwords come back, where those of the point could give anybody rights that he
-    /// has no more by the newest base of the archive: of the point, or the latest.
+    /// Which users, roles and passwords to restore if the restore point would grant access that has
+    /// since been revoked.
     #[arg(long, value_name = "WHICH", value_enum)]
     pub accept_auth_from: Option<AuthFrom>,
-    /// What becomes of leases and of the keys that hang on them.
-    #[arg(long, value_name = "FATE", value_enum, default_value_t)]
+    /// How to restore leases and the keys attached to them.
+    #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     pub leases: LeasesArg,
     #[command(flatten)]
     pub keys: ReadKeys,
-    /// Accepted for etcdutl's sake; memory is not mapped here.
+    /// Ignored; accepted for compatibility with etcdutl.
     #[arg(long, hide = true, value_name = "BYTES")]
     pub initial_memory_map_size: Option<u64>,
 }
@@ -755,7 +773,7 @@ mod tests {
         };
         assert_eq!(format(None, "json"), Format::Json);
         assert_eq!(format(Some(Format::Fields), "json"), Format::Fields);
-        // etcdctl's own.
+        // A format that only etcdctl has.
         assert_eq!(format(None, "protobuf"), Format::Table);
         assert_eq!(OutputArgs { format: None }.format_with(&|_| None), Format::Table);
     }

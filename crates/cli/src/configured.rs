@@ -1,4 +1,4 @@
-//! What `--config` says: the configuration of an agent, for any command. Flags go before it, and it goes before
+//! The configuration given with `--config`, for any command. Flags override it, and it overrides
 //! the environment.
 
 use crate::failure::{Code, Failure};
@@ -10,22 +10,22 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// Set once, before any command runs: like the environment it is there for the whole process.
+/// The configuration and the name of the selected cluster. Set once, before a command runs.
 static CONFIGURED: OnceLock<(Config, String)> = OnceLock::new();
 
-/// Where it was read from.
+/// Path of the configuration file.
 static FILE: OnceLock<PathBuf> = OnceLock::new();
 
-/// Reads a configuration, of which this cluster is meant.
+/// Loads the configuration and selects a cluster.
 pub(crate) fn load(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
     let config = read(path)?;
     let Some(found) = config.cluster(cluster) else {
         let names: Vec<_> = config.clusters.iter().map(|it| &*it.name).collect();
         let what = match cluster {
-            Some(name) => format!("{} has no cluster {name}", path.display()),
-            None => format!("{} has several clusters", path.display()),
+            Some(name) => format!("{} has no cluster named {name}", path.display()),
+            None => format!("{} has more than one cluster", path.display()),
         };
-        let remedy = format!("name one of them with --config-cluster: {}", names.join(", "));
+        let remedy = format!("select a cluster with --config-cluster: {}", names.join(", "));
         return Err(Failure::usage(what).remedy(remedy));
     };
     let name = found.name.clone();
@@ -34,57 +34,57 @@ pub(crate) fn load(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads a configuration; all that is wrong with it is told.
+/// Reads a configuration. The error lists every problem.
 pub(crate) fn read(path: &Path) -> Result<Config, Failure> {
     read_text(path).map(|(config, _)| config)
 }
 
-/// The same, and the text that it was.
+/// Reads a configuration and also returns its text.
 pub(crate) fn read_text(path: &Path) -> Result<(Config, String), Failure> {
     let text =
         std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
     let config = Config::parse(&text).map_err(|faults| {
-        let mut what = format!("{} is not good:", path.display());
+        let mut what = format!("invalid configuration in {}:", path.display());
         for fault in faults {
             let _ = write!(what, "\n  {fault}");
         }
         Failure::new(Code::Usage, what)
-            .remedy("docs/configuration.md, or rekindle agent --reference, has all fields")
+            .remedy("correct the file; rekindle agent --reference describes every key")
     })?;
     Ok((config, text))
 }
 
-/// The words that name what is configured to another run of this program.
+/// The arguments that pass this configuration to a child process.
 pub(crate) fn words() -> Vec<OsString> {
     let Some((_, name)) = CONFIGURED.get() else { return Vec::new() };
     let path = FILE.get().cloned().unwrap_or_default();
     vec!["--config".into(), path.into_os_string(), "--config-cluster".into(), name.into()]
 }
 
-/// The cluster that is meant, if a configuration was named.
+/// The selected cluster, if `--config` was given.
 pub(crate) fn cluster() -> Option<&'static Cluster> {
     let (config, name) = CONFIGURED.get()?;
     config.cluster(Some(name))
 }
 
-/// Where snapshots of it lie on their way.
+/// The selected cluster's staging directory.
 pub(crate) fn spool() -> Option<PathBuf> {
     let (config, _) = CONFIGURED.get()?;
     Some(config.spool_of(cluster()?))
 }
 
-/// What this host remembers of it.
+/// The selected cluster's state directory.
 pub(crate) fn state() -> Option<PathBuf> {
     let (config, _) = CONFIGURED.get()?;
     Some(config.state_of(cluster()?))
 }
 
-/// What it says of an archive.
+/// The configuration of the archive in this store.
 pub(crate) fn archive(store: &Store) -> Option<&'static Archive> {
     cluster()?.archive(store.place())
 }
 
-/// The fingerprint that a user says, or a configuration.
+/// The expected fingerprint: from the flag, else from the configuration.
 pub(crate) fn fingerprint(said: Option<Fingerprint>, store: &Store) -> Option<Fingerprint> {
     said.or_else(|| archive(store)?.fingerprint)
 }

@@ -1,11 +1,11 @@
-//! The commands that the documentation shows are commands of this program.
+//! Checks that every command in the documentation parses.
 
 use crate::args::Args;
 use clap::Parser;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// All pages, but the reference, which is made of the flags.
+/// Collects all pages except the generated command reference.
 fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -17,7 +17,7 @@ fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The words of a line, without what a shell makes of the rest of it, and without `...`, which stands for more.
+/// Splits a command line, up to the first shell operator. `...` is a placeholder and is dropped.
 fn words(line: &str) -> Vec<&str> {
     let is_for_shell = |word: &&str| !["|", ">", "#", "&&", "\\"].contains(word);
     line.split_whitespace().take_while(is_for_shell).filter(|word| *word != "...").collect()

@@ -1,7 +1,6 @@
-//! The `rekindle` command: flags in, the crates below do the work, words and an exit code out.
+//! The `rekindle` command: parses flags, runs a command, and prints its result.
 //!
-//! Everything that is said to a user is said from here. Errors come up as [`failure::Failure`] and
-//! are printed once.
+//! Errors are returned as [`failure::Failure`] and printed once, here.
 
 /// What is said on the way goes to standard error, and who does not read it (`2>&1 | head`) ends nothing: the macro of this
 /// name in std panics then, in the middle of whatever is being done.
@@ -70,14 +69,14 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Objects and blocks of megabytes come and go on several threads. The C library gives such memory back to the system
-/// each time and gets it anew, empty, which took a good part of the time of `archive verify`. musl's has one lock for
-/// all, too. The price: what was freed counts as ours for another second.
+/// Megabyte buffers are allocated and freed on several threads. glibc returns each to the kernel,
+/// which took a large part of the time of `archive verify`, and musl has one global lock. The cost
+/// of mimalloc is that freed memory stays resident for another second.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A text without the secret keys in it, if it has any: whoever gives one in a wrong place is told so, and
-/// his terminal or log does not keep it.
+/// Redacts age private keys, so that a key passed to the wrong flag does not reach a terminal or
+/// log. Returns `None` if the text has none.
 fn without_secrets(text: &str) -> Option<String> {
     const SECRET: &str = "AGE-SECRET-KEY-";
     let upper = text.to_ascii_uppercase();
@@ -106,7 +105,7 @@ fn main() -> ExitCode {
     let args = match Args::try_parse_from(words(std::env::args_os())) {
         Ok(args) => args,
         Err(error) => {
-            // Help and version come this way too, and are no errors.
+            // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
             match without_secrets(&error.to_string()) {
                 Some(text) => eprint!("{text}"),
@@ -142,14 +141,14 @@ fn run(args: Args) -> Result<(), Failure> {
     if let Command::Agent(args) = command {
         return agent::run(&args, config.as_deref(), config_cluster.as_deref());
     }
-    // It is of all clusters.
+    // `top` shows all clusters, so none is selected.
     if let Command::Top(args) = command {
         return top::run(&args, config.as_deref());
     }
     match &config {
         Some(path) => configured::load(path, config_cluster.as_deref())?,
         None if config_cluster.is_some() => {
-            return Err(Failure::usage("--config-cluster without --config names nothing"));
+            return Err(Failure::usage("--config-cluster requires --config"));
         }
         None => {}
     }

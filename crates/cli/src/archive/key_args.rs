@@ -1,4 +1,4 @@
-//! Flags about an archive's keys, as they are typed.
+//! Flags for an archive's encryption and signing keys.
 
 use crate::args::StoreArgs;
 use clap::Args as ClapArgs;
@@ -6,27 +6,30 @@ use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Recipient, Signer};
 use std::path::PathBuf;
 
-/// How a new archive is protected.
+/// Encryption and signing of a new archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
-#[command(next_help_heading = "Protection")]
+#[command(next_help_heading = "Encryption and signing")]
 pub(crate) struct ProtectArgs {
-    /// Keep everything readable to whoever can read the place: secrets of the cluster, too.
+    /// Do not encrypt the archive. Anyone with read access to its location can read all data,
+    /// including the cluster's secrets.
     #[arg(long, conflicts_with_all = ["recipients", "recipients_files", "generate_keys"])]
     pub unencrypted: bool,
-    /// An owner, who will be able to read everything: a public key of age (age1...). Several are wise.
+    /// Encrypt the archive to this age public key (age1...); can be repeated. The matching private
+    /// key decrypts the whole archive.
     #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = recipient)]
     pub recipients: Vec<Recipient>,
-    /// A file with owners' public keys, one a line.
+    /// Encrypt the archive to the public keys in this file, one on each line.
     #[arg(long = "recipients-file", value_name = "FILE")]
     pub recipients_files: Vec<PathBuf>,
-    /// Make a new owner, and write the identity into this file, or into rekindle-identity.txt in this
-    /// directory. Nothing is overwritten. Keep one of them off this machine.
+    /// Generate a key pair and write the private key to this file, or to rekindle-identity.txt in
+    /// this directory; can be repeated. No file is overwritten. Keep a private key on another
+    /// machine.
     #[arg(long, value_name = "FILE-OR-DIR")]
     pub generate_keys: Vec<PathBuf>,
-    /// Take only what this signing key has signed: its public key. Several may be given.
+    /// Accept only backups signed with the key that has this public key; can be repeated.
     #[arg(long = "signer", value_name = "PUBLIC-KEY", value_parser = signer)]
     pub signers: Vec<Signer>,
-    /// Make a new signing key, and write it into this file; what is saved must be signed with it.
+    /// Generate a signing key and write it to this file. The archive accepts only signed backups.
     #[arg(long, value_name = "FILE")]
     pub generate_signing_key: Option<PathBuf>,
 }
@@ -43,71 +46,74 @@ pub(crate) struct EncryptArgs {
     pub recipients_files: Vec<PathBuf>,
 }
 
-/// What reading an encrypted archive needs.
+/// Keys for reading an encrypted archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
 pub(crate) struct ReadKeys {
-    /// Identity file of an owner, to read what is encrypted; several may be given [default:
-    /// REKINDLE_IDENTITY, several with colons between them]
+    /// File with a private key (age identity) that decrypts the backup; can be repeated [default:
+    /// REKINDLE_IDENTITY, a colon-separated list]
     #[arg(long = "identity", value_name = "FILE")]
     pub identities: Vec<PathBuf>,
-    /// What the archive's keys must be: refuses others.
+    /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
     #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
     pub fingerprint: Option<Fingerprint>,
 }
 
-/// What saving into a protected archive needs.
+/// Keys for writing to an encrypted or signed archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
 pub(crate) struct WriteKeys {
-    /// Signing key file, where the archive takes only what is signed [default: REKINDLE_SIGNING_KEY]
+    /// Signing key file, for an archive that accepts only signed backups [default:
+    /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE")]
     pub signing_key: Option<PathBuf>,
-    /// What the archive's keys must be, as archive init or archive rekey has printed it [default: what
-    /// they were at the first save from this host]
+    /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey
+    /// [default: the fingerprint at this host's first save]
     #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
     pub fingerprint: Option<Fingerprint>,
 }
 
-/// What following a cluster into protected archives needs.
+/// Keys for continuous backup to encrypted or signed archives.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
 pub(crate) struct FollowKeys {
-    /// Signing key file, for archives that take only what is signed [default: REKINDLE_SIGNING_KEY]
+    /// Signing key file, for archives that accept only signed backups [default:
+    /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE")]
     pub signing_key: Option<PathBuf>,
-    /// What the archive's keys must be, as archive init or archive rekey has printed it; of several archives each has its own,
-    /// behind its place [default: what they were at the first save from this host]
-    #[arg(long = "fingerprint", value_name = "[PLACE=]FINGERPRINT", value_parser = placed)]
+    /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey.
+    /// With several archives, give ARCHIVE=FINGERPRINT for each [default: the fingerprint at this
+    /// host's first save]
+    #[arg(long = "fingerprint", value_name = "[ARCHIVE=]FINGERPRINT", value_parser = placed)]
     pub fingerprints: Vec<(Option<String>, Fingerprint)>,
 }
 
-/// Change who can read what is saved from now on.
+/// Add or remove recipients and signers.
 ///
-/// Whoever is added reads everything, also what was saved before. Whoever is removed keeps what he could
-/// read: a new key pair begins for what comes later, and each host that saves wants its new fingerprint
-/// once.
+/// A new recipient can decrypt the whole archive, including older backups. A removed recipient can
+/// still decrypt older backups. After a removal, new backups use a new key pair, and each host that
+/// writes to the archive needs the new fingerprint once.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RekeyArgs {
-    /// The archive.
+    /// Archive directory or URL.
     pub archive: String,
-    /// Add an owner: a public key of age.
+    /// Add a recipient (an age public key).
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = recipient)]
     pub add: Vec<Recipient>,
-    /// Remove an owner.
+    /// Remove a recipient (an age public key).
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = recipient)]
     pub remove: Vec<Recipient>,
-    /// Take what this signing key has signed, too.
+    /// Also accept backups signed with the key that has this public key.
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
     pub add_signer: Vec<Signer>,
-    /// Take no more what this signing key signs for the keys that begin now. Where it was stolen that is not enough: what is said
-    /// to be of before still counts, so begin a new archive.
+    /// Stop accepting this signer for new backups. If the signing key was stolen, create a new
+    /// archive instead: the key can still sign objects that claim to be older.
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
     pub remove_signer: Vec<Signer>,
-    /// Print the plan and stop.
+    /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -132,5 +138,6 @@ fn placed(text: &str) -> Result<(Option<String>, Fingerprint), String> {
 }
 
 fn fingerprint(text: &str) -> Result<Fingerprint, String> {
-    Fingerprint::parse(text).ok_or_else(|| "a fingerprint has 64 hexadecimal digits".to_owned())
+    Fingerprint::parse(text)
+        .ok_or_else(|| "expected a fingerprint of 64 hexadecimal digits".to_owned())
 }

@@ -1,4 +1,4 @@
-//! `rekindle archive`: making archives, and what they hold.
+//! `rekindle archive`: commands that create, inspect and maintain archives.
 
 mod copy;
 mod export;
@@ -54,18 +54,19 @@ pub(crate) fn run(command: &ArchiveCommand) -> Result<(), Failure> {
     }
 }
 
-/// What is written from here on can be read by its owner only, as a snapshot can.
+/// Sets the umask so that only the owner can read the files that this process creates.
 pub(crate) fn keep_to_ourselves() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 }
 
-/// A moment as it is printed: RFC 3339, UTC, all that is known of it: who names it finds the same.
+/// Formats a time as RFC 3339 in UTC. It keeps the milliseconds, so that the printed time selects
+/// the same restore point.
 pub(crate) fn shown(moment: Moment) -> String {
     let at = Timestamp::from_millisecond(moment.0).unwrap_or_default();
     at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string()
 }
 
-/// The clock, for headers.
+/// The current time, for object headers.
 pub(crate) fn now() -> Moment {
     Moment(Timestamp::now().as_millisecond())
 }

@@ -1,4 +1,4 @@
-//! Where an archive is, and which point of it an argument names.
+//! Opens the archive, and parses the restore point, that an argument names.
 
 use super::{Point, now};
 use crate::args::StoreArgs;
@@ -10,32 +10,33 @@ use rekindle_archive::{Archive, Error, Place};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The archive that an argument names, with etcdbrctl's flags or without.
+/// Opens the archive named by an argument or by etcdbrctl's storage flags.
 pub(crate) fn open(named: &str, store: &StoreArgs) -> Result<Archive, Failure> {
     open_at(&store.place(Some(named))?, store)
 }
 
-/// The archive at a place.
+/// Opens the archive at a path or URL.
 pub(crate) fn open_at(place: &str, store: &StoreArgs) -> Result<Archive, Failure> {
     let store = store.open(&Place::parse(place)?)?;
     Archive::open(store.clone()).map_err(|error| match error {
         Error::NoArchive { place } if Archive::has_histories(&store).is_ok_and(|has| has) => {
-            let what = format!("{place} is an archive that has lost its archive.json");
+            let what = format!("{place} contains backups, but its archive.json is missing");
             Failure::new(Code::NotFound, what).remedy(
-                "bring that file back from a copy of the archive; rekindle archive repair mends what else is missing",
+                "copy archive.json from a copy of the archive, then run rekindle archive repair \
+                 to restore other missing objects",
             )
         }
         error => error.into(),
     })
 }
 
-/// An archive of a configuration.
+/// Opens an archive that the configuration lists.
 pub(crate) fn open_configured(archive: &config::Archive) -> Result<Archive, Failure> {
     let store = stores::open_configured(&archive.store, &Place::parse(&archive.place)?)?;
     Ok(Archive::open(store)?)
 }
 
-/// The archive at a place, if it holds one. Only a definite "not found" means that it does not.
+/// Opens the archive at a path or URL. Returns `None` only after a definite "not found".
 pub(crate) fn find(place: &str, store: &StoreArgs) -> Result<Option<Archive>, Failure> {
     if place.is_empty() {
         return Ok(None);
@@ -60,7 +61,7 @@ pub(crate) fn find(place: &str, store: &StoreArgs) -> Result<Option<Archive>, Fa
     }
 }
 
-/// The archive and the point that an argument names, if it names an archive.
+/// Parses `ARCHIVE[@POINT]`. Returns `None` if the argument does not name an archive.
 pub(crate) fn parse_source(
     text: &str,
     store: &StoreArgs,
@@ -69,13 +70,13 @@ pub(crate) fn parse_source(
         return Ok(None);
     }
     let is_url = text.contains("://");
-    // The name of no bucket and of no object of ours has an @ in it; that of a file may.
+    // A file name may contain @. Bucket names and archive object names do not.
     if !(is_url && text.contains('@'))
         && let Some(archive) = find(text, store)?
     {
         return Ok(Some((archive, Point::Latest)));
     }
-    // What is there under the whole name is what is meant.
+    // An existing file with the full name takes precedence.
     let is_there = || !is_url && Path::new(text).exists();
     let Some((place, point)) = text.rsplit_once('@').filter(|_| !is_there()) else {
         return Ok(None);

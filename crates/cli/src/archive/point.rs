@@ -1,4 +1,4 @@
-//! A point of an archive, and the base that brings it back.
+//! Parses a restore point and finds the base backup from which it is restored.
 
 use super::succession::settle;
 use super::{now, shown};
@@ -17,41 +17,43 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What brings a point back.
+/// The base backup and revision that a restore point resolves to.
 pub(crate) struct Meant {
-    /// This base.
+    /// The base backup to read.
     pub entry: BaseEntry,
-    /// Taken up to this revision, before its own or behind it, where that is not its own.
+    /// The target revision, if it is not the base backup's own. It may be earlier or later.
     pub to: Option<Revision>,
-    /// Of a time: the newest revision behind that one that may be from before it, too.
+    /// For a time: the newest revision after the target that may also have been written before that
+    /// time.
     pub perhaps: Option<Revision>,
 }
 
-/// A point of an archive, behind the last `@` of an argument.
+/// A restore point, as written after the last `@` of an argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
-    /// The newest.
+    /// The newest restore point.
     Latest,
-    /// That revision.
+    /// An exact revision.
     Revision(Revision),
-    /// As it was at that time.
+    /// The state at a time.
     Time(Moment),
-    /// That base, by the last part of its object's name.
+    /// A base backup, by the last part of its object name.
     Object(String),
-    /// Behind the base of that name: where newer ones are damaged.
+    /// A point reached from the named base backup. Useful if newer base backups are corrupt.
     OfBase(String, Box<Self>),
-    /// Such a one of that cluster.
+    /// A point within one cluster.
     OfCluster(ClusterId, Box<Self>),
-    /// Such a one of that history.
+    /// A point within one timeline.
     OfTimeline(TimelineId, Box<Self>),
 }
 
-/// No etcd comes to a revision of so many digits, and few ids have less.
+/// Hexadecimal digits of a cluster ID. No revision has this many digits, and few IDs have fewer.
 const ID_DIGITS: std::ops::RangeInclusive<usize> = 14..=16;
 
 impl Point {
-    /// Reads `latest`, a revision, an RFC 3339 time, an age such as `10m`, or a base's name; before any of
-    /// these a cluster's id and a colon, or a timeline's. One of these ids alone is its newest.
+    /// Parses `latest`, a revision, a time (see [`crate::time::parse_time`]) or a base backup's
+    /// name. A cluster ID or timeline ID and a colon may precede it. An ID alone means its newest
+    /// restore point.
     pub(crate) fn parse(text: &str, now: Moment) -> Result<Self, Failure> {
         if text == "latest" {
             return Ok(Self::Latest);
@@ -82,7 +84,7 @@ impl Point {
             let name = text.rsplit('/').next().unwrap_or(text);
             return Ok(Self::Object(name.to_owned()));
         }
-        // Revisions are shown with commas.
+        // Accept revisions with commas, as they are printed.
         let shown = text.replace(',', "").parse().ok().filter(|it: &i64| grouped(*it) == text);
         if let Some(revision) = text.parse().ok().or(shown).and_then(Revision::new) {
             return Ok(Self::Revision(revision));
@@ -103,18 +105,18 @@ impl Point {
         })
     }
 
-    /// The point that flags name, if they do.
+    /// The restore point that the flags select, if any.
     pub(crate) fn of(args: &PointArgs, now: Moment) -> Result<Option<Self>, Failure> {
         let point = Self::of_moment(&args.moment, now)?;
         let Some(timeline) = &args.timeline else { return Ok(point) };
         let timeline = TimelineId::parse(timeline).ok_or_else(|| {
-            Failure::usage(format!("--timeline {timeline} is not valid"))
-                .remedy("rekindle archive list shows them: 32 hexadecimal digits")
+            Failure::usage(format!("invalid timeline ID for --timeline: {timeline}"))
+                .remedy("use an ID of 32 hexadecimal digits from rekindle archive list")
         })?;
         Ok(Some(Self::OfTimeline(timeline, Box::new(point.unwrap_or(Self::Latest)))))
     }
 
-    /// Another one of the cluster or the history that this names, if it does.
+    /// Replaces the point but keeps the selected cluster and timeline.
     pub(crate) fn at(self, point: Self) -> Self {
         match self {
             Self::OfCluster(cluster, of_it) => Self::OfCluster(cluster, Box::new(of_it.at(point))),
@@ -163,7 +165,7 @@ impl Point {
         }
     }
 
-    /// Whether a base is of the cluster and the history that are named, if they are.
+    /// Whether a base backup belongs to the selected cluster and timeline.
     fn is_of_it(&self, base: &BaseEntry) -> bool {
         let facts = &base.header.facts;
         match self {
@@ -176,7 +178,7 @@ impl Point {
         }
     }
 
-    /// Without the cluster and the history.
+    /// The point without its cluster, timeline or base backup.
     pub(crate) fn bare(&self) -> &Self {
         match self {
             Self::OfCluster(_, point) | Self::OfTimeline(_, point) | Self::OfBase(_, point) => {
@@ -186,7 +188,7 @@ impl Point {
         }
     }
 
-    /// Whether it says which history is meant.
+    /// Whether the point selects a timeline.
     pub(crate) fn names_history(&self) -> bool {
         match self {
             Self::OfTimeline(..) | Self::OfBase(..) => true,
@@ -204,13 +206,13 @@ impl Point {
         }
     }
 
-    /// What brings it back.
+    /// Resolves the point to a base backup and a revision.
     pub(crate) fn find(&self, archive: &Archive, listing: &Listing) -> Result<Meant, Failure> {
         self.check_cluster(listing)?;
         settle(archive, listing, self)?.find_settled(archive, listing)
     }
 
-    /// The base that it is, or that it lies behind.
+    /// The base backup at or before this point.
     pub(crate) fn base(&self, archive: &Archive) -> Result<BaseEntry, Failure> {
         let listing = archive.list()?;
         self.check_cluster(&listing)?;
@@ -221,8 +223,13 @@ impl Point {
         let Self::OfCluster(cluster, _) = self else { return Ok(()) };
         match listing.bases.iter().any(|base| base.header.facts.cluster == *cluster) {
             true => Ok(()),
-            false => Err(Failure::new(Code::NotFound, format!("the archive has no cluster {cluster}")).remedy(
-                "rekindle archive list shows those that it has; a time is named with its date, such as 2026-11-20T10:00",
+            false => Err(Failure::new(
+                Code::NotFound,
+                format!("the archive has no backups of cluster {cluster}"),
+            )
+            .remedy(
+                "run rekindle archive list to see the cluster IDs; if you meant a time, \
+                     include the date, such as 2026-11-20T10:00",
             )),
         }
     }
@@ -254,7 +261,7 @@ impl Point {
         Ok(Meant { entry, to, perhaps: None })
     }
 
-    /// The same behind this base.
+    /// Resolves the point using only the given base backup and the change log after it.
     fn find_behind(&self, archive: &Archive, entry: &BaseEntry) -> Result<Meant, Failure> {
         let (own, following) = (entry.header.facts.last, archive.following(entry)?);
         // A base backup also holds the earlier revisions that were not compacted.
@@ -272,18 +279,20 @@ impl Point {
             }
             _ => {
                 let what = format!(
-                    "behind that base the log has revisions {own} to {}, and none that is meant",
+                    "restore point not found: that base backup and its change log cover revisions \
+                     {own} to {}",
                     following.last()
                 );
                 return Err(Failure::new(Code::NotFound, what)
-                    .remedy("rekindle archive list shows the bases and the log"));
+                    .remedy("run rekindle archive list to see the restore points"));
             }
         };
         Ok(Meant { entry: entry.clone(), to: to.filter(|to| *to > own), perhaps })
     }
 
-    /// What the archive has of a time, for certain: behind the newest base from before it; where the log ends before that
-    /// time, or no such base is left, in the first base from after it.
+    /// Finds the last revision that was certainly written before `time`. Searches the change log
+    /// after the newest earlier base backup. If the log ends too early, or no earlier base backup
+    /// remains, searches the first later one.
     fn find_time(
         &self,
         archive: &Archive,
@@ -298,7 +307,7 @@ impl Point {
         if let Some(entry) = before {
             let following = archive.following(entry)?;
             let AtMoment { seen, perhaps } = following.at(time)?;
-            // Of clocks that contradict each other nobody knows which is right.
+            // If clocks disagree, a base backup dated before `time` may hold later revisions.
             let dated = meant_of(listing, self).filter(|base| {
                 self.fits(base) && base.header.facts.timeline == entry.header.facts.timeline
             });
@@ -319,13 +328,14 @@ impl Point {
                 }
                 Ok(_) => {}
                 Err(Error::Store(fault)) => return Err(fault.into()),
-                Err(error) => eprintln!("warning: a later restore point cannot be read: {error}"),
+                Err(error) => eprintln!("warning: cannot read a later restore point: {error}"),
             }
         }
         let first = meant_of(listing, self).map(|base| base.header.facts.state).min();
         meant.ok_or_else(|| match first.map(shown) {
             Some(first) => self.no_base().remedy(format!(
-                "the first base is of {first}; rekindle archive list shows what there is"
+                "choose a time after the first base backup ({first}); rekindle archive list shows \
+                 the restore points"
             )),
             None => self.no_base(),
         })
@@ -356,7 +366,8 @@ impl Point {
         let seen = following.at(time).ok().and_then(|known| known.seen);
         let Some(later) = seen.filter(is_later) else { return Ok(()) };
         let what = format!(
-            "two timelines cover that time: {} has revision {revision}, and {} has revision {} of {}",
+            "two timelines cover the requested time: {} has revision {revision}, and {} has \
+             revision {} from {}",
             own.timeline,
             other.header.facts.timeline,
             later.revision,
@@ -371,8 +382,8 @@ impl Point {
         )))
     }
 
-    /// The first base from after a time, of the history of the one before it; without one, of the only history that there
-    /// is.
+    /// The first base backup after `time` on the timeline of `before`. Without `before`, the
+    /// archive must have only one timeline.
     fn next_base<'a>(
         &self,
         listing: &'a Listing,
@@ -389,7 +400,8 @@ impl Point {
         later.min_by_key(|base| (base.header.facts.last, base.header.facts.index))
     }
 
-    /// Refuses a revision that another cluster or history has, too, in its log or before a later base.
+    /// Refuses a revision that also exists in another cluster or timeline, in its change log or
+    /// inside a later base backup.
     fn refuse_others(
         &self,
         archive: &Archive,
@@ -410,8 +422,8 @@ impl Point {
         Ok(())
     }
 
-    /// A revision of which there is no base: the newest base before it of each history, where the log goes
-    /// on so far.
+    /// Finds the base backup for a revision that has none of its own: the newest earlier one whose
+    /// change log reaches it, or a later one that contains it.
     fn find_in_log(
         &self,
         archive: &Archive,
@@ -435,25 +447,26 @@ impl Point {
             }
             ([], [later]) => Ok((*later).clone()),
             ([], []) => {
-                let what = format!("the archive holds nothing of revision {revision}");
+                let what = format!("revision {revision} is not in the archive");
                 let near = match farthest {
-                    Some(last) => format!("; before it, the last one that it holds is {last}"),
+                    Some(last) => format!("; the nearest earlier revision is {last}"),
                     None => String::new(),
                 };
                 Err(Failure::new(Code::NotFound, what + &near).remedy(
-                    "rekindle archive list shows the bases and the log; before a base there is also what was \
-                     not compacted away when it was saved",
+                    "run rekindle archive list to see the restore points; a base backup also \
+                     contains the earlier revisions that etcd had not compacted",
                 ))
             }
             (reach, later) => Err(of_several(&[later, reach].concat(), revision)),
         }
     }
 
-    /// Of each history the newest base before a revision.
+    /// The newest base backup before `revision` on each timeline.
     fn bases_before<'a>(&self, listing: &'a Listing, revision: Revision) -> Vec<&'a BaseEntry> {
         let mut newest: BTreeMap<_, &BaseEntry> = BTreeMap::new();
-        // Of two of which one was made of the other, that from which more was erased: together with the log, from
-        // which it was erased as well, the other would be what the cluster never was.
+        // If `archive forget` derived one base backup from another, prefer the one with more
+        // erased. The change log was erased too, so the other would give a state that the cluster
+        // never had.
         let position = |base: &BaseEntry| {
             let facts = &base.header.facts;
             (facts.last, facts.term, facts.index, facts.erased, Reverse(facts.records))
@@ -470,12 +483,12 @@ impl Point {
         newest.into_values().collect()
     }
 
-    /// Of each history the first base behind a revision that has all of it.
+    /// The first base backup after `revision` on each timeline that still contains that revision.
     fn later_bases<'a>(&self, listing: &'a Listing, revision: Revision) -> Vec<&'a BaseEntry> {
         let mut first: BTreeMap<_, &BaseEntry> = BTreeMap::new();
         for base in listing.bases.iter().filter(|base| self.is_of_it(base)) {
             let facts = &base.header.facts;
-            // The first one, which is of an empty etcd, has no record.
+            // The first revision is an empty etcd and has no record.
             let is_behind = revision > Revision::FIRST && facts.compact <= Some(revision);
             if is_behind && facts.last > revision {
                 let known = first.entry(facts.timeline).or_insert(base);
@@ -490,25 +503,28 @@ impl Point {
     fn no_base(&self) -> Failure {
         let what = match self {
             Self::OfCluster(cluster, point) => {
-                format!("{} of cluster {cluster}", point.no_base().what)
+                format!("{} for cluster {cluster}", point.no_base().what)
             }
             Self::OfTimeline(timeline, point) => {
-                format!("{} of timeline {timeline}", point.no_base().what)
+                format!("{} on timeline {timeline}", point.no_base().what)
             }
-            Self::Latest => "the archive holds no base".to_owned(),
+            Self::Latest => "the archive has no base backup".to_owned(),
             Self::Revision(revision) => {
-                format!("the archive holds no base at revision {revision}")
+                format!("the archive has no base backup at revision {revision}")
             }
-            Self::Time(time) => format!("the archive holds no base from before {}", shown(*time)),
+            Self::Time(time) => {
+                format!("the archive has no base backup from before {}", shown(*time))
+            }
             Self::Object(name) | Self::OfBase(name, _) => {
-                format!("the archive holds no base {name}")
+                format!("the archive has no base backup named {name}")
             }
         };
-        Failure::new(Code::NotFound, what).remedy("rekindle archive list shows what there is")
+        Failure::new(Code::NotFound, what)
+            .remedy("run rekindle archive list to see the restore points")
     }
 
-    /// The base that brings it back. Nothing is guessed: neither which cluster is meant, nor what an
-    /// object that cannot be read would have been.
+    /// Selects the base backup for this point. Refuses if the cluster is ambiguous, or if an
+    /// unreadable object may be the right one.
     fn choose<'a>(&self, listing: &'a Listing) -> Result<&'a BaseEntry, Failure> {
         let fitting = || listing.bases.iter().filter(|base| self.fits(base));
         let newest = fitting().next_back().ok_or_else(|| self.no_base())?;
@@ -517,8 +533,8 @@ impl Point {
         }
         let name = newest.name.rsplit('/').next().unwrap_or_default();
         let by_name = format!(
-            "name the base, as rekindle archive list -w json shows them: @{name}, for example, or @{name}:latest with what the \
-             log has behind it, or a revision or a time in the place of latest"
+            "select a base backup by name, for example ARCHIVE@{name}; to include its change log, \
+             add :latest, :REVISION or :TIME. rekindle archive list -w json shows the names"
         );
         let unreadable: Vec<_> = match self.bare() {
             Self::Revision(revision) => listing.unreadable_at(*revision).collect(),
@@ -527,44 +543,43 @@ impl Point {
         if let Some(error) = unreadable.first() {
             let count = unreadable.len();
             let what = format!(
-                "{count} of the archive's objects cannot be read, and may be what is meant; the \
-                 first: {error}"
+                "cannot read {count} archive object(s) that may hold the requested restore point; \
+                 first error: {error}"
             );
             return Err(Failure::new(Code::BadData, what).remedy(by_name));
         }
         let facts = &newest.header.facts;
-        // One of which there is nothing from before a time may be meant all the same.
+        // For a time, a cluster with no earlier base backup may still be the intended one.
         let is_time = matches!(self.bare(), Self::Time(_));
         let other = meant_of(listing, self).find(|base| {
             base.header.facts.cluster != facts.cluster && (is_time || self.fits(base))
         });
         if let Some(other) = other {
             let what = format!(
-                "the archive holds such bases of several clusters: {} and {}; one that was restored is another one",
+                "the archive has matching backups of two cluster IDs, {} and {} (a restore \
+                 creates a new cluster ID)",
                 facts.cluster, other.header.facts.cluster
             );
             let remedy = format!(
-                "name the cluster behind the archive: ARCHIVE@{0} and all else as it was, for example; ARCHIVE@{0}:10m is what it \
-                 was ten minutes ago. Or name the base: @ and the last part of its object's name, which rekindle archive \
-                 list -w json shows",
+                "run the command again with a cluster ID: ARCHIVE@{0}, or ARCHIVE@{0}:10m for 10 \
+                 minutes ago. To select one base backup, use ARCHIVE@NAME, where NAME is the last \
+                 part of \"object\" in rekindle archive list -w json",
                 facts.cluster
             );
             return Err(Failure::refused(what).remedy(remedy));
         }
-        // Clocks may differ; within a timeline raft does not.
+        // Order by raft position within a timeline, because clocks may differ.
         let of_timeline = |base: &&BaseEntry| base.header.facts.timeline == facts.timeline;
         if matches!(self.bare(), Self::Revision(_)) && !fitting().all(|base| of_timeline(&base)) {
             let what = format!(
-                "the archive holds revision {} of several histories: the cluster was restored",
+                "revision {} exists on several timelines, because the cluster was restored",
                 facts.last
             );
-            return Err(Failure::refused(what).remedy(
-                format!(
-                    "name the history: @{}:{}, for example (restore takes --timeline, too); rekindle archive \
-                     list shows them; or the base: @ and the last part of its object's name",
-                    facts.timeline, facts.last
-                ),
-            ));
+            return Err(Failure::refused(what).remedy(format!(
+                "select a timeline, for example ARCHIVE@{}:{} (restore also accepts --timeline); \
+                 rekindle archive list shows the timelines",
+                facts.timeline, facts.last
+            )));
         }
         let mut of_it: Vec<_> = meant_of(listing, self).filter(of_timeline).collect();
         of_it.sort_by_cached_key(|base| base.position());
@@ -574,8 +589,8 @@ impl Point {
         Ok(self.last_certain_of(of_it).unwrap_or(newest))
     }
 
-    /// The last of the bases of a history, in its order, that is from before a time for certain: one that was made later is not,
-    /// whatever its host's clock said. One that is yet to come says nothing.
+    /// The last base backup that is certainly from before the time. `bases` is in timeline order,
+    /// which overrides the hosts' clocks. Base backups dated in the future are ignored.
     fn last_certain_of<'a>(&self, mut bases: Vec<&'a BaseEntry>) -> Option<&'a BaseEntry> {
         bases.retain(|base| base.header.facts.state <= now());
         let fitting = bases.into_iter().skip_while(|base| !self.fits(base));
@@ -585,19 +600,21 @@ impl Point {
     }
 }
 
-/// Bases of the cluster and the history that a point names, if it does.
+/// The base backups of the cluster and timeline that a point selects.
 fn meant_of<'a>(listing: &'a Listing, point: &Point) -> impl Iterator<Item = &'a BaseEntry> {
     listing.bases.iter().filter(|base| point.is_of_it(base))
 }
 
 fn of_several(bases: &[&BaseEntry], revision: Revision) -> Failure {
-    let what = format!("the archive holds revision {revision} of several clusters or histories");
+    let what = format!("revision {revision} exists in several clusters or timelines");
     let facts = bases.iter().map(|base| &base.header.facts);
     let saved: BTreeMap<_, _> = facts.map(|it| (it.timeline, shown(it.state))).collect();
-    let named = saved.iter().map(|(timeline, at)| format!("@{timeline}:{revision} (base of {at})"));
+    let named = saved
+        .iter()
+        .map(|(timeline, at)| format!("@{timeline}:{revision} (base backup from {at})"));
     let named = named.collect::<Vec<_>>().join(" or ");
     Failure::refused(what)
-        .remedy(format!("name the history: {named}; restore takes --timeline, too"))
+        .remedy(format!("select a timeline: {named}; restore also accepts --timeline"))
 }
 
 /// A time of this host's clock, such as 2026-11-20T10:00. None where it is none; an error where the clock
@@ -631,7 +648,6 @@ mod tests {
     use rekindle_archive::{Protection, Sealing, Store};
     use rekindle_etcd::{MemberId, RaftIndex, RaftTerm};
 
-    /// A restore once asked for the history that it had been given.
     #[test]
     fn a_history_of_a_cluster_is_named() {
         let timeline = TimelineId([3; 16]);
@@ -640,7 +656,7 @@ mod tests {
         assert!(!names("0123456789abcdef") && !names("latest"));
     }
 
-    /// What `archive list` had printed was refused.
+    /// Revisions can be pasted from `archive list`.
     #[test]
     fn a_revision_is_taken_as_it_is_shown() {
         let parsed = |text| Point::parse(text, Moment(0)).ok();
@@ -648,7 +664,6 @@ mod tests {
         assert_eq!(parsed("47,11"), None);
     }
 
-    /// A zone by its name was passed over, and this host's taken.
     #[test]
     fn a_time_with_a_zone_is_of_that_zone() {
         let then = |text: &str| match Point::parse(text, Moment(0)).map(|it| it.bare().clone()) {
@@ -667,7 +682,7 @@ mod tests {
         assert!(local_time("2026-07-20T12:00[Nowhere/Else]").unwrap().is_err());
     }
 
-    /// A base of a cluster and a timeline, of a revision and a time.
+    /// A base backup with the given cluster, timeline, revision and time.
     fn a_base(cluster: u64, timeline: u8, revision: i64, state: i64) -> BaseEntry {
         let last = Revision::new(revision).unwrap();
         let facts = Facts {
@@ -702,7 +717,7 @@ mod tests {
         BaseEntry { name, bytes: 0, header }
     }
 
-    /// Which base a point means, by the end of its name, or what is said instead.
+    /// Checks the name of the chosen base backup, or the error message.
     fn check_choice(bases: &[BaseEntry], point: &str, want: &str) {
         let listing = Listing { bases: bases.to_vec(), unreadable: Vec::new() };
         let got = match Point::parse(point, Moment(0)).unwrap().choose(&listing) {
@@ -721,10 +736,10 @@ mod tests {
         check_choice(&one, "1970-01-01T00:00:00.199Z", "1-5-100.base");
         check_choice(&one, "1-5-100.base", "1-5-100.base");
         check_choice(&one, "timelines/1/bases/1-5-100.base", "1-5-100.base");
-        // Once any end of a name was enough, and this meant the newest.
-        check_choice(&one, ".base", "holds no base .base");
-        check_choice(&one, "00.base", "holds no base 00.base");
-        // What was made later is not from before, though a slow clock says so.
+        // A suffix of a name is not enough.
+        check_choice(&one, ".base", "no base backup named .base");
+        check_choice(&one, "00.base", "no base backup named 00.base");
+        // A later base backup is not chosen, even if a slow clock dates it earlier.
         let slow = [a_base(1, 1, 5, 100), a_base(1, 1, 7, 300), a_base(1, 1, 9, 90)];
         check_choice(&slow, "1970-01-01T00:00:00.200Z", "1-5-100.base");
         let fast = [a_base(1, 1, 5, 900), a_base(1, 1, 7, 100), a_base(1, 1, 9, 300)];
@@ -735,7 +750,7 @@ mod tests {
         check_choice(&ahead, "1970-01-01T00:00:00.400Z", "1-9-300.base");
         // A clock that went wrong does not make an old state the newest.
         check_choice(&[a_base(1, 1, 9, 100), a_base(1, 1, 7, 200)], "latest", "1-9-100.base");
-        // One that erases was cut off: what it has made of the base is there beside it.
+        // An interrupted `archive forget` leaves the erased base backup beside the original.
         let mut erased = a_base(1, 1, 9, 300);
         erased.header.facts.erased = true;
         erased.name.insert(0, 'x');
@@ -744,7 +759,6 @@ mod tests {
         check_choice(&[whole, erased], "latest", "xtimelines/1/bases/1-9-300.base");
     }
 
-    /// A damaged base of long ago once kept everybody from the newest.
     #[test]
     fn a_base_that_cannot_be_read_blocks_only_what_it_may_be() {
         for (timeline, revision, blocks) in
@@ -759,7 +773,7 @@ mod tests {
         }
     }
 
-    /// A revision of which one history has a base, and another one all records before a later base.
+    /// One timeline has a base backup at the revision. Another has the revision inside a later one.
     #[test]
     fn of_a_revision_that_two_have_none_is_taken() {
         let protection = Protection { sealing: Sealing::Unencrypted, signers: Vec::new() };
@@ -773,7 +787,7 @@ mod tests {
             };
             assert!(got.contains(want), "{point}: {got}");
         };
-        let several = "of several clusters or histories";
+        let several = "in several clusters or timelines";
         let histories = [a_base(1, 1, 5, 100), a_base(1, 2, 9, 200)];
         check(&histories, "5", several);
         check(&histories, &format!("{}:5", TimelineId([1; 16])), "1-5-100.base");
@@ -791,17 +805,17 @@ mod tests {
     #[test]
     fn neither_cluster_nor_history_is_guessed() {
         let clusters = [a_base(1, 1, 5, 100), a_base(2, 2, 5, 200)];
-        check_choice(&clusters, "latest", "such bases of several clusters");
+        check_choice(&clusters, "latest", "two cluster IDs");
         check_choice(&clusters, "1-5-100.base", "1-5-100.base");
         check_choice(&clusters, "0000000000000001:latest", "1-5-100.base");
         check_choice(&clusters, "0000000000000002:5", "2-5-200.base");
         check_choice(&clusters, "0000000000000001", "1-5-100.base");
         check_choice(&clusters, "0000000000000001:1970-01-01T00:00:09Z", "1-5-100.base");
-        check_choice(&clusters, "0000000000000003:latest", "no base of cluster 3");
-        // As etcd shows ids, and so do we.
+        check_choice(&clusters, "0000000000000003:latest", "no base backup for cluster 3");
+        // IDs are printed without leading zeros, as etcd prints them.
         check_choice(&clusters, &format!("{}:5", ClusterId(2)), "2-5-200.base");
         let histories = [a_base(1, 1, 5, 100), a_base(1, 1, 8, 150), a_base(1, 2, 5, 200)];
-        check_choice(&histories, "5", "revision 5 of several histories");
+        check_choice(&histories, "5", "revision 5 exists on several timelines");
         check_choice(&histories, "8", "1-8-150.base");
         check_choice(&histories, "latest", "1-5-200.base");
         let timeline = |number: u8| TimelineId([number; 16]);
@@ -812,7 +826,7 @@ mod tests {
         check_choice(
             &histories,
             &format!("{}:8", timeline(2)),
-            "no base at revision 8 of timeline",
+            "no base backup at revision 8 on timeline",
         );
     }
 
