@@ -116,12 +116,18 @@ pub(crate) fn take(variables: &mut BTreeMap<String, String>) -> Result<Option<Ve
 }
 
 fn lacking(name: &str, field: &str) -> Failure {
-    Failure::new(Code::BadData, format!("what {name} names has no {field}"))
-        .remedy("write it there, or unset the variable and set the provider's own")
+    Failure::new(
+        Code::BadData,
+        format!("the credentials in {name} lack the required field {field}"),
+    )
+    .remedy(
+        "add the field, or unset this variable and use the storage provider's standard \
+             environment variables",
+    )
 }
 
 fn unreadable(name: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::io(&format!("reading what {name} names,"), path, error)
+    Failure::io(&format!("reading the credentials in {name} from"), path, error)
 }
 
 /// Fields that are text, or true or false.
@@ -129,9 +135,10 @@ fn of_json(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure>
     let bytes = std::fs::read(path).map_err(|error| unreadable(name, path, &error))?;
     // What is wrong with it is not told: that may have a secret in it.
     let Ok(Value::Object(fields)) = serde_json::from_slice(&bytes) else {
-        let what = format!("{}, which {name} names, is no JSON object", path.display());
+        let what =
+            format!("credentials file {} (from {name}) is not a JSON object", path.display());
         return Err(Failure::new(Code::BadData, what)
-            .remedy("its fields are those of etcdbrctl, such as accessKeyID"));
+            .remedy("use a JSON object with etcdbrctl's field names, such as accessKeyID"));
     };
     let text = |value| match value {
         Value::String(text) => Some(text).filter(|text| !text.is_empty()),
@@ -253,9 +260,11 @@ mod tests {
             assert!(!format!("{failure:?}").contains("canary"), "{failure:?}");
             failure.what
         };
-        assert!(told(&[("storageKey", "canary")], "").contains("no storageAccount"));
-        assert!(told(&[("a.json", "\"canary\"")], "").contains("is no JSON object"));
-        assert!(told(&[("a.json", "{\"storageKey\": canary")], "").contains("is no JSON object"));
+        assert!(told(&[("storageKey", "canary")], "").contains("field storageAccount"));
+        assert!(told(&[("a.json", "\"canary\"")], "").contains("is not a JSON object"));
+        assert!(
+            told(&[("a.json", "{\"storageKey\": canary")], "").contains("is not a JSON object")
+        );
         assert!(told(&[], "/nowhere").contains("/nowhere"));
     }
 

@@ -125,15 +125,14 @@ fn io_code(kind: io::ErrorKind) -> Code {
 
 fn io_remedy(kind: io::ErrorKind) -> Option<&'static str> {
     match kind {
-        io::ErrorKind::PermissionDenied => {
-            Some("run as a user who may do that: data directories of etcd often belong to root")
-        }
+        io::ErrorKind::PermissionDenied => Some(
+            "run as a user with the required permissions; etcd data directories are often \
+                  owned by root",
+        ),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Some("make room on that file system; what was half-written has been removed")
+            Some("free up space on the file system; the partially written data was removed")
         }
-        io::ErrorKind::ReadOnlyFilesystem => {
-            Some("choose a place on a file system that is not mounted read-only")
-        }
+        io::ErrorKind::ReadOnlyFilesystem => Some("choose a path on a writable file system"),
         io::ErrorKind::NotFound => Some("check the path"),
         _ => None,
     }
@@ -158,9 +157,10 @@ impl From<bolt::Error> for Failure {
         match error {
             bolt::Error::Read { kind, .. } => Self::new(io_code(kind), what),
             bolt::Error::Empty | bolt::Error::NotBolt { .. } => Self::new(Code::BadData, what)
-                .remedy("name a snapshot file, a db file or an etcd data directory"),
+                .remedy("specify a snapshot file, a db file or an etcd data directory"),
             _ => Self::new(Code::BadData, what).remedy(
-                "take another backup; `rekindle status` lists everything that is wrong with this one",
+                "use another backup; run `rekindle status` on this file to list all of its \
+                 problems",
             ),
         }
     }
@@ -213,35 +213,45 @@ impl From<datadir::Error> for Failure {
                 }
             }
             datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => Self::refused(what)
-                .remedy("pass --bump-revision 1000000000 --mark-compacted, or --bump-revision 0"),
+                .remedy(
+                    "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
+                     keep the revision unchanged",
+                ),
             datadir::Error::InUse { .. } => Self::refused(what).remedy(
-                "stop etcd first: move its static pod manifest away, or systemctl stop etcd",
+                "stop etcd first: move its static pod manifest out of the manifests directory, or \
+                 run `systemctl stop etcd`",
             ),
             datadir::Error::AtWork { .. } => {
-                Self::new(Code::Transient, what).remedy("wait until it has ended")
+                Self::new(Code::Transient, what).remedy("wait for the other process to finish")
             }
-            datadir::Error::Unfinished { .. } => Self::refused(what)
-                .remedy("finish it with restore --resume, or take it back with restore --rollback"),
+            datadir::Error::Unfinished { .. } => Self::refused(what).remedy(
+                "finish the restore with `rekindle restore --resume`, or undo it with `rekindle \
+                 restore --rollback`",
+            ),
             datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, what),
             datadir::Error::Journal { .. } => Self::new(Code::BadData, what),
             datadir::Error::InTheWay { .. } => {
-                Self::refused(what).remedy("look what it is, and move it away")
+                Self::refused(what).remedy("inspect that path, and move it elsewhere")
             }
-            datadir::Error::NotADirectory { .. } => Self::refused(what)
-                .remedy("name the directory of etcd's --data-dir, or one that is not there yet"),
+            datadir::Error::NotADirectory { .. } => Self::refused(what).remedy(
+                "specify etcd's data directory (its --data-dir), or a path that does not exist yet",
+            ),
             datadir::Error::NotADataDir { .. } => Self::refused(what).remedy(
-                "everything in it would be moved away: name the directory of etcd's --data-dir, an \
-                 empty one, or one that is not there yet",
+                "specify etcd's data directory (its --data-dir), an empty directory, or a new \
+                 path; a restore would move aside everything in the given directory",
             ),
             datadir::Error::LogElsewhere { .. } => Self::refused(what).remedy(
-                "the two must come and go together: give that directory as --wal-dir, as etcd has it; \
-                 where the log is lost, move what is left of the member away first",
+                "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \
+                 replaced together. If the WAL is lost, first move the member's remaining data \
+                 elsewhere",
             ),
-            datadir::Error::NotAFile { .. } => Self::usage(what)
-                .remedy("name a file in it, for example with a date: …/etcd-%Y%m%dT%H%M%SZ.db"),
+            datadir::Error::NotAFile { .. } => Self::usage(what).remedy(
+                "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
+            ),
             datadir::Error::Stuck { .. } => Self::new(Code::Failed, what).remedy(
-                "mend what the file system reports, then restore --resume or --rollback: \
-                 the old data directory is whole, and etcd cannot start meanwhile",
+                "fix the file system error, then run `rekindle restore --resume` or `rekindle \
+                 restore --rollback`. The old data directory is intact, and etcd cannot start \
+                 until then",
             ),
             datadir::Error::Interrupted => {
                 Self::new(Code::Interrupted, "interrupted; nothing was changed")

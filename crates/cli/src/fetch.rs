@@ -19,8 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The object of that name, as a file.
 pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, Failure> {
     let Some((place, name)) = object.split_object() else {
-        return Err(Failure::usage(format!("{object} is a bucket, and holds no archive"))
-            .remedy("name a snapshot in it, or the prefix of an archive"));
+        return Err(Failure::usage(format!(
+            "{object} is a bucket that contains no archive at its top level"
+        ))
+        .remedy("specify a snapshot object in the bucket, or the prefix of an archive"));
     };
     let reader = access.store.open(&place)?.reader(&name).map_err(Failure::from)?;
     let spool = Spool::new(access.spool, &format!("fetch-{}.db", std::process::id()))?;
@@ -30,7 +32,7 @@ pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, F
     let (size, fetched) = (reader.size(), AtomicU64::new(0));
     let position = || fetched.load(Ordering::Relaxed);
     let work = || receive(reader, &file, spool.directory(), &stop, &fetched);
-    terminal::watching("fetching", Some(size), position, work)?;
+    terminal::watching("downloading", Some(size), position, work)?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
@@ -38,7 +40,7 @@ pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, F
 pub(crate) fn unnamed(spool: &Spool) -> Result<File, Failure> {
     let directory = spool.directory();
     let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    made.map_err(|error| Failure::io("making", directory, &error))?;
+    made.map_err(|error| Failure::io("creating", directory, &error))?;
     let failed = |error| Failure::io("creating", &spool.file, &error);
     // What a killed run of the same number has left is nobody's.
     let _ = std::fs::remove_file(&spool.file);
@@ -72,7 +74,8 @@ fn receive(
     match fetched.load(Ordering::Relaxed) {
         got if got == size => Ok(()),
         got => {
-            let what = format!("the store gave {got} bytes of {size}");
+            let what =
+                format!("incomplete download: received {got} of {size} bytes from object storage");
             Err(Failure::new(Code::Transient, what))
         }
     }

@@ -38,7 +38,9 @@ fn flag_of(hangup: Option<i32>) -> Result<Arc<AtomicBool>, Failure> {
         let code = i32::from(Code::Interrupted as u8);
         signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&stop))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stop)))
-            .map_err(|error| Failure::new(Code::Failed, format!("catching signals: {error}")))?;
+            .map_err(|error| {
+                Failure::new(Code::Failed, format!("cannot install a signal handler: {error}"))
+            })?;
     }
     Ok(stop)
 }
@@ -60,7 +62,7 @@ impl Calls {
     pub(crate) fn new(stop: Arc<AtomicBool>) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {
-            Failure::new(Code::Failed, format!("starting the runtime: {error}"))
+            Failure::new(Code::Failed, format!("cannot start the async runtime: {error}"))
         })?;
         Ok(Self { runtime, stop })
     }
@@ -102,10 +104,12 @@ impl Calls {
 /// Refused where the answer is another one, or nobody is there to be asked.
 pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Err(Failure::refused("this wants a yes, and nobody is here to be asked")
-            .remedy("look at the plan above, and pass --yes"));
+        return Err(Failure::refused(
+            "confirmation is required, but the session is not interactive",
+        )
+        .remedy("review the plan above, then run the command again with --yes"));
     }
-    eprint!("{question} Type yes to go on: ");
+    eprint!("{question} Type yes to continue: ");
     let _ = std::io::stderr().flush();
     // Reading goes on after a signal that somebody catches, so that is not where it is waited.
     let stop = stop_flag()?;

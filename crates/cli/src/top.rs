@@ -28,22 +28,25 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 const BEGIN: &str = "\x1b[?1049h\x1b[?25l";
 const END: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Show all clusters of an agent, the worst first, until Ctrl-C.
+/// Show a live view of an agent's clusters, worst status first
 ///
-/// Asks the agent's API. Where the output is no terminal, it is printed once.
+/// Polls the agent's API. Press q or Ctrl-C to quit. If the output is not a terminal, the table is
+/// printed once.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TopArgs {
-    /// Where the agent's dashboard is [default: where --config says, else http://127.0.0.1:8379]
+    /// URL of the agent's dashboard [default: the listen address in --config, or
+    /// http://127.0.0.1:8379]
     #[arg(long, value_name = "URL")]
     pub url: Option<String>,
-    /// File with the token to be shown to it [default: REKINDLE_TOKEN has it]
+    /// File containing the API token [default: the value of REKINDLE_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Bundle of authorities that may have signed the agent's certificate.
-    #[arg(long, value_name = "FILE")]
+    /// CA bundle used to verify the agent's TLS certificate
+    #[arg(long = "cacert", alias = "ca", value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// How often it is asked.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2s")]
+    /// Refresh interval
+    #[arg(long = "interval", alias = "every", value_name = "DURATION")]
+    #[arg(value_parser = parse_duration, default_value = "2s")]
     pub every: Duration,
 }
 
@@ -97,8 +100,11 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         let now = Timestamp::now();
         let mut lines = screen(&clusters, now, Size::of_terminal());
         if let (Some((since, failure)), Some(first)) = (&lost, lines.first_mut()) {
-            *first =
-                format!("\x1b[7mNo answer since {} UTC: {}\x1b[0m", moment(*since), failure.what);
+            *first = format!(
+                "\x1b[7mNo response from the agent since {} UTC: {}\x1b[0m",
+                moment(*since),
+                failure.what
+            );
         }
         // Each line is written over, and what is left of it goes: nothing flickers.
         let shown: String = lines.iter().map(|line| format!("{line}\x1b[K\r\n")).collect();
@@ -142,15 +148,17 @@ impl Agent {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = Client::builder().timeout(ANSWERS_WITHIN);
         if let Some(path) = &args.ca {
-            let senseless =
-                |_| Failure::usage(format!("{} is no bundle of certificates", path.display()));
+            let senseless = |_| {
+                Failure::usage(format!("{} is not a valid PEM certificate bundle", path.display()))
+            };
             client = client.tls_certs_merge(
                 Certificate::from_pem_bundle(read(path)?.as_bytes()).map_err(senseless)?,
             );
         }
         let client = client.build();
-        let client = client
-            .map_err(|error| Failure::new(Code::Failed, format!("beginning with TLS: {error}")))?;
+        let client = client.map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot initialize TLS: {error}"))
+        })?;
         let token = token.map(|token| token.trim().to_owned());
         Ok(Self { client, url: url.trim_end_matches('/').to_owned(), token })
     }
@@ -161,8 +169,14 @@ impl Agent {
             while let Some(inner) = cause.source() {
                 cause = inner;
             }
-            Failure::new(Code::Transient, format!("no agent answers at {}: {cause}", self.url))
-                .remedy("look whether it runs: systemctl status rekindle; --url says where it is")
+            Failure::new(
+                Code::Transient,
+                format!("cannot connect to the agent at {}: {cause}", self.url),
+            )
+            .remedy(
+                "check that the agent is running (`systemctl status rekindle`), or set its \
+                     address with --url",
+            )
         };
         let mut request = self.client.get(format!("{}/api/v1/clusters", self.url));
         if let Some(token) = &self.token {
@@ -178,12 +192,19 @@ impl Agent {
         }
         Err(match serde_json::from_slice::<Fault>(&body) {
             Ok(fault) if status == StatusCode::UNAUTHORIZED => Failure::refused(fault.error)
-                .remedy(format!("have your token in {TOKEN}, or name its file with --token-file")),
+                .remedy(format!(
+                    "set {TOKEN} to a valid API token, or specify a token file with --token-file"
+                )),
             Ok(fault) => Failure::refused(fault.error).remedy(fault.remedy),
-            Err(_) => {
-                Failure::new(Code::Failed, format!("{} is no agent of this version", self.url))
-                    .remedy("--url says where the dashboard is")
-            }
+            Err(_) => Failure::new(
+                Code::Failed,
+                format!(
+                    "unexpected response from {}: the server is not a Rekindle agent of this \
+                     version",
+                    self.url
+                ),
+            )
+            .remedy("set --url to the address of the agent's dashboard"),
         })
     }
 }
@@ -201,8 +222,11 @@ fn of_configuration(path: &Path) -> Result<String, Failure> {
             Ok(format!("{scheme}://{}", SocketAddr::from(([127, 0, 0, 1], listen.port()))))
         }
         Some(listen) => Ok(format!("{scheme}://{listen}")),
-        None => Err(Failure::usage(format!("{} has listen: off", path.display()))
-            .remedy("have the agent listen, or name another one with --url")),
+        None => Err(Failure::usage(format!(
+            "the agent's API is disabled: {} sets listen: off",
+            path.display()
+        ))
+        .remedy("set a listen address in the configuration, or specify another agent with --url")),
     }
 }
 
@@ -231,7 +255,7 @@ fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
     let row = |name: &str, state: &str, newest: &str, proven: &str, takes: &str, wrong: &str| {
         format!("{name:<width$}  {state:<13}  {newest:<9}  {proven:<9}  {takes:>7}  {wrong}")
     };
-    let head = row("CLUSTER", "STATE", "NEWEST", "PROVEN", "TAKES", "WHAT IS WRONG");
+    let head = row("CLUSTER", "STATUS", "NEWEST", "VERIFIED", "RESTORE", "PROBLEM");
     let verdict = match clusters {
         [only] => only.verdict.clone(),
         _ => headline(&standings),
@@ -292,7 +316,7 @@ mod tests {
             "1 of 3 clusters cannot be restored now.",
             "2026-12-18 10:00:09 UTC",
             "",
-            "CLUSTER  STATE          NEWEST     PROVEN       TAKES  WHAT IS WRONG",
+            "CLUSTER  STATUS         NEWEST     VERIFIED   RESTORE  PROBLEM",
             r"b        No backup      none       none             -  access\x1b[2J denied",
             "prod     Look at it     9 s ago    2 h ago      6.3 s  one place (and 1 more)",
             "z        Well           9 s ago    none             -",

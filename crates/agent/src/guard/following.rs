@@ -44,7 +44,7 @@ pub(super) fn run(ward: &Arc<Ward>) {
 
 impl Stays for Capture<'_> {
     fn lacks(&self) -> &'static str {
-        "the cluster is not followed"
+        "continuous backup is not running"
     }
 
     fn command(&self) -> Vec<String> {

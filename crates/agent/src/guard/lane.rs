@@ -153,7 +153,8 @@ impl<'a> Worker<'a> {
             Turn::Make(attempt) => {
                 run.attempt = attempt;
                 if let Some(fault) = unasked {
-                    let text = format!("done without asking other agents: {fault}");
+                    let text =
+                        format!("running the job without coordinating with other agents: {fault}");
                     self.ward.say(Level::Warning, Some(&job.name), text);
                 }
                 self.claim_and_make(job, &run, archive.as_ref(), over);
@@ -198,9 +199,9 @@ impl<'a> Worker<'a> {
         let me = &self.ward.agent.id;
         match records::unfinished(store, run, me, records::Claimed { first, since, now }) {
             Ok(None) => None,
-            Ok(Some(Attempt { agent, claimed, .. })) => {
-                Some(format!("it waits for agent {agent}, which does it since {claimed}"))
-            }
+            Ok(Some(Attempt { agent, claimed, .. })) => Some(format!(
+                "job postponed: agent {agent} has been running the same job since {claimed}"
+            )),
             Err(fault) => Some(unheard(fault)),
         }
     }
@@ -321,13 +322,16 @@ impl<'a> Worker<'a> {
             match opened.share_nothing(&self.ward.spool, at.into()) {
                 Ok(false) => {}
                 Ok(true) => {
-                    let text =
-                        format!("{place} has lost something: its next base is written in full");
+                    let text = format!(
+                        "archive {place} has missing or corrupt objects, so its next base backup \
+                         will be written in full"
+                    );
                     self.ward.say(Level::Info, None, text);
                 }
                 Err(error) => {
                     let text = format!(
-                        "the next base of {place} may need what is lost ({error}): rekindle save --full {place}"
+                        "the next base backup in {place} may depend on missing or corrupt objects \
+                         ({error}); to write a full backup, run `rekindle save --full {place}`"
                     );
                     self.ward.say(Level::Warning, None, text);
                 }
@@ -340,7 +344,14 @@ impl<'a> Worker<'a> {
         let made = record.made().map(|made| format!(", {made}")).unwrap_or_default();
         let why = record.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         let took = took.as_secs_f64();
-        let text = format!("{} after {took:.1} s{made}{why}", record.outcome.name());
+        let outcome = match record.outcome {
+            Outcome::Done => "succeeded",
+            Outcome::Failed => "failed",
+            Outcome::Refused => "was refused for safety",
+            Outcome::Away => "failed temporarily",
+            Outcome::Interrupted => "was interrupted",
+        };
+        let text = format!("job {outcome} after {took:.1} s{made}{why}");
         let level = match record.outcome {
             Outcome::Done | Outcome::Interrupted => Level::Info,
             _ => Level::Warning,
@@ -371,7 +382,7 @@ impl<'a> Worker<'a> {
             let ended = match self.ward.program.run(words, &self.ward.stop, JOB_MAX, hear) {
                 Ok(ended) => ended,
                 Err(error) => {
-                    let reason = Some(format!("starting it: {error}"));
+                    let reason = Some(format!("cannot start the job's command: {error}"));
                     return Record { command: ran, reason, output, ..new(Outcome::Failed) };
                 }
             };
@@ -382,10 +393,10 @@ impl<'a> Worker<'a> {
                 _ => Outcome::of_code(ended.code),
             };
             if outcome != Outcome::Done {
-                let too_long = || format!("it took longer than {} h", JOB_MAX.as_secs() / 3600);
+                let too_long = || format!("the job timed out after {} h", JOB_MAX.as_secs() / 3600);
                 let code = || match ended.code {
-                    Some(code) => format!("it has ended with code {code}"),
-                    None => "it was killed".to_owned(),
+                    Some(code) => format!("the job's command exited with code {code}"),
+                    None => "the job's command was killed by a signal".to_owned(),
                 };
                 let reason = reason(&ended.said).filter(|_| !ended.too_long);
                 let reason = reason.or_else(|| ended.too_long.then(too_long)).unwrap_or_else(code);
@@ -462,9 +473,15 @@ impl<'a> Worker<'a> {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        faults.extend(missing.iter().map(|place| format!("{place} has got none in time")));
+        faults.extend(
+            missing.iter().map(|place| format!("timed out waiting for a base backup in {place}")),
+        );
         if made.is_empty() && faults.is_empty() {
-            faults.push("another host writes into the archives now: ask there".to_owned());
+            faults.push(
+                "another host has taken over writing to the archives; request the backup on that \
+                 host"
+                    .to_owned(),
+            );
         }
         let outcome = match (self.ward.stop.is_set() && !missing.is_empty(), faults.is_empty()) {
             (true, _) => Outcome::Interrupted,
@@ -510,10 +527,13 @@ impl<'a> Worker<'a> {
                     words.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")
                 });
                 let record = Record::new(&run, &self.ward.agent, now(), now(), Outcome::Away);
-                let why =
-                    if why.is_empty() { "no archive was reached yet".to_owned() } else { why };
+                let why = if why.is_empty() {
+                    "no archive has been reachable yet".to_owned()
+                } else {
+                    why
+                };
                 Record {
-                    reason: Some(format!("this host writes into no archive: {why}")),
+                    reason: Some(format!("this host is not writing to any archive: {why}")),
                     ..record
                 }
             }));
@@ -545,7 +565,7 @@ fn patience(job: &Job, now: Timestamp) -> Duration {
 }
 
 fn unheard(fault: impl std::fmt::Display) -> String {
-    format!("it waits until other agents can be asked: {fault}")
+    format!("job postponed: cannot coordinate with other agents: {fault}")
 }
 
 /// When the slot behind one begins.

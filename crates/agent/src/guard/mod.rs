@@ -53,7 +53,7 @@ pub enum Error {
         cause: io::Error,
     },
     /// Two would do everything twice.
-    #[error("another agent works with {path}")]
+    #[error("state directory {path} is in use by another agent")]
     AtWork {
         /// Its state.
         path: String,
@@ -62,7 +62,7 @@ pub enum Error {
     #[error(transparent)]
     Records(#[from] rekindle_archive::StoreFault),
     /// The machine gives no threads.
-    #[error("starting threads: {0}")]
+    #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
     /// A configuration that was read makes no sense.
     #[error("{0}")]
@@ -357,16 +357,16 @@ impl Guard {
         ward.state(|state| *state = begun.after(state));
         let ward = Arc::new(ward);
         if cluster.is_followed() {
-            threads.push(thread("follows", &ward, following::run)?);
+            threads.push(thread("capture", &ward, following::run)?);
         }
         if !cluster.archives.is_empty() {
-            threads.push(thread("lists", &ward, listing::run)?);
+            threads.push(thread("listing", &ward, listing::run)?);
         }
         if cluster.check.enabled {
-            threads.push(thread("looks", &ward, health::run)?);
+            threads.push(thread("health-check", &ward, health::run)?);
         }
         if cluster.unattended.is_some() {
-            threads.push(thread("recovers", &ward, unattended::run)?);
+            threads.push(thread("auto-recovery", &ward, unattended::run)?);
         }
         for lane in [Lane::Base, Lane::Save, Lane::Keep] {
             threads.push(thread("jobs", &ward, move |ward| lane::run(ward, lane))?);
@@ -393,20 +393,28 @@ impl Guard {
 
     /// The configuration as it is now, once nothing can fail of it any more.
     fn changed(&mut self) -> Result<Config, String> {
-        let (config, text) = (self.agent.load)()
-            .map_err(|fault| format!("the changed configuration is not good: {fault}"))?;
+        let (config, text) = (self.agent.load)().map_err(|fault| {
+            format!("cannot reload the configuration, because it is invalid: {fault}")
+        })?;
         if config.state != self.config.state || config.listen != self.config.listen {
-            self.say(Level::Warning, "state and listen change when the agent is started anew");
+            self.say(
+                Level::Warning,
+                "changes to stateDir and listen take effect only after the agent is restarted",
+            );
         }
         if config.http.tls != self.config.http.tls {
-            self.say(Level::Warning, "http.tls changes when the agent is started anew");
+            self.say(
+                Level::Warning,
+                "changes to http.tls take effect only after the agent is restarted",
+            );
         }
         let config = Config { state: self.config.state.clone(), ..config };
-        self.notifier
-            .configure(&config)
-            .map_err(|fault| format!("nobody new can be told, for want of threads: {fault}"))?;
-        keep(&config, &text)
-            .map_err(|fault| format!("the changed configuration cannot be kept: {fault}"))?;
+        self.notifier.configure(&config).map_err(|fault| {
+            format!("cannot start the threads that send alert notifications: {fault}")
+        })?;
+        keep(&config, &text).map_err(|fault| {
+            format!("cannot save a copy of the reloaded configuration: {fault}")
+        })?;
         Ok(config)
     }
 
@@ -421,14 +429,21 @@ impl Guard {
             if !is_kept {
                 self.shared.board().clusters.remove(&guarded.cluster.name);
             }
-            self.say(Level::Info, format!("{}: changed, and begun anew", guarded.cluster.name));
+            self.say(
+                Level::Info,
+                format!(
+                    "the configuration of cluster {} changed; stopping its \
+                                           tasks to apply the change",
+                    guarded.cluster.name
+                ),
+            );
             self.ending.push(guarded);
         }
         // Clusters that go on as they are keep no longer what others do not.
         self.keep_records.set(config.keep_records.0);
         self.shared.board().http = Arc::new(config.http.clone());
         self.config = config;
-        self.say(Level::Info, "the configuration was read anew");
+        self.say(Level::Info, "reloaded the configuration");
     }
 
     /// Why a cluster is paused, if it is.
@@ -469,7 +484,7 @@ impl Guard {
         }
         for (key, alarm) in &self.raised {
             if !found.contains_key(key) {
-                let text = format!("{} {}: over", alarm.name, alarm.subject);
+                let text = format!("alert resolved: {} {}", alarm.name, alarm.subject);
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
                 (self.agent.log)(LogLine { level: Level::Info, cluster, job: None, text });
             }
@@ -572,7 +587,11 @@ fn thread(
             if crate::panics::catch(|| work(&ward)).is_ok() {
                 return;
             }
-            ward.say(Level::Warning, None, format!("what {name} has panicked, and begins again"));
+            ward.say(
+                Level::Warning,
+                None,
+                format!("internal error: the {name} thread panicked and will be restarted"),
+            );
             if ward.stop.wait(AFTER_PANIC) {
                 return;
             }
@@ -607,7 +626,7 @@ fn keep(config: &Config, text: &str) -> Result<(), Error> {
 
 fn make_directory(path: &Path) -> Result<(), Error> {
     let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(at("making", path))
+    builder.recursive(true).mode(0o700).create(path).map_err(at("creating", path))
 }
 
 fn lock(state: &Path) -> Result<File, Error> {
@@ -632,7 +651,7 @@ fn own_id(state: &Path) -> Result<String, Error> {
     }
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| {
-        at("asking for randomness for", &path)(io::Error::other(error.to_string()))
+        at("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
     })?;
     let id = format!("{:016x}", u64::from_le_bytes(bytes));
     std::fs::write(&path, format!("{id}\n")).map_err(at("writing", &path))?;

@@ -63,7 +63,7 @@ fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), String> {
             log.say(Level::Info, None, line);
         }
     };
-    let failed = |error: std::io::Error| format!("starting it: {error}");
+    let failed = |error: std::io::Error| format!("cannot start the process: {error}");
     let mut running =
         command.program(&ward.program).start(&command.command(), hear).map_err(failed)?;
     command.runs(true, None);
@@ -91,8 +91,8 @@ fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), String> {
     }
     let why = reason(&running.said());
     Err(why.unwrap_or_else(|| match code {
-        Some(code) => format!("it has ended with code {code}"),
-        None => "it was killed".to_owned(),
+        Some(code) => format!("the process exited with code {code}"),
+        None => "the process was killed by a signal".to_owned(),
     }))
 }
 

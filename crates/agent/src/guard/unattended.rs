@@ -15,7 +15,7 @@ pub(super) fn run(ward: &Arc<Ward>) {
 
 impl Stays for Part<'_> {
     fn lacks(&self) -> &'static str {
-        "this host takes no part in bringing the cluster back"
+        "automatic recovery is not running on this host"
     }
 
     fn command(&self) -> Vec<String> {

@@ -50,8 +50,8 @@ impl<'a> Raised<'a> {
 /// Every complaint of every candidate, in words, once.
 pub fn complaints(candidates: &[Candidate]) -> BTreeSet<String> {
     let words = |complaint: &str| match Raised::parse(complaint) {
-        Some(Raised { member, alarm }) => format!("member {member:x} has raised the alarm {alarm}"),
-        None => format!("a member says: {complaint}"),
+        Some(Raised { member, alarm }) => format!("member {member:x} has an active {alarm} alarm"),
+        None => format!("an etcd member reports an error: {complaint}"),
     };
     all_complaints(candidates).map(words).collect()
 }
@@ -181,8 +181,10 @@ mod tests {
         let candidate =
             || Candidate { status: Ok(Status { errors: errors.clone(), ..status(1, 1) }) };
         let told: Vec<_> = complaints(&[candidate(), down(), candidate()]).into_iter().collect();
-        let want =
-            ["a member says: etcdserver: no leader", "member ff has raised the alarm NOSPACE"];
+        let want = [
+            "an etcd member reports an error: etcdserver: no leader",
+            "member ff has an active NOSPACE alarm",
+        ];
         assert_eq!(told, want);
     }
 }

@@ -13,7 +13,10 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub enum NoMember {
     /// None is as far as the cluster was.
-    #[error("no member has caught up with revision {floor}: {nearest} is nearest, at {revision}")]
+    #[error(
+        "no member has caught up with revision {floor}: the closest is {nearest}, at revision \
+         {revision}"
+    )]
     Behind {
         /// What was asked for.
         floor: i64,
@@ -26,7 +29,7 @@ pub enum NoMember {
     #[error(transparent)]
     Strangers(#[from] Strangers),
     /// None can give one.
-    #[error("no member can give a snapshot:{}", lines(.why))]
+    #[error("cannot take a snapshot from any member:{}", lines(.why))]
     Nobody {
         /// Of each why.
         why: Vec<(Endpoint, String)>,
@@ -35,7 +38,10 @@ pub enum NoMember {
 
 /// Endpoints that answer at the same time are of two clusters: no restore brings that about, and nobody can tell which is meant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{one} and {other} are of two clusters: name endpoints of one")]
+#[error(
+    "endpoints {one} and {other} belong to different clusters; specify the endpoints of one \
+     cluster only"
+)]
 pub struct Strangers {
     /// One of them.
     pub one: String,
@@ -71,7 +77,7 @@ fn leave_out_strangers(client: &Client, candidates: &mut [Candidate]) -> Result<
     let strangers = strangers(client, candidates)?;
     for (member, candidate) in client.members().iter().zip(candidates) {
         if strangers.contains(member.endpoint()) {
-            candidate.status = Err("it is of another cluster".to_owned());
+            candidate.status = Err("the endpoint belongs to a different cluster".to_owned());
         }
     }
     Ok(())
@@ -149,8 +155,8 @@ fn nobody(client: &Client, candidates: &[Candidate]) -> NoMember {
     let why = client.members().iter().zip(candidates).map(|(member, candidate)| {
         let why = match &candidate.status {
             Err(error) => error.clone(),
-            Ok(status) if status.is_learner => "it is a learner".to_owned(),
-            Ok(_) => "it has raised the alarm CORRUPT".to_owned(),
+            Ok(status) if status.is_learner => "the member is a learner".to_owned(),
+            Ok(_) => "the member has an active CORRUPT alarm".to_owned(),
         };
         (member.endpoint().clone(), why)
     });

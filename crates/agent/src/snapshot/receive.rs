@@ -62,13 +62,13 @@ pub enum ReceiveFault<E> {
     #[error(transparent)]
     Store(#[from] StoreFault),
     /// What came is not what was sent.
-    #[error("the snapshot came damaged or not whole: {0}")]
+    #[error("the received snapshot is corrupt or incomplete: {0}")]
     Damaged(String),
     /// What came was not taken.
-    #[error("the disk or the store has taken nothing for {} s", .0.as_secs())]
+    #[error("writing the snapshot timed out: the disk or object storage accepted no data for {} s", .0.as_secs())]
     Stuck(Duration),
     /// A thread has panicked.
-    #[error("a thread of the save has panicked")]
+    #[error("internal error: a thread panicked while receiving the snapshot")]
     Panicked,
 }
 

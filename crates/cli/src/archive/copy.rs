@@ -22,10 +22,10 @@ pub(super) fn run(args: &CopyArgs) -> Result<(), Failure> {
     let store = new_store(&Place::parse(&args.to)?, &args.store.other(&args.other))?;
     let to = from.begin_copy(store).map_err(|error| match error {
         Error::Stranger { .. } => Failure::refused(format!(
-            "{} is another archive, and no copy of {}",
+            "destination {} is a different archive, not a copy of {}",
             args.to, args.from
         ))
-        .remedy("name an empty or new directory, or an earlier copy"),
+        .remedy("specify an empty or new directory, or an earlier copy of the source archive"),
         error => error.into(),
     })?;
     let request = VerifyRequest { level: Level::Listed, only, now: now() };
@@ -43,7 +43,9 @@ pub(super) fn carry_out(what: &str, transfer: Transfer<'_>) -> Result<Transferre
     let position = || done.load(Ordering::Relaxed);
     let run = || transfer.run(progress);
     terminal::watching(what, Some(total), position, run).map_err(|error| match error {
-        Error::Stopped => Failure::new(Code::Interrupted, "interrupted; run it again to go on"),
+        Error::Stopped => {
+            Failure::new(Code::Interrupted, "interrupted; run the same command again to resume")
+        }
         error => error.into(),
     })
 }
@@ -57,7 +59,7 @@ pub(super) fn transferred(done: &Transferred, verb: &str, place: &str) -> Output
     out.add("bytes", "Bytes", done.bytes);
     out.json.insert("left".to_owned(), done.left.iter().map(left_json).collect());
     let came = match done.objects {
-        0 => "nothing: all was there".to_owned(),
+        0 => "0 objects (the destination is up to date)".to_owned(),
         1 => format!("1 object, {}", output::bytes(done.bytes)),
         count => format!("{} objects, {}", grouped(count), output::bytes(done.bytes)),
     };
@@ -77,7 +79,7 @@ pub(super) fn left_table(left: &[Left]) -> String {
     }
     let rows: Vec<_> =
         left.iter().map(|left| vec![left.name.clone(), left.reason.clone()]).collect();
-    output::table(&["NOT THERE", "WHY"], &rows)
+    output::table(&["SKIPPED OBJECT", "REASON"], &rows)
 }
 
 /// Something did not come over.
@@ -85,9 +87,11 @@ pub(super) fn failure(done: &Transferred) -> Result<(), Failure> {
     match done.left.iter().filter(|left| !left.is_meant).count() {
         0 => Ok(()),
         count => {
-            let what = format!("{} objects did not come over", grouped(count));
-            Err(Failure::new(Code::BadData, what)
-                .remedy("rekindle archive verify says what each archive can bring back"))
+            let what = format!("{} objects could not be transferred", grouped(count));
+            Err(Failure::new(Code::BadData, what).remedy(
+                "run `rekindle archive verify` on each archive to see which restore points are \
+                 usable",
+            ))
         }
     }
 }

@@ -27,15 +27,15 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
     let access = Access { store, spool: None, keys, point, users: accepted.unwrap_or(Users::Told) };
     let source = Source::open_any(&store.source(Some(&args.source))?, None, &access)?;
     let Kind::Base(base) = &source.kind else {
-        let what = format!("{} is no archive", args.source.display());
-        return Err(Failure::usage(what).remedy("name an archive: ARCHIVE or ARCHIVE@POINT"));
+        let what = format!("{} is not an archive", args.source.display());
+        return Err(Failure::usage(what).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT"));
     };
     let keep = Keep::from_flags(args.compact, None);
     let history =
         History::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
     check_target(args, &history)?;
     for directory in missing_directories(&args.file) {
-        eprintln!("making directory {}", directory.display());
+        eprintln!("creating directory {}", directory.display());
     }
     let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
     let written = || progress.written.load(Ordering::Relaxed);
@@ -48,21 +48,25 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
 /// Refuses a file that is there and may not be replaced, and a disk that is too small.
 fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure> {
     if args.file.to_string_lossy().contains("://") {
-        let what = format!("{} is a URL", args.file.display());
-        return Err(Failure::usage(what).remedy("export to a file, and bring it there"));
+        let what = format!(
+            "cannot export to {}: the destination must be a local file, not a URL",
+            args.file.display()
+        );
+        return Err(Failure::usage(what).remedy("export to a local file, then upload the file"));
     }
     Place::check_not_mistyped(&args.file.to_string_lossy())?;
     if args.file.is_dir() || args.file.file_name().is_none() {
         let what = format!("{} is a directory", args.file.display());
-        return Err(Failure::usage(what).remedy("name a file in it"));
+        return Err(Failure::usage(what).remedy("specify a file name inside the directory"));
     }
     replaceable(&args.file)?;
     if args.file.exists() && !args.force {
-        let what = format!("{} is there already", args.file.display());
-        return Err(Failure::refused(what).remedy("name another file, or pass --force"));
+        let what = format!("{} already exists", args.file.display());
+        return Err(Failure::refused(what)
+            .remedy("choose another file name, or add --force to overwrite the file"));
     }
     let file = std::path::absolute(&args.file)
-        .map_err(|error| Failure::io("looking at", &args.file, &error))?;
+        .map_err(|error| Failure::io("inspecting", &args.file, &error))?;
     let there = file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
     // Leaves are packed here, so the half of it that a restore reckons with is enough.
     let (free, mut need) = (free_space(there)?, largest_size(&history.source.backend()?) / 2);
@@ -71,8 +75,13 @@ fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure>
     }
     if free < need {
         let (free, need) = (output::bytes(free), output::bytes(need));
-        let what = format!("{} has {free} free, the snapshot needs some {need}", there.display());
-        return Err(Failure::refused(what).remedy("make room, or name a file elsewhere"));
+        let what = format!(
+            "not enough free space in {}: {free} is free, and the snapshot needs about {need}",
+            there.display()
+        );
+        return Err(
+            Failure::refused(what).remedy("free up disk space, or export to another file system")
+        );
     }
     Ok(())
 }
@@ -102,7 +111,12 @@ fn export(
     let (digest, hash) = std::thread::scope(|threads| {
         let proven = threads.spawn(|| prove(&part, base, history));
         let digest = digest(&part, &progress.stop);
-        let panicked = |_| Err(Failure::new(Code::Failed, "the checking thread has panicked"));
+        let panicked = |_| {
+            Err(Failure::new(
+                Code::Failed,
+                "internal error: the thread that verifies the snapshot panicked",
+            ))
+        };
         (digest, proven.join().unwrap_or_else(panicked))
     });
     let (digest, hash) = (digest?, hash?);
@@ -144,12 +158,13 @@ fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<Hash
         true => Ok(hash),
         false => {
             let what = format!(
-                "what came out of the base is not what went in: HashKV {}{}",
+                "verification of the exported snapshot failed: it is corrupt or differs from the \
+                 backup (HashKV {}{})",
                 hash.hash,
-                known.map_or_else(String::new, |known| format!(", not {known}"))
+                known.map_or_else(String::new, |known| format!(", expected {known}"))
             );
             Err(Failure::new(Code::BadData, what)
-                .remedy("rekindle archive verify says what is wrong with the archive"))
+                .remedy("run `rekindle archive verify` to find the problem in the archive"))
         }
     }
 }
@@ -182,15 +197,19 @@ impl Exported {
                 "HashKV",
                 match base.is_as_saved() {
                     _ if self.is_compacted => format!(
-                        "{}, equal to that of the restore point compacted at revision {compact}",
+                        "{} (matches the restore point compacted at revision {compact})",
                         self.hash.hash
                     ),
                     true if base.base.erased > 0 => {
-                        format!("{}, that of what is left of the saved snapshot", self.hash.hash)
+                        format!(
+                            "{} (matches the original snapshot without the erased keys)",
+                            self.hash.hash
+                        )
                     }
-                    true => format!("{}, that of the saved snapshot", self.hash.hash),
+                    true => format!("{} (matches the original snapshot)", self.hash.hash),
                     false => format!(
-                        "{}; of what the archive has, nobody has asked a member for it at that revision",
+                        "{} (computed from the archive; no member hash was recorded at this \
+                         revision)",
                         self.hash.hash
                     ),
                 },
@@ -199,7 +218,8 @@ impl Exported {
         if self.database.unknown_leases > 0 {
             let leases = grouped(self.database.unknown_leases);
             let text = format!(
-                "{leases} are of unknown length, and last {UNKNOWN_LEASE_S} s from the start on"
+                "{leases} with an unknown TTL; they will expire {UNKNOWN_LEASE_S} s after etcd \
+                 starts"
             );
             lines.push(("leases", text));
         }

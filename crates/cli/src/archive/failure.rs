@@ -4,9 +4,9 @@ use crate::failure::{Code, Failure};
 use rekindle_archive::format::Generation;
 use rekindle_archive::{Closed, Error, RekeyFault, StoreFault, StoreFaultKind};
 
-const NEWER_REKINDLE: &str = "use a newer rekindle: nothing is wrong with the archive";
-const ANOTHER_POINT: &str = "restore another point, as rekindle archive list shows them, or bring the \
-    object back from a copy of the archive";
+const NEWER_REKINDLE: &str = "upgrade rekindle; the archive is not corrupt";
+const ANOTHER_POINT: &str = "choose another restore point from `rekindle archive list`, or recover the object from a copy \
+     of the archive";
 
 impl From<StoreFault> for Failure {
     fn from(fault: StoreFault) -> Self {
@@ -34,41 +34,58 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
     Some(match kind {
         K::NotFound => "check the path",
         K::NoBucket => {
-            "check its name, --endpoint-url and --region; rekindle makes no buckets: make it with the \
-             store's own tools"
+            "check the bucket name, --endpoint-url and --region. Rekindle does not create \
+             buckets: create the bucket with your storage provider's tools"
         }
-        K::Unmounted => "look whether its file system is mounted; nothing was written in its place",
-        K::Exists => "nothing was replaced; look what has that name",
+        K::Unmounted => {
+            "check that the file system is mounted; nothing was written to the mount point"
+        }
+        K::Exists => "check the existing file or object of that name; it was not overwritten",
         K::TooLarge => ANOTHER_POINT,
-        K::Full => "make room; what was half-written has been removed",
+        K::Full => "free up storage space; the partially written data was removed",
         K::Denied => {
-            "run as a user who may do that, or give this one the right: an archive needs to read, \
-             write, list and delete"
+            "grant this user permission to read, write, list and delete in the storage location, \
+             or run as a user who has these permissions"
         }
         K::Credentials => {
-            "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (GOOGLE_APPLICATION_CREDENTIALS, \
-             AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY), and that they are of this store"
+            "check that the credentials are correct for this storage: AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY (S3), GOOGLE_APPLICATION_CREDENTIALS (Google Cloud), or \
+             AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure)"
         }
         K::NoCredentials => {
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (GOOGLE_APPLICATION_CREDENTIALS, \
-             AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY); profiles of ~/.aws are not read"
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (S3), GOOGLE_APPLICATION_CREDENTIALS \
+             (Google Cloud), or AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure). Profiles in \
+             ~/.aws are not read"
         }
-        K::Expired => "get new credentials, a new session token or a new signature, and try again",
-        K::ClockSkew => "mend the clock of this host: signatures hold for minutes only",
-        K::Region => "give the bucket's region: --region, or AWS_REGION",
+        K::Expired => {
+            "renew the credentials, session token or shared access signature, and try again"
+        }
+        K::ClockSkew => {
+            "correct this host's clock; signed requests are valid for only a few minutes"
+        }
+        K::Region => "set the bucket's region with --region or AWS_REGION",
         K::Certificate => {
-            "give the authority that has signed the store's certificate: --store-ca FILE; if the \
-             certificate has expired or is for another name, renew it or mend --endpoint-url"
+            "specify the CA that signed the storage server's certificate with --store-cacert \
+             FILE. If the certificate has expired or is for another host name, renew it or \
+             correct --endpoint-url"
         }
         K::Tls => {
-            "write http:// in --endpoint-url where the store does not speak TLS, and https:// where \
-             it does"
+            "check the scheme of --endpoint-url: use https:// if the storage server uses \
+                   TLS, and http:// if it does not"
         }
-        K::NoStore => "check --endpoint-url: what answers there is no store of this kind",
-        K::Unreachable => "check host and port of --endpoint-url, proxies, and that the store runs",
-        K::Throttled => "wait, or ask for less at once: --bandwidth",
-        K::Unavailable => "look at the store and the network",
-        K::Place => "name a path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+        K::NoStore => {
+            "check --endpoint-url: the server at that address is not the expected type of object \
+             storage"
+        }
+        K::Unreachable => {
+            "check the host and port in --endpoint-url, the proxy settings, and that the storage \
+             server is running"
+        }
+        K::Throttled => "try again later, or limit the transfer rate with --bandwidth",
+        K::Unavailable => "check the status of the storage service and the network",
+        K::Place => {
+            "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+        }
         _ => return None,
     })
 }
@@ -83,10 +100,11 @@ impl From<Error> for Failure {
             Error::Store(fault) => fault.into(),
             Error::Source(error) => error.into(),
             Error::Stopped => Self::new(Code::Interrupted, "interrupted; nothing was changed"),
-            Error::NoArchive { place } => Self::new(Code::NotFound, what)
-                .remedy(format!("make one with rekindle archive init {place}, or check the path")),
+            Error::NoArchive { place } => Self::new(Code::NotFound, what).remedy(format!(
+                "check the path, or create the archive with `rekindle archive init {place}`"
+            )),
             Error::IsArchive { .. } | Error::NotEmpty { .. } => {
-                Self::refused(what).remedy("choose an empty place, or one that is not there yet")
+                Self::refused(what).remedy("choose a location that is empty or does not exist yet")
             }
             Error::TooNew { .. } | Error::Requires { .. } => {
                 Self::refused(what).remedy(NEWER_REKINDLE)
@@ -95,42 +113,51 @@ impl From<Error> for Failure {
                 Self::refused(what).remedy(NEWER_REKINDLE)
             }
             Error::Lagging => Self::new(Code::Transient, what).remedy(
-                "name all members with --endpoints, so that one of them is up to date, and try again",
+                "list all members in --endpoints so that an up-to-date member can be used, and \
+                 try again",
             ),
             Error::TooLate | Error::Vanished { .. } => Self::new(Code::Transient, what)
-                .remedy("run it again: the base is written in full then"),
-            Error::ClockAhead { .. } => Self::refused(what)
-                .remedy("set the one that is wrong: by it restore points may seem old that are not"),
-            Error::Overtaken { .. } => Self::new(Code::Refused, what)
-                .remedy("one writer at a time: stop the other one, or let it write"),
+                .remedy("run the command again; the base backup will then be written in full"),
+            Error::ClockAhead { .. } => Self::refused(what).remedy(
+                "correct the clock that is wrong; otherwise recent restore points may be treated \
+                 as old",
+            ),
+            Error::Overtaken { .. } => Self::new(Code::Refused, what).remedy(
+                "stop the other process that writes to this archive, or leave the writing to that \
+                 process; an archive allows one writer at a time",
+            ),
             Error::ClaimGone { .. } => Self::new(Code::NotFound, what).remedy(
-                "look whether the archive's place is mounted; nothing of the archive is removed by hand",
+                "check that the archive's file system is mounted, and never delete files from an \
+                 archive manually",
             ),
             Error::Spool { .. } | Error::Journal { .. } => Self::new(Code::Failed, what).remedy(
-                "look at the spool's disk, its free space and its rights, or name another --spool; one \
-                 capture at a time uses a spool",
+                "check the free space and permissions of the staging directory, or choose another \
+                 with --spool; each capture process needs its own staging directory",
             ),
             Error::Missing { .. } | Error::LogMissing { .. } | Error::Log { .. } => {
                 Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
             }
-            Error::Replaced { .. } => Self::new(Code::Transient, what)
-                .remedy("name the other one, or a point without naming a base: the other one is taken"),
+            Error::Replaced { .. } => Self::new(Code::Transient, what).remedy(
+                "select the base backup that replaced this backup, or specify only a time or \
+                 revision so that the replacement is used automatically",
+            ),
             Error::Forked { revision, .. } => {
                 let before = revision.get().saturating_sub(1);
                 Self::new(Code::BadData, what).remedy(format!(
-                    "nobody can say from here which of them is the cluster's. What came before they part is the \
-                     same in both: --to-revision {before}"
+                    "restore the last revision before the conflict with --to-revision {before}. \
+                     The archive does not show which of the conflicting versions is correct"
                 ))
             }
             Error::Json { ref object, .. } if object.ends_with("archive.json") => {
                 Self::new(Code::BadData, what).remedy(
-                    "bring this file back from a copy of the archive: it never changes. Nothing is said \
-                     of the rest",
+                    "copy archive.json from a copy of the archive (this file never changes). The \
+                     rest of the archive was not checked",
                 )
             }
             Error::Json { ref object, .. } if object.contains("/keys/") => {
                 Self::new(Code::BadData, what).remedy(
-                    "bring its keys back from a copy: rekindle archive repair ARCHIVE --from OTHER",
+                    "recover the keys from a copy of the archive: `rekindle archive repair \
+                     ARCHIVE --from OTHER`",
                 )
             }
             Error::Damaged { .. } | Error::Json { .. } | Error::Stranger { .. } => {
@@ -150,49 +177,55 @@ fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
         Error::Closed { why, generation, .. } => closed(why, *generation),
         Error::WrongIdentity { .. } => (
             Code::Refused,
-            "name the identity of one of its owners; rekindle archive init has printed their public \
-             keys, and an identity file says its own",
+            "use --identity with a private key that matches one of the archive's recipients. \
+             `rekindle archive init` printed their public keys, and each identity file contains \
+             its own public key",
         ),
         Error::KeysGone { .. } => (
             Code::BadData,
-            "without a sealed key nothing in it can be read. A copy of the archive has them: rekindle archive \
-             repair ARCHIVE --from OTHER",
+            "recover the encrypted keys from a copy of the archive: `rekindle archive repair \
+             ARCHIVE --from OTHER`. Without them, the archive cannot be decrypted",
         ),
         Error::KeysChanged { .. } => (
             Code::Transient,
-            "run it again: it takes the new ones, once their fingerprint was said (--fingerprint)",
+            "run the command again with --fingerprint set to the fingerprint of the new keys",
         ),
         Error::KeyObject { .. } => (
             Code::BadData,
-            "bring it back from a copy: rekindle archive repair ARCHIVE --from OTHER; or use another owner's \
-             identity",
+            "recover the key object from a copy of the archive with `rekindle archive repair \
+             ARCHIVE --from OTHER`, or use another recipient's private key",
         ),
         Error::SwappedKey { .. } | Error::Unendorsed { .. } => (
             Code::Refused,
-            "find out who can write to the store, and compare the fingerprint with what rekindle archive \
-             init or rekey has printed; bring archive.json and keys/ back from a copy",
+            "check who has write access to the storage, and compare the fingerprint with the one \
+             printed by `rekindle archive init` or `rekindle archive rekey`. Then recover \
+             archive.json and keys/ from a copy of the archive",
         ),
         Error::NotSealed { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
             Code::BadData,
-            "find out who has put it there, and restore another point, as rekindle archive list shows them",
+            "investigate who wrote this object, and choose another restore point from `rekindle \
+             archive list`",
         ),
         Error::NoSigningKey { .. } => {
-            (Code::Usage, "name the key's file: --signing-key, or REKINDLE_SIGNING_KEY")
+            (Code::Usage, "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY")
         }
         Error::ForeignSigningKey { .. } => (
             Code::Refused,
-            "name another key, or add this one: rekindle archive rekey --add-signer",
+            "use another signing key, or authorize this key with `rekindle archive rekey \
+             --add-signer`",
         ),
-        Error::NoRecipients => {
-            (Code::Usage, "name the archive's owners: --recipient, or --generate-keys")
-        }
+        Error::NoRecipients => (
+            Code::Usage,
+            "specify the public keys to encrypt to with --recipient, or create a key pair with \
+             --generate-keys",
+        ),
         Error::Rekey(RekeyFault::Unencrypted) => {
-            (Code::Refused, "make a new archive, with --recipient or --generate-keys")
+            (Code::Refused, "create a new, encrypted archive with --recipient or --generate-keys")
         }
         Error::Rekey(RekeyFault::Overtaken) => {
-            (Code::Transient, "look at the plan again: rekindle archive rekey --dry-run")
+            (Code::Transient, "review the plan again with `rekindle archive rekey --dry-run`")
         }
-        Error::Rekey(_) => (Code::Usage, "rekindle archive rekey --help"),
+        Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`"),
         _ => return None,
     })
 }
@@ -201,21 +234,22 @@ fn closed(why: &Closed, generation: Generation) -> (Code, &'static str) {
     match why {
         Closed::NoIdentity => (
             Code::Usage,
-            "name the identity file of one of the archive's owners: --identity, or REKINDLE_IDENTITY",
+            "specify a private key file for this archive with --identity or REKINDLE_IDENTITY",
         ),
         Closed::Others { open } if open.iter().all(|it| *it > generation) => (
             Code::Refused,
-            "that identity was added later, and does not open what was saved before: use the identity of one \
-             who was an owner then",
+            "use a private key that was a recipient when this backup was written; the given key \
+             was added later and cannot decrypt older backups",
         ),
         Closed::Others { .. } => (
             Code::Refused,
-            "that identity was removed before this was saved: restore an older point, or use the \
-             identity of one who is an owner still",
+            "use the private key of a current recipient, or choose an older restore point; the \
+             given key was removed before this backup was written",
         ),
         _ => (
             Code::BadData,
-            "bring the archive's keys/ back from a copy: rekindle archive repair ARCHIVE --from OTHER",
+            "recover the archive's keys/ directory from a copy: `rekindle archive repair ARCHIVE \
+             --from OTHER`",
         ),
     }
 }

@@ -41,9 +41,11 @@ fn unlock_by(
     let is = archive.fingerprint();
     let said = configured::fingerprint(keys.fingerprint, archive.store());
     if let Some(said) = said.filter(|said| *said != is) {
-        let what = format!("the archive's keys have the fingerprint {is}, not {said}");
-        return Err(Failure::refused(what)
-            .remedy("ask who keeps its keys: they were changed, or it is another archive"));
+        let what = format!("key fingerprint mismatch: the archive has {is}, expected {said}");
+        return Err(Failure::refused(what).remedy(
+            "confirm the fingerprint with the archive's administrator: either the keys were \
+             changed, or this is a different archive",
+        ));
     }
     if !archive.is_sealed() {
         if !keys.identities.is_empty() {
@@ -66,10 +68,8 @@ pub(crate) fn identities(
     let environment = environment.iter().flat_map(std::env::split_paths).collect();
     let files = [keys.identities.clone(), configured, environment];
     let Some(files) = files.into_iter().find(|files| !files.is_empty()) else {
-        return Err(Failure::usage(format!("{place} is encrypted, and no identity was given"))
-            .remedy(
-                "name the identity file of one of its owners: --identity, or REKINDLE_IDENTITY",
-            ));
+        return Err(Failure::usage(format!("{place} is encrypted, but no private key was given"))
+            .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"));
     };
     let mut identities = Vec::new();
     for file in &files {
@@ -129,11 +129,11 @@ fn no_key(path: &Path, fault: KeyFault) -> Failure {
     let failure = Failure::usage(format!("{}: {fault}", path.display()));
     match fault {
         KeyFault::Passphrase => failure.remedy(
-            "open it with age -d into a file that only you can read, better in memory (/dev/shm), and \
-             name that",
+            "decrypt the key with `age -d` into a file that only you can read, preferably in \
+             memory (/dev/shm), and use that file",
         ),
         KeyFault::Plugin | KeyFault::Ssh => {
-            failure.remedy("use an X25519 identity of age, as age-keygen makes them")
+            failure.remedy("use an age X25519 private key, as created by age-keygen")
         }
         _ => failure.remedy("check the path"),
     }
@@ -142,12 +142,15 @@ fn no_key(path: &Path, fault: KeyFault) -> Failure {
 /// A file that only its owner may read.
 fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     read(path, |file| {
-        let found = file.metadata().map_err(|error| Failure::io("looking at", path, &error))?;
+        let found = file.metadata().map_err(|error| Failure::io("inspecting", path, &error))?;
         let mode = found.permissions().mode() & 0o7777;
         if found.is_file() && mode & 0o077 != 0 {
-            let what = format!("others may read {}: its mode is {mode:04o}", path.display());
+            let what = format!(
+                "key file {} is accessible to other users (mode {mode:04o})",
+                path.display()
+            );
             return Err(Failure::refused(what).remedy(format!(
-                "chmod 600 {}; if somebody may have read it already, replace the key",
+                "run `chmod 600 {}`; if another user may have read the key, replace the key",
                 path.display()
             )));
         }
@@ -166,7 +169,7 @@ fn read(
     let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX));
     file.take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(failure)?;
     let text = std::str::from_utf8(&bytes)
-        .map_err(|_| Failure::usage(format!("{} is no text", path.display())))?;
+        .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
@@ -185,10 +188,10 @@ impl NewKeyFile {
         let made = options.write(true).create_new(true).mode(0o600).open(&path);
         let mut file = made.map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => {
-                Failure::refused(format!("{} is there already", path.display()))
-                    .remedy("name another file: a key is never overwritten")
+                Failure::refused(format!("{} already exists", path.display()))
+                    .remedy("choose another file name; key files are never overwritten")
             }
-            _ => Failure::io("making", &path, &error),
+            _ => Failure::io("creating", &path, &error),
         })?;
         let new = Self { path, kept: false };
         let failure = |error| Failure::io("writing", &new.path, &error);
@@ -222,8 +225,12 @@ pub(super) fn generate_identity(path: &Path) -> Result<(NewKeyFile, Identity), F
     match &read[..] {
         [back] if back.public() == identity.public() => Ok((file, identity)),
         _ => {
-            let what = format!("{} does not hold what was written into it", file.path.display());
-            Err(Failure::new(Code::Failed, what).remedy("name a file on another file system"))
+            let what = format!(
+                "verification of the new key file {} failed: its contents differ from the key \
+                 that was written",
+                file.path.display()
+            );
+            Err(Failure::new(Code::Failed, what).remedy("write the key to another file system"))
         }
     }
 }
@@ -248,10 +255,10 @@ mod tests {
         assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());
 
         let again = generate_identity(&file.path).unwrap_err();
-        assert!(again.what.ends_with("is there already"), "{again}");
+        assert!(again.what.ends_with("already exists"), "{again}");
         let path = file.path.clone();
         drop(file);
-        assert!(!path.exists(), "nobody kept it");
+        assert!(!path.exists(), "a key file that was not kept must be removed");
     }
 
     #[test]

@@ -31,32 +31,40 @@ const JOURNAL_MIN: u64 = 16 << 20;
 /// Shortest time between two bases: etcd copies its whole database for each.
 const BASES_MIN: Duration = Duration::from_secs(60);
 
-/// Follow a running cluster into archives: every revision becomes a restore point.
+/// Back up a cluster continuously, so that every revision is a restore point
 ///
-/// Writes what has changed every few seconds, and makes a base every hour, in the foreground, until it is
-/// interrupted; what has come is written before it ends. SIGUSR1 asks for a base at once; with -w json each thing that
-/// happens is told as a line of JSON on standard output, too. What an archive has not because nobody
-/// followed comes from a snapshot. An archive that is away is tried again, and has what came meanwhile from a
-/// journal on this host. Where it runs twice, the second one stands by, and takes over when the first falls silent.
+/// Runs in the foreground until interrupted. Writes changes to each archive every few seconds and
+/// takes a base backup every hour. Pending changes are written before the command exits. Send
+/// SIGUSR1 to take a base backup immediately. With -w json, each event is also printed to standard
+/// output as one line of JSON.
+///
+/// Changes that were made while capture was not running are read from a snapshot. An unreachable
+/// archive is retried, and catches up from a local buffer (the journal). If two hosts capture to
+/// the same archive, the second stands by and takes over when the first stops writing.
 #[derive(Debug, ClapArgs)]
 #[command(after_help = args::ENVIRONMENT)]
 pub(crate) struct CaptureArgs {
-    /// Archive to write into, made with rekindle archive init; several may be given, and each is written
-    /// by itself.
-    #[arg(long = "archive", value_name = "PLACE", required = true)]
+    /// Archive to write to, created with `rekindle archive init`; repeat the flag to write to
+    /// several archives independently
+    #[arg(long = "archive", value_name = "ARCHIVE", required = true)]
     archives: Vec<String>,
-    /// Write what has come so often: what came since is what a disaster costs [default: 5s, at least 1s]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// How often changes are written to the archive; changes since the last write are lost in a
+    /// disaster (RPO) [default: 5s, minimum: 1s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     flush_interval: Option<Duration>,
-    /// Make a base so often: a restore reads one, and what came since [default: 1h, at least 1m]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// Interval between base backups; a restore reads one base backup and the changes after it
+    /// [default: 1h, minimum: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     base_interval: Option<Duration>,
-    /// Ask members for their HashKV so often, to compare the archive with it later: each reads its whole database
-    /// for that; 0: never [default: 1h]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// How often to record each member's HashKV for later verification of the archive; each check
+    /// reads the member's entire database, and 0 disables it [default: 1h]
+    #[arg(long = "hash-check-interval", alias = "witness-interval")]
+    #[arg(value_name = "DURATION", value_parser = parse_duration)]
     witness_interval: Option<Duration>,
-    /// Keep so many bytes of what came on this host, unencrypted and readable to its user only, for
-    /// archives that cannot be written into and to compare the next base with; at least 16MiB.
+    /// Maximum size of the journal, a local buffer of recent changes (minimum: 16MiB)
+    ///
+    /// An archive that was unreachable catches up from the journal, and the next base backup is
+    /// compared with it. The journal is not encrypted, and is readable only by its owner.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "2GiB")]
     journal: NonZeroU64,
     #[command(flatten)]
@@ -79,8 +87,12 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     let spool = Spool::new(args.spool.directory(), "capture")?;
     let places = reaching::places(&args.archives, &args.store)?;
     if let Some(place) = places.iter().find(|place| holds(place, spool.directory())) {
-        let what = format!("the spool lies within {place}, and its journal is not encrypted");
-        return Err(Failure::usage(what).remedy("name a directory of this host alone: --spool"));
+        let what = format!(
+            "the staging directory is inside archive {place}, which would expose the unencrypted \
+             journal"
+        );
+        return Err(Failure::usage(what)
+            .remedy("use --spool to choose a local directory outside the archive"));
     }
     let FollowKeys { signing_key, fingerprints } = args.keys.clone();
     let said = reaching::said(&fingerprints, &places, &args.store)?;
@@ -104,23 +116,27 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     let listener = (args.output.format() == Format::Json).then(|| Arc::clone(&stop));
     let mut words = Words::new(places, listener);
     let base = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(SIGUSR1, Arc::clone(&base))
-        .map_err(|error| Failure::new(Code::Failed, format!("catching signals: {error}")))?;
+    signal_hook::flag::register(SIGUSR1, Arc::clone(&base)).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot install a signal handler: {error}"))
+    })?;
     let signals = Signals { stop: &stop, base: &base };
     let ended = capture.run(signals, &mut |told| words.say(&told));
     words.end();
     let ended = ended?;
     if !ended.complete {
-        eprintln!("warning: no member has answered at last whether anything came after this");
+        eprintln!(
+            "warning: no member responded during shutdown, so the cluster may have newer \
+             revisions that were not backed up"
+        );
     }
-    eprintln!("ended: {}", words.state(&ended.status));
+    eprintln!("continuous backup stopped: {}", words.state(&ended.status));
     match ended.lacking.iter().map(|archive| words.place(*archive)).collect::<Vec<_>>()[..] {
         [] => Ok(()),
         ref lacking => {
-            let what = format!("not everything that came is in {}", lacking.join(", "));
+            let what = format!("some received changes were not written to {}", lacking.join(", "));
             Err(Failure::new(Code::Transient, what).remedy(
-                "run rekindle capture again on this host, with the same --spool: it goes on from what lies \
-                 there, or makes a base",
+                "run `rekindle capture` again on this host with the same --spool; it will resume \
+                 from the journal or take a new base backup",
             ))
         }
     }
@@ -139,14 +155,15 @@ fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {
     let default = Settings::default();
     let at_least = |given: Option<Duration>, least: Duration, default, flag: &str| match given {
         Some(given) if given < least => Err(Failure::usage(format!(
-            "--{flag} of {} s: at least {} s makes sense",
+            "--{flag} is too short: got {} s, the minimum is {} s",
             given.as_secs_f64(),
             least.as_secs_f64()
         ))),
         given => Ok(given.unwrap_or(default)),
     };
     if args.journal.get() < JOURNAL_MIN {
-        let what = format!("--journal of {} bytes: at least 16MiB makes sense", args.journal);
+        let what =
+            format!("--journal is too small: got {} bytes, the minimum is 16MiB", args.journal);
         return Err(Failure::usage(what));
     }
     let flush_every =

@@ -39,10 +39,13 @@ impl Found {
         if first == place {
             return Ok(());
         }
-        let what =
-            format!("{place} is a copy of {first}, and one cluster is not followed into both");
+        let what = format!(
+            "{place} is a copy of {first}; continuous backup cannot write to both an archive and \
+             its copy"
+        );
         Err(Failure::refused(what).remedy(
-            "make another archive for it with rekindle archive init; or let rekindle archive copy bring over what is new",
+            "create a separate archive with `rekindle archive init`, or keep the copy up to date \
+             with `rekindle archive copy`",
         ))
     }
 }
@@ -53,7 +56,7 @@ pub(super) fn places(named: &[String], store: &StoreArgs) -> Result<Vec<String>,
     for named in named {
         let place = Place::parse(&store.place(Some(named))?)?.to_string();
         if places.contains(&place) {
-            return Err(Failure::usage(format!("{place} is named twice")));
+            return Err(Failure::usage(format!("archive {place} is specified twice")));
         }
         places.push(place);
     }
@@ -72,17 +75,19 @@ pub(super) fn said(
             (Some(named), _) => Place::parse(&store.place(Some(named))?)?.to_string(),
             (None, [only]) => only.clone(),
             (None, _) => {
-                let what = format!("--fingerprint {fingerprint} may be of any of the archives");
-                return Err(
-                    Failure::usage(what).remedy("say of which: --fingerprint PLACE=FINGERPRINT")
+                let what = format!(
+                    "--fingerprint {fingerprint} is ambiguous, because several archives are \
+                     specified"
                 );
+                return Err(Failure::usage(what)
+                    .remedy("name the archive in the flag: --fingerprint ARCHIVE=FINGERPRINT"));
             }
         };
         let is_it =
             |archive: &&String| archive.trim_end_matches('/') == place.trim_end_matches('/');
         let place = archives.iter().find(is_it).ok_or_else(|| {
-            let what = format!("--fingerprint names {place}, which is none of the archives");
-            Failure::usage(what).remedy("name it as --archive does")
+            let what = format!("--fingerprint refers to {place}, which is not listed in --archive");
+            Failure::usage(what).remedy("use the same path or URL as in --archive")
         })?;
         if said.insert(place.clone(), *fingerprint).is_some() {
             return Err(Failure::usage(format!("--fingerprint is given twice for {place}")));
@@ -110,7 +115,9 @@ impl Reaching {
                 let _ = found.send(result);
             };
             let thread = std::thread::Builder::new().name("reaches".to_owned()).spawn(search);
-            thread.map_err(|error| Failure::new(Code::Failed, format!("starting: {error}")))?;
+            thread.map_err(|error| {
+                Failure::new(Code::Failed, format!("cannot start a thread: {error}"))
+            })?;
             ways.push(Arc::clone(&this).way(place.clone(), first));
         }
         drop(tell);
@@ -224,8 +231,8 @@ mod tests {
         let both = BTreeMap::from([("/a".to_owned(), one), ("/b".to_owned(), other)]);
         check(&[(place("/b/"), other), (place("/a"), one)], &archives, &format!("{both:?}"));
         check(&[(None, one)], &archives[..1], &format!("{:?}", BTreeMap::from([("/a", one)])));
-        check(&[(None, one)], &archives, "may be of any of the archives");
-        check(&[(place("/c"), one)], &archives, "none of the archives");
+        check(&[(None, one)], &archives, "is ambiguous");
+        check(&[(place("/c"), one)], &archives, "not listed in --archive");
         check(&[(place("/a"), one), (place("/a"), other)], &archives, "twice for /a");
     }
 

@@ -22,14 +22,17 @@ const FAILURE_EVERY: Duration = Duration::from_secs(10 * 60);
 /// So many failures are known by what they say.
 const FAILURES_MAX: usize = 32;
 
-const SPOOL_FULL: &str = "the disk of the spool is full: what comes is kept in memory until archives have it, and is lost where this \
-                          ends before; make room there";
+const SPOOL_FULL: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
+     and are lost if capture stops before they reach the archives; free up space on that disk";
 
-const STOPPING: &str = "ending: what has come is written first; interrupt again to end at once";
-const STRANGERS: &str = "left out, for the others are of another cluster (to follow this one instead, start capture with its endpoints alone)";
-const NO_USER: &str = "the cluster wants a user, and none was given, or he lacks the role root, or his password has changed: what is written is followed, but \
-                       no base can be made, so the archive does not get users and passwords, and what is restored may be open \
-                       to everybody; begin again with --user root";
+const STOPPING: &str =
+    "stopping after pending changes are written; interrupt again to exit immediately";
+const STRANGERS: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
+     start capture with only its endpoints)";
+const NO_USER: &str = "cannot take base backups: the cluster requires authentication, and the user is missing, \
+     lacks the root role, or has a changed password. Key changes are still backed up, but users \
+     and passwords are not, so a restored cluster may have no access control. Restart capture \
+     with --user root";
 
 fn joined(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -86,7 +89,7 @@ impl Words {
         };
         match told {
             Told::Members { endpoints } => {
-                note(format!("the cluster's members are at {}", joined(endpoints)))
+                note(format!("cluster member endpoints: {}", joined(endpoints)))
             }
             Told::Witnesses { members, revision, lagging } => {
                 Line::Members { differ: false, text: agreeing(*members, *revision, lagging) }
@@ -94,53 +97,64 @@ impl Words {
             Told::Disagreement(disagreement) => {
                 Line::Members { differ: true, text: contradicting(disagreement) }
             }
-            Told::NoWitness { cause } => failed(format!("members are not compared: {cause}")),
+            Told::NoWitness { cause } => {
+                failed(format!("cannot compare the members' hashes: {cause}"))
+            }
             Told::WitnessFailed { archive, error } => {
                 let place = self.place(*archive);
-                failed(format!("what members said was not kept in {place}: {error}"))
+                failed(format!("cannot store the member hashes in {place}: {error}"))
             }
             Told::Unreadable { archive, cause } => {
                 let place = self.place(*archive);
-                failed(format!("the base in {place} is made without this: {cause}"))
+                failed(format!(
+                    "taking the base backup in {place} without reusing earlier data that cannot \
+                     be read: {cause}"
+                ))
             }
             Told::Brought { archive, cluster, until } => {
                 let (place, until) = (self.place(*archive), grouped(until.get()));
                 let text = format!(
-                    "{place} got what it lacked of cluster {cluster}, up to revision {until}"
+                    "wrote the missing changes of cluster {cluster} to {place}, up to revision \
+                     {until}"
                 );
                 of_archive(false, *archive, text)
             }
             Told::Stopping => note(STOPPING.to_owned()),
             Told::Notice(notice) => self.notice(notice),
             Told::ClusterAway { cause, until } => failed(format!(
-                "{cause}: the cluster is waited for, and archives get what this host has of it, up to revision {}",
+                "{cause}; waiting for the cluster, and writing the changes buffered on this host \
+                 (up to revision {}) to the archives",
                 grouped(until.get())
             )),
-            Told::WatchFailed { cause } => failed(format!("the watch has ended: {cause}")),
+            Told::WatchFailed { cause } => failed(format!("the etcd watch ended: {cause}")),
             Told::SpoolFull => failed(SPOOL_FULL.to_owned()),
             Told::NoUser => failed(NO_USER.to_owned()),
             Told::Strangers { endpoints } => failed(format!("{STRANGERS}: {}", joined(endpoints))),
-            Told::SnapshotFailed { cause } => failed(format!("there is no snapshot: {cause}")),
+            Told::SnapshotFailed { cause } => failed(format!("cannot take a snapshot: {cause}")),
             Told::ArchiveFailed { archive, cause } => {
                 let place = self.place(*archive);
-                let text = format!("{place} cannot be written into now: {cause}");
+                let text = format!("cannot write to archive {place}: {cause}");
                 of_archive(true, *archive, text)
             }
             Told::ArchiveBack { archive } => {
-                let text = format!("{} can be written into again", self.place(*archive));
+                let text = format!("archive {} is writable again", self.place(*archive));
                 of_archive(false, *archive, text)
             }
             Told::StandingBy { archive, host } => {
                 let place = self.place(*archive);
-                of_archive(false, *archive, format!("standing by: {host} writes into {place}"))
+                of_archive(
+                    false,
+                    *archive,
+                    format!("standing by: host {host} is writing to {place}"),
+                )
             }
             Told::Writing { archive } => {
-                of_archive(false, *archive, format!("writing into {}", self.place(*archive)))
+                of_archive(false, *archive, format!("writing to archive {}", self.place(*archive)))
             }
             Told::Base { archive, written } => self.base(*archive, written),
             Told::BaseFailed { archive, error } => {
                 let archive = self.place(*archive).to_owned();
-                let text = format!("no base was made in {archive}: {error}");
+                let text = format!("base backup to {archive} failed: {error}");
                 let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
                 Line::Base { archive, revision, time, new_bytes, contradicts, text }
             }
@@ -229,23 +243,26 @@ impl Words {
         };
         let mut text = match (status.is_silent, status.silent_for) {
             (false, _) => String::new(),
-            (true, None) => "NOT FOLLOWING: no member has answered yet; ".to_owned(),
+            (true, None) => "NOT BACKING UP: no member has responded yet; ".to_owned(),
             (true, Some(silent)) => {
-                format!("NOT FOLLOWING: no member has answered for {} s; ", silent.as_secs())
+                format!("NOT BACKING UP: no member has responded for {} s; ", silent.as_secs())
             }
         };
-        text += &format!("at revision {}", revision(status.head));
+        text += &format!("last received revision: {}", revision(status.head));
         if status.behind > 0 {
             let seconds = status.behind_for.as_secs_f64();
-            text += &format!(", {} and {seconds:.1} s behind", grouped(status.behind));
+            text += &format!(
+                ", {} revisions ({seconds:.1} s) behind the cluster",
+                grouped(status.behind)
+            );
         }
         for (place, archive) in self.places.iter().zip(&status.archives) {
             match archive.stands_by {
-                true => text += &format!("; another host writes into {place}"),
+                true => text += &format!("; another host is writing to {place}"),
                 false if archive.written.is_none() => {
-                    text += &format!("; nothing of that is known to be in {place} yet");
+                    text += &format!("; no revision is confirmed in {place} yet");
                 }
-                false => text += &format!("; {place} has {}", revision(archive.written)),
+                false => text += &format!("; {place} is at revision {}", revision(archive.written)),
             }
             text += &facts(archive);
         }
@@ -255,47 +272,52 @@ impl Words {
     fn notice(&self, notice: &Notice) -> Line {
         match notice {
             Notice::Following { from } => {
-                let text = format!("following from revision {} on", grouped(from.get()));
+                let text = format!("continuous backup started at revision {}", grouped(from.get()));
                 Line::Note { failed: false, archive: None, text }
             }
             Notice::Silent { member } => {
                 let text = format!(
-                    "member {member} does not answer: the watch begins anew, at another one where there is one"
+                    "member {member} is not responding; restarting the watch, on another member \
+                     if one is available"
                 );
                 Line::Note { failed: true, archive: None, text }
             }
             Notice::Behind { revisions } => {
                 let text = format!(
-                    "{} revisions behind: the watch was ended to spare etcd, and the rest comes from a \
-                     snapshot",
+                    "the watch is {} revisions behind; stopped it to reduce the load on etcd, and \
+                     catching up from a snapshot",
                     grouped(*revisions)
                 );
                 Line::Note { failed: true, archive: None, text }
             }
             Notice::Lagging { cluster } => {
                 let text = format!(
-                    "the member that is watched has not come to revision {}, which the cluster had some time ago: it \
-                     is behind, and another one is watched",
+                    "the watched member is lagging: it has not reached the cluster's revision {}; \
+                     switching to another member",
                     grouped(cluster.get())
                 );
                 Line::Note { failed: true, archive: None, text }
             }
             Notice::Lost { first } => {
                 let first = grouped(first.get());
-                let text = format!("the watch passed over revision {first}: it begins there anew");
+                let text = format!(
+                    "the watch skipped revision {first}; restarting the watch at that revision"
+                );
                 Line::Note { failed: true, archive: None, text }
             }
             Notice::AnotherHistory { at } => Line::AnotherHistory {
                 text: format!(
-                    "at revision {} the cluster has not what it had: it was restored, is another one, or its \
-                     members differ. A new timeline begins with the next base",
+                    "the cluster's data at revision {} differs from what was recorded. The \
+                     cluster was restored or replaced, or its members are inconsistent. The next \
+                     base backup starts a new timeline",
                     grouped(at.get())
                 ),
             },
             Notice::Timeline { archive, timeline } => {
                 let place = self.place(*archive).to_owned();
                 let text = format!(
-                    "timeline {timeline} begins in {place} with that base: nothing showed that it goes on from what was there"
+                    "started new timeline {timeline} in {place}: the base backup could not be \
+                     confirmed to continue an existing timeline"
                 );
                 Line::Note { failed: false, archive: Some(place), text }
             }
@@ -303,8 +325,8 @@ impl Words {
                 let (archive, first, last) =
                     (self.place(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
-                    "revisions {} to {} are no restore points of {archive}: they were compacted away before \
-                     it had them, or are in the journal no more",
+                    "revisions {} to {} cannot be restored from {archive}: etcd compacted them, \
+                     or they were dropped from the journal, before they were archived",
                     grouped(first),
                     grouped(last),
                 );
@@ -316,29 +338,33 @@ impl Words {
     fn base(&self, archive: usize, written: &BaseWritten) -> Line {
         let facts = &written.facts;
         let compared = match &written.comparison {
-            Comparison::First => "the first one".to_owned(),
-            Comparison::Unknown { reason } => format!("in full: {reason}"),
+            Comparison::First => "first base backup of its timeline".to_owned(),
+            Comparison::Unknown { reason } => format!("written in full: {reason}"),
             Comparison::Agreed { older, counts, skips_log } => {
                 let but = match (skips_log, counts.unverified) {
                     (true, _) => {
-                        ", but for the log since then, which this host cannot compare".to_owned()
+                        ", except for the change log since then, which this host cannot compare"
+                            .to_owned()
                     }
                     (false, 0) => String::new(),
                     (false, keys) => {
-                        format!(", but for {} keys that went when nobody watched", grouped(keys))
+                        format!(
+                            ", except for {} keys that were deleted while capture was not running",
+                            grouped(keys)
+                        )
                     }
                 };
-                format!("equal to what was there since revision {}{but}", grouped(older.get()))
+                format!("consistent with the archive since revision {}{but}", grouped(older.get()))
             }
             Comparison::Contradicted { older, contradiction } => format!(
-                "CONTRADICTS what was there since revision {}: {contradiction}; in full, into a history \
-                 of its own",
+                "CONFLICTS with the archive's data since revision {}: {contradiction}; written in \
+                 full as a new timeline",
                 grouped(older.get())
             ),
         };
         let archive = self.place(archive).to_owned();
         let text = format!(
-            "base of revision {}, {}, {} written into {archive}: {compared}",
+            "saved base backup of revision {} ({}, {} written) to {archive}: {compared}",
             grouped(facts.last.get()),
             shown(facts.state),
             output::bytes(facts.new_bytes),
@@ -362,13 +388,13 @@ fn facts(archive: &ArchiveStatus) -> String {
         #[expect(clippy::cast_precision_loss, reason = "one digit of it is shown")]
         let ratio = records as f64 / stored as f64;
         let (records, stored) = (output::bytes(records), output::bytes(stored));
-        facts.push(format!("{records} in {stored}, {ratio:.1}x"));
+        facts.push(format!("{records} of changes stored as {stored}, {ratio:.1}x"));
     }
     if let Some((revision, at)) = archive.base {
-        facts.push(format!("base {} of {}", grouped(revision.get()), shown(at)));
+        facts.push(format!("base backup of revision {} at {}", grouped(revision.get()), shown(at)));
     }
     if let Some(proven) = archive.proven {
-        facts.push(format!("equal to the cluster at {}", grouped(proven.get())));
+        facts.push(format!("verified against the cluster at revision {}", grouped(proven.get())));
     }
     match facts.is_empty() {
         true => String::new(),
@@ -381,10 +407,10 @@ fn agreeing(members: usize, revision: rekindle_etcd::Revision, lagging: &[Member
     let names: Vec<_> = lagging.iter().map(ToString::to_string).collect();
     let lagging = match lagging.len() {
         0 => String::new(),
-        _ => format!("; behind: {}", names.join(", ")),
+        _ => format!("; lagging members: {}", names.join(", ")),
     };
     let revision = grouped(revision.get());
-    format!("{members} members have said their HashKV of revision {revision}{lagging}")
+    format!("{members} members reported the same HashKV at revision {revision}{lagging}")
 }
 
 fn contradicting(disagreement: &Disagreement) -> String {
@@ -392,11 +418,13 @@ fn contradicting(disagreement: &Disagreement) -> String {
     let said: Vec<_> = disagreement.hashes.iter().map(said).collect();
     let suspects: Vec<_> = disagreement.suspects.iter().map(ToString::to_string).collect();
     let what = match suspects.is_empty() {
-        true => "nobody can say which one is right".to_owned(),
-        false => format!("no snapshot is taken of {}: replace it", suspects.join(", ")),
+        true => "cannot determine which member is correct".to_owned(),
+        false => {
+            format!("replace member {}, which is excluded from snapshots", suspects.join(", "))
+        }
     };
     format!(
-        "ALARM: members differ at revision {}: {}; {what}",
+        "ALERT: members have inconsistent data at revision {}: {}; {what}",
         grouped(disagreement.revision.get()),
         said.join(", ")
     )
@@ -433,11 +461,13 @@ mod tests {
         assert_eq!(
             words.state(&status),
             format!(
-                "at revision 4,711, 12 and 1.5 s behind; /a has 4,700 (4.2 MB in 1.0 MB, 4.2x; base 4,000 of \
-                 {base}; equal to the cluster at 4,000); another host writes into /b"
+                "last received revision: 4,711, 12 revisions (1.5 s) behind the cluster; /a \
+                     is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, 4.2x; base backup \
+                     of revision 4,000 at {base}; verified against the cluster at revision \
+                     4,000); another host is writing to /b"
             )
         );
         let nothing = Status { head: None, behind: 0, archives: Vec::new(), ..status };
-        assert_eq!(words.state(&nothing), "at revision none");
+        assert_eq!(words.state(&nothing), "last received revision: none");
     }
 }

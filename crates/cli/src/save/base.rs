@@ -80,8 +80,12 @@ impl Place {
                     ..plain
                 };
                 let prepared = prepare_base(&request, &backend);
-                let panicked =
-                    |_| Err(Failure::new(Code::Failed, "the reading thread has panicked"));
+                let panicked = |_| {
+                    Err(Failure::new(
+                        Code::Failed,
+                        "internal error: the thread that reads the snapshot panicked",
+                    ))
+                };
                 (prepared, same.join().unwrap_or_else(panicked))
             }))
         };
@@ -155,21 +159,21 @@ impl Base<'_> {
         out.add("role", "Role", saved.role);
         out.add("etcdVersion", "Etcd version", saved.version.clone());
         out.text = output::lines(&[
-            ("saved", format!("base of revision {revision} into {place}")),
+            ("saved", format!("base backup of revision {revision} to {place}")),
             ("keys", saved.keys_line()),
             (
                 "size",
                 format!(
-                    "{} of records, {} written ({} objects)",
+                    "{} of key versions, {} written ({} objects)",
                     output::bytes(facts.logical_bytes),
                     output::bytes(facts.new_bytes),
                     grouped(self.written.objects)
                 ),
             ),
-            ("SHA-256", format!("{} (of the snapshot, good)", saved.digest)),
-            ("checker", saved.checker_line()),
+            ("SHA-256", format!("{} (snapshot checksum, verified)", saved.digest)),
+            ("integrity", saved.checker_line()),
             ("timeline", facts.timeline.to_string()),
-            ("compared", compared(&self.written.comparison)),
+            ("comparison", compared(&self.written.comparison)),
             ("etcd", format!("{}, {} {}", saved.version, saved.role, saved.endpoint)),
         ]);
         out
@@ -181,13 +185,13 @@ impl Base<'_> {
             return None;
         };
         let what = format!(
-            "the snapshot contradicts the base of revision {older} or the change log: {contradiction}. The base was \
-             saved in full, into a history of its own"
+            "the snapshot conflicts with the base backup of revision {older} or with the change \
+             log: {contradiction}. The new base backup was saved in full as a new timeline"
         );
         Some(Failure::new(Code::BadData, what).remedy(
-            "save from another member (--endpoints with that one alone) to see which is wrong, and \
-             compare rekindle hashkv of the members; if the cluster was restored from elsewhere, \
-             all is well",
+            "save from another member (list only that member in --endpoints) and compare \
+             `rekindle hashkv` across the members to find the faulty one. If the cluster was \
+             restored from another backup, no action is needed",
         ))
     }
 
@@ -209,26 +213,27 @@ impl Base<'_> {
 /// The comparison with the last base, for people.
 fn compared(comparison: &Comparison) -> String {
     match comparison {
-        Comparison::First => "with nothing: this is the first base of its history".to_owned(),
+        Comparison::First => "none: this is the first base backup of its timeline".to_owned(),
         Comparison::Unknown { reason } => {
-            format!("with nothing, so it was written in full: {reason}")
+            format!("none, so the backup was written in full: {reason}")
         }
         Comparison::Agreed { older, counts, .. } => {
             let mut text = format!(
-                "with the base of revision {older}: equal; {} records were there, {} came since",
+                "consistent with the base backup of revision {older}; {} key versions already \
+                 stored, {} new",
                 grouped(counts.known),
                 grouped(counts.new)
             );
             if counts.unverified > 0 {
                 text += &format!(
-                    "; {} are gone, and were compacted before a base saw why",
+                    "; {} were removed by compaction and could not be verified",
                     grouped(counts.unverified)
                 );
             }
             text
         }
         Comparison::Contradicted { older, .. } => {
-            format!("with the base of revision {older}: it CONTRADICTS it; written in full")
+            format!("CONFLICTS with the base backup of revision {older}; written in full")
         }
     }
 }

@@ -75,8 +75,9 @@ impl Spooled<'_> {
         if crc.value() != self.crc {
             let what =
                 format!("checksum mismatch: {} changed after it was written", self.path.display());
-            return Err(Failure::new(Code::BadData, what)
-                .remedy("check that disk, or choose another one with --spool"));
+            return Err(Failure::new(Code::BadData, what).remedy(
+                "check the disk of the staging directory, or choose another directory with --spool",
+            ));
         }
         Ok(size)
     }

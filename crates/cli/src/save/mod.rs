@@ -122,16 +122,18 @@ impl Target {
             && !point.contains('/')
             && crate::archive::find(place, &args.store)?.is_some()
         {
-            let what = format!(
-                "{text} names a point of the archive {place}, and nothing is saved into one"
-            );
-            return Err(Failure::usage(what).remedy(format!("save into the archive: {place}")));
+            let what =
+                format!("cannot save to {text}: it names a restore point of archive {place}");
+            return Err(Failure::usage(what)
+                .remedy(format!("specify the archive without a restore point: {place}")));
         }
         let spool = Spool::new(args.spool.directory(), "any")?;
         Pin::refuse_lost(spool.directory(), &text)?;
         if args.keys.fingerprint.is_some() || args.keys.signing_key.is_some() {
-            return Err(Failure::usage(format!("{text} is no archive, and has no keys"))
-                .remedy("leave --fingerprint and --signing-key away"));
+            return Err(Failure::usage(format!(
+                "{text} is not an archive, so it has no key fingerprint or signing key"
+            ))
+            .remedy("remove --fingerprint and --signing-key"));
         }
         let spool =
             (!recipients.is_empty()).then(|| object::spool_for(&pattern, args)).transpose()?;
@@ -186,8 +188,9 @@ impl Target {
 /// A name with its date patterns filled in.
 fn filled(text: &str) -> Result<String, Failure> {
     time::fill_pattern(text, jiff::Timestamp::now()).map_err(|fault| {
-        Failure::usage(format!("date pattern in \"{text}\": {fault}"))
-            .remedy("a % begins a pattern such as %Y; write %% for a percent sign itself")
+        Failure::usage(format!("invalid date pattern in \"{text}\": {fault}")).remedy(
+            "use % only to start a date field such as %Y, and write %% for a literal percent sign",
+        )
     })
 }
 
@@ -198,27 +201,30 @@ const ARCHIVE: &str = "archive.json";
 /// replaced.
 fn target(text: &str) -> Result<PathBuf, Failure> {
     if text.is_empty() || text == "-" {
-        return Err(Failure::usage(format!("\"{text}\" names no file to save to")).remedy(
-            "name a file: a snapshot gets its name only when it is proven, so it is not printed",
+        return Err(Failure::usage(format!("invalid snapshot file name \"{text}\"")).remedy(
+            "specify a file name; a snapshot cannot be written to standard output, because it is \
+             verified before it is published",
         ));
     }
     let filled = filled(text)?;
     let path = PathBuf::from(&filled);
     if filled.ends_with('/') || path.is_dir() || path.file_name().is_none() {
-        return Err(Failure::usage(format!("{filled} is a directory, and no archive")).remedy(
-            "name a file in it, for example with a date: …/etcd-%Y%m%dT%H%M%SZ.db; or make an \
-             archive of an empty directory with rekindle archive init",
+        return Err(Failure::usage(format!("{filled} is a directory, but not an archive")).remedy(
+            "specify a file name, for example DIR/etcd-%Y%m%dT%H%M%SZ.db, or create an archive in \
+             an empty directory with `rekindle archive init`",
         ));
     }
     let folder = path.parent().unwrap_or(Path::new("."));
     if folder.join(ARCHIVE).exists() {
-        let what = format!("{} is an archive, and no place for other files", folder.display());
-        return Err(Failure::usage(what).remedy("name the archive itself, or a file beside it"));
+        let what = format!("cannot save a snapshot file inside archive {}", folder.display());
+        return Err(Failure::usage(what)
+            .remedy("specify the archive itself, or a file outside the archive"));
     }
     replaceable(&path)?;
     if path.exists() && !is_snapshot_or_empty(&path)? {
-        let what = format!("{filled} is neither a snapshot nor empty, and would be replaced");
-        return Err(Failure::refused(what).remedy("name another file, or remove this one first"));
+        let what = format!("refusing to overwrite {filled}: the file is not an etcd snapshot");
+        return Err(Failure::refused(what)
+            .remedy("choose another file name, or remove the existing file first"));
     }
     Ok(path)
 }
@@ -245,25 +251,22 @@ pub(crate) fn replaceable(path: &Path) -> Result<(), Failure> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(());
         }
-        Err(error) => return Err(Failure::io("looking at", path, &error)),
+        Err(error) => return Err(Failure::io("inspecting", path, &error)),
     };
     let refused = |what: &str| Failure::refused(format!("{} is {what}", path.display()));
     if found.is_symlink() {
-        return Err(refused("a symlink, which a snapshot would replace")
-            .remedy("name the file itself that it leads to"));
+        return Err(refused("a symbolic link, which the snapshot would replace")
+            .remedy("specify the link's target instead"));
     }
     if !found.is_file() {
-        return Err(
-            refused("no regular file: it is a device, a FIFO or a socket").remedy("name a file")
-        );
+        return Err(refused("not a regular file (it is a device, FIFO or socket)")
+            .remedy("specify a regular file"));
     }
     match RealDisk.is_locked(path) {
         Ok(false) => Ok(()),
-        Ok(true) => {
-            Err(refused("locked by a process that is using it, as etcd locks its database")
-                .remedy("name another file"))
-        }
-        Err(error) => Err(Failure::io("looking at", path, &error)),
+        Ok(true) => Err(refused("locked by another process, possibly a running etcd")
+            .remedy("choose another file name")),
+        Err(error) => Err(Failure::io("inspecting", path, &error)),
     }
 }
 
@@ -281,7 +284,8 @@ async fn all_members(client: Client) -> Result<Client, Failure> {
         Ok(all) => all,
         Err(error) => {
             eprintln!(
-                "warning: the members cannot be listed, so only the endpoints given are used: {error}"
+                "warning: cannot get the member list, so only the given endpoints are used: \
+                       {error}"
             );
             client
         }
@@ -303,7 +307,10 @@ async fn pick(
     let floor = match client.linearizable_revision().await {
         Ok(revision) => revision,
         Err(error) if without_quorum => {
-            eprintln!("warning: no linearizable read, so the snapshot may be behind: {error}");
+            eprintln!(
+                "warning: the snapshot may be out of date, because a linearizable read failed: \
+                 {error}"
+            );
             0
         }
         Err(error) => return Err(explain(error)),
@@ -315,7 +322,7 @@ async fn pick(
     let picked = snapshot::pick(client, candidates, floor, patience).await;
     let members = picked.map_err(|error| match error {
         NoMember::Behind { .. } => Failure::new(Code::Transient, error.to_string())
-            .remedy("give more --endpoints, or --cluster for all members"),
+            .remedy("list more members in --endpoints, or add --cluster to use all members"),
         NoMember::Strangers(_) => Failure::usage(error.to_string()),
         NoMember::Nobody { .. } => Failure::new(Code::Failed, error.to_string()),
     })?;
@@ -408,7 +415,7 @@ impl Attempt<'_> {
         };
         let snapshot = begin(&RealDisk, self.target.file())?;
         for directory in missing {
-            eprintln!("made directory {}", directory.display());
+            eprintln!("created directory {}", directory.display());
         }
         Ok(snapshot)
     }
@@ -442,7 +449,12 @@ impl Attempt<'_> {
                 // It goes as soon as the base or the object is there.
                 Some(_) => Ok(()),
             };
-            let panicked = |_| Err(Failure::new(Code::Failed, "the checking thread has panicked"));
+            let panicked = |_| {
+                Err(Failure::new(
+                    Code::Failed,
+                    "internal error: the thread that verifies the snapshot panicked",
+                ))
+            };
             (checked.join().unwrap_or_else(panicked), synced)
         });
         synced?;
@@ -456,7 +468,8 @@ impl Attempt<'_> {
         let revision = facts.revision();
         if revision.get() < self.floor {
             let what = format!(
-                "the snapshot is of revision {revision}, but the cluster was at {} before",
+                "the snapshot is out of date: it has revision {revision}, but the cluster had \
+                 already reached revision {}",
                 self.floor
             );
             return Err(Failure::new(Code::Transient, what));
@@ -494,9 +507,11 @@ fn of_member(failure: Failure) -> Failure {
 }
 
 fn damaged(first: &str) -> Failure {
-    let what = format!("the member's database is damaged, and so is its snapshot: {first}");
-    Failure::new(Code::BadData, what)
-        .remedy("save from another member (--endpoints), and replace this one; nothing was kept")
+    let what = format!("the member's database is corrupt, and so is its snapshot: {first}");
+    Failure::new(Code::BadData, what).remedy(
+        "save from another member (--endpoints), and replace the corrupt member; the snapshot was \
+         discarded",
+    )
 }
 
 fn read_back(part: &Path) -> Result<Checked, Failure> {
@@ -557,9 +572,9 @@ impl Saved {
                     output::bytes(rate as u64)
                 ),
             ),
-            ("SHA-256", format!("{} (good)", self.digest)),
+            ("SHA-256", format!("{} (verified)", self.digest)),
             ("hash", format!("{:08x}", status.hash)),
-            ("checker", self.checker_line()),
+            ("integrity", self.checker_line()),
             ("etcd", format!("{}, {} {}", self.version, self.role, self.endpoint)),
         ]);
         out
@@ -568,8 +583,8 @@ impl Saved {
     fn keys_line(&self) -> String {
         let records = grouped(self.checked.status.records);
         match self.checked.status.live_keys {
-            Some(keys) => format!("{} in {records} records", grouped(keys)),
-            None => format!("{records} records; a compaction is under way"),
+            Some(keys) => format!("{} ({records} key versions)", grouped(keys)),
+            None => format!("{records} key versions (a compaction is in progress)"),
         }
     }
 
@@ -577,7 +592,8 @@ impl Saved {
         match self.checked.status.report.findings_total {
             0 => SOUND.to_owned(),
             count => format!(
-                "all keys and values are good; the member's bookkeeping has {} faults, the first: {}",
+                "all keys and values are intact, but the database's internal metadata has {} \
+                 errors; the first is: {}",
                 grouped(count),
                 self.checked
                     .status

@@ -31,7 +31,7 @@ pub(super) fn remember(spool: &Path, file: &Path) {
     if let Err(error) = remember_with(spool, file, &device) {
         let (path, file) = (spool.join(NAME), file.display());
         eprintln!(
-            "warning: where {file} is mounted was not remembered in {}: {error}",
+            "warning: cannot record the mount point of {file} in {}: {error}",
             path.display()
         );
     }
@@ -47,12 +47,14 @@ fn check_with(spool: &Path, file: &Path, device: Device<'_>) -> Result<(), Failu
     let Some(mount) = read(spool).into_iter().find(|mount| is_away(&mount)) else { return Ok(()) };
     let mount = mount.display();
     let what = format!(
-        "nothing is mounted at {mount}, as it was when this host last saved there; nothing was written in \
-         its place"
+        "{mount} is not mounted, but it was a mount point when this host last saved there; \
+         nothing was written"
     );
     let known = spool.join(NAME);
-    Err(Failure::refused(what)
-        .remedy(format!("mount it; if that is to be so, remove {mount} from {}", known.display())))
+    Err(Failure::refused(what).remedy(format!(
+        "mount the file system; if {mount} is no longer a mount point, remove its line from {}",
+        known.display()
+    )))
 }
 
 /// What is mounted may be of the same file system as what lies above it: a directory that is bound to another place.
@@ -61,10 +63,9 @@ fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Fail
     let is_away = |mount: &PathBuf| whole.starts_with(mount) && !mounted.contains(mount);
     let Some(mount) = wanted(fstab).find(is_away) else { return Ok(()) };
     let mount = mount.display();
-    let what = format!(
-        "{FSTAB} has a file system for {mount}, and it is not mounted; nothing was written in its place"
-    );
-    Err(Failure::refused(what).remedy(format!("mount it: mount {mount}; or name another place")))
+    let what = format!("{mount} is listed in {FSTAB} but is not mounted; nothing was written");
+    Err(Failure::refused(what)
+        .remedy(format!("run `mount {mount}`, or choose another destination")))
 }
 
 /// Where fstab(5) wants something mounted: the second field of each line.
@@ -150,7 +151,7 @@ mod tests {
         assert_eq!(wanted, [PathBuf::from("/no/back up")]);
         let (root_only, file) = ([PathBuf::from("/")], Path::new("/no/back up/etcd/snapshot.db"));
         let refused = check_fstab(fstab, file, &root_only).unwrap_err();
-        assert!(refused.what.contains("/no/back up, and it is not mounted"), "{refused}");
+        assert!(refused.what.contains("/no/back up is listed in /etc/fstab"), "{refused}");
         check_fstab(fstab, file, &wanted).unwrap();
         check_fstab(fstab, Path::new("/no/back/snapshot.db"), &root_only).unwrap();
     }

@@ -34,10 +34,13 @@ impl Object {
         let place = Place::parse(text)?;
         let folder = text.ends_with('/');
         let (place, name) = place.split_object().filter(|_| !folder).ok_or_else(|| {
-            let what = format!("{} holds no archive, and names no object", text.trim_end_matches('/'));
+            let what = format!(
+                "{} is not an archive, and the URL has no object name for a snapshot",
+                text.trim_end_matches('/')
+            );
             Failure::usage(what).remedy(
-                "name an object in it, for example with a date: …/etcd-%Y%m%dT%H%M%SZ.db; or make an \
-                 archive of an empty place with rekindle archive init",
+                "add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an \
+                 archive at an empty prefix with `rekindle archive init`",
             )
         })?;
         let store = args.store.open(&place)?;

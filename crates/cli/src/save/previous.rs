@@ -32,7 +32,8 @@ impl Previous {
             // Without the right to list, S3 also denies reading an object that does not exist.
             if store.modified(name).is_ok() {
                 eprintln!(
-                    "warning: cannot check whether the cluster went back: reading {} is denied",
+                    "warning: cannot check whether the cluster was rolled back since the previous \
+                     snapshot: permission to read {} was denied",
                     store.full_name(name)
                 );
             }
@@ -99,8 +100,9 @@ impl Previous {
             self.storage.location(&self.name)
         };
         eprintln!(
-            "warning: the cluster went back: this snapshot (revision {}) does not continue the previous one (revision \
-             {}). etcd was emptied, restored or replaced. The previous snapshot is kept as {kept}",
+            "warning: the cluster was rolled back: this snapshot (revision {}) does not continue \
+             the previous one (revision {}). etcd was emptied, restored or replaced. The previous \
+             snapshot is kept as {kept}",
             new.revision(),
             old.revision()
         );

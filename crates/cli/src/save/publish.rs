@@ -54,7 +54,12 @@ impl Attempt<'_> {
                 upload.complete()?;
                 (object.shown.clone(), kept)
             }
-            Target::Archive(_) => return Err(Failure::new(Code::Failed, "there is no base")),
+            Target::Archive(_) => {
+                return Err(Failure::new(
+                    Code::Failed,
+                    "internal error: no base backup was written to the archive",
+                ));
+            }
         };
         let mut output = saved.output(location);
         output.add("encrypted", "Encrypted", is_encrypted);

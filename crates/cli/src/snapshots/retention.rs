@@ -86,8 +86,8 @@ fn examine<'a>(
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
             eprintln!(
-                "warning: cannot check whether the cluster went back at {}: it is corrupt, compressed, or was \
-                 encrypted by another program",
+                "warning: cannot check snapshot {} for a cluster rollback: the file is corrupt, \
+                 compressed, or was encrypted by another program",
                 storage.location(name)
             );
             continue;

@@ -51,7 +51,8 @@ impl Series {
             let (store, root) = (store.open(&place)?, place.to_string());
             let rest = pattern.strip_prefix(&format!("{root}/")).ok_or_else(|| {
                 Failure::usage(format!(
-                    "{pattern}: write {scheme}://BUCKET/PREFIX/NAME, with dates in the name"
+                    "invalid snapshot pattern {pattern}: expected {scheme}://BUCKET/PREFIX/NAME \
+                     with date fields in NAME"
                 ))
             })?;
             let prefix = rest.split('%').next().unwrap_or_default();

@@ -14,8 +14,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Content of a marker. Only its modification time is read.
-const MARKER_TEXT: &str = "The cluster went back after the snapshot of this name was taken.\n\
-    rekindle prune-snapshots uses this file to keep that snapshot.\n";
+const MARKER_TEXT: &str = "The cluster was rolled back after the snapshot of this name was taken.\nrekindle \
+     prune-snapshots uses this file to keep that snapshot.\n";
 
 /// Where snapshots are stored. A name is a path for files, and is relative to the store for objects.
 #[derive(Clone)]
@@ -79,7 +79,7 @@ impl Storage {
             {
                 Ok(None)
             }
-            Err(error) => Err(Failure::io("looking at", Path::new(name), &error)),
+            Err(error) => Err(Failure::io("inspecting", Path::new(name), &error)),
         }
     }
 
