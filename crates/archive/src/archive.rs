@@ -57,7 +57,7 @@ impl ArchiveFile {
         let file: Self = from_json(&object, &bytes)?;
         match ArchiveId::parse(&file.archive) {
             Some(id) => Ok((file, id)),
-            None => Err(Error::Json { object, fault: "its id is none".to_owned() }),
+            None => Err(Error::Json { object, fault: "the archive ID is invalid".to_owned() }),
         }
     }
 }
@@ -339,8 +339,8 @@ impl Archive {
             true => Ok(()),
             false => Err(Error::Stranger {
                 object: self.store.full_name(names::ARCHIVE),
-                got: there.to_string(),
-                want: self.id.to_string(),
+                got: format!("archive {there}"),
+                want: format!("archive {}", self.id),
             }),
         }
     }
@@ -469,7 +469,7 @@ impl Archive {
         let (_, there) = ArchiveFile::read(place)?;
         if there != self.id {
             let object = place.full_name(names::ARCHIVE);
-            let (got, want) = (there.to_string(), self.id.to_string());
+            let (got, want) = (format!("archive {there}"), format!("archive {}", self.id));
             return Err(Error::Stranger { object, got, want });
         }
         let is_public =
@@ -594,12 +594,12 @@ impl Archive {
         let facts = &header.facts;
         let own = names::base(facts.timeline, facts.last, facts.index, facts.id);
         if own != found.name {
-            let (got, want) = (format!("the name {own}"), "this one".to_owned());
+            let (got, want) = (format!("the object name {own}"), "this name".to_owned());
             return Err(Error::Stranger { object: name, got, want });
         }
         let want = (header.size() as u64).saturating_add(header.body_bytes);
         if found.bytes < want {
-            return Err(Error::damaged(&name, FormatFault::Ends { what: "its body" }));
+            return Err(Error::damaged(&name, FormatFault::Ends { what: "the body" }));
         }
         Ok(BaseEntry { name: found.name, bytes: found.bytes, header })
     }
@@ -719,11 +719,16 @@ impl Archive {
         let began: Result<jiff::Timestamp, _> = file.began.parse();
         let want = id.filter(|_| began.is_ok()).ok_or_else(|| Error::Json {
             object: object.clone(),
-            fault: "it does not say how the timeline began".to_owned(),
+            fault: "the cluster ID, parent, fork revision or start time of the timeline is invalid"
+                .to_owned(),
         })?;
         match file.timeline == want.to_string() && names::timeline(want) == name {
             true => Ok(()),
-            false => Err(Error::Stranger { object, got: file.timeline, want: want.to_string() }),
+            false => Err(Error::Stranger {
+                object,
+                got: format!("timeline {}", file.timeline),
+                want: format!("timeline {want}"),
+            }),
         }
     }
 
@@ -759,7 +764,11 @@ impl Archive {
         let theirs = [there.timeline, there.cluster];
         match ours == theirs {
             true => Ok(id),
-            false => Err(Error::Stranger { object, got: theirs.join("/"), want: ours.join("/") }),
+            false => {
+                let [got, want] = [theirs, ours]
+                    .map(|[timeline, cluster]| format!("timeline {timeline} of cluster {cluster}"));
+                Err(Error::Stranger { object, got, want })
+            }
         }
     }
 }
@@ -894,7 +903,7 @@ pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
     if format == 0 {
         return Err(Error::Json {
             object: object.to_owned(),
-            fault: "format 0 is none".to_owned(),
+            fault: "format version 0 is invalid".to_owned(),
         });
     }
     if format > FORMAT {
@@ -958,19 +967,19 @@ mod tests {
         };
         let id = ArchiveId([1; 16]);
         let newer = r#"{"format": 2, "shape": "unheard of"}"#;
-        check(newer, "format version 2, and this rekindle knows those up to 1");
+        check(newer, "unsupported format version 2");
         check("", "EOF");
-        check(r#"{"format": 0}"#, "format 0 is none");
+        check(r#"{"format": 0}"#, "format version 0 is invalid");
         check(r#"{"format": 1}"#, "missing field `requires`");
-        check(r#"{"format": 1, "requires": ["magic"]}"#, "needs \"magic\"");
+        check(r#"{"format": 1, "requires": ["magic"]}"#, "feature \"magic\"");
         let bare = format!(r#"{{"format": 1, "requires": [], "archive": "{id}", "created": ""}}"#);
         check(&bare, "it is neither sealed nor not");
         let rest = r#""requires": ["unencrypted"], "created": """#;
-        check(&format!(r#"{{"format": 1, "archive": "x", {rest}}}"#), "its id is none");
+        check(&format!(r#"{{"format": 1, "archive": "x", {rest}}}"#), "the archive ID is invalid");
         let more = format!(r#"{{"format": 1, "archive": "{id}", "x": 1, {rest}}}"#);
         let store = Store::memory().unwrap();
         store.create(names::ARCHIVE, more.into_bytes()).unwrap();
-        assert_eq!(Archive::open(store).unwrap().id(), id, "more is not required");
+        assert_eq!(Archive::open(store).unwrap().id(), id, "unknown fields are ignored");
     }
 
     #[test]

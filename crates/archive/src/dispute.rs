@@ -28,8 +28,9 @@ impl fmt::Display for Dispute {
         let Self { timeline, first, by } = self;
         write!(
             f,
-            "from revision {first} on the log of timeline {timeline} may be what the cluster never had: the next snapshot \
-             contradicted it, and began timeline {by}"
+            "the change log of timeline {timeline} may be wrong from revision {first} \
+                   onwards: the next snapshot of the cluster contradicted the change log and \
+                   started timeline {by}"
         )
     }
 }

@@ -14,7 +14,7 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] StoreFault),
     /// An object is damaged, or none of ours.
-    #[error("{object}: {fault}")]
+    #[error("cannot read {object}: {fault}")]
     Damaged {
         /// Where it lies.
         object: String,
@@ -22,25 +22,28 @@ pub enum Error {
         fault: FormatFault,
     },
     /// A place that should be an archive holds no `archive.json`.
-    #[error("{place} holds no archive")]
+    #[error("no archive found at {place}")]
     NoArchive {
         /// The place.
         place: String,
     },
     /// A place that should become an archive is one.
-    #[error("{place} holds an archive already")]
+    #[error("an archive already exists at {place}")]
     IsArchive {
         /// The place.
         place: String,
     },
     /// A place that should become an archive holds something else.
-    #[error("{place} is not empty")]
+    #[error("cannot create an archive at {place}: the location is not empty")]
     NotEmpty {
         /// The place.
         place: String,
     },
     /// The archive was written by a later version of this program.
-    #[error("{object}: format version {got}, and this rekindle knows those up to {newest}")]
+    #[error(
+        "unsupported format version {got} in {object}: this version of rekindle supports format \
+         versions up to {newest}"
+    )]
     TooNew {
         /// Where it says so.
         object: String,
@@ -50,7 +53,9 @@ pub enum Error {
         newest: u16,
     },
     /// The archive needs something that only a later version of this program has.
-    #[error("{object} needs \"{what}\", which this rekindle does not know")]
+    #[error(
+        "unsupported archive feature \"{what}\": {object} requires a newer version of rekindle"
+    )]
     Requires {
         /// Where it says so.
         object: String,
@@ -58,7 +63,7 @@ pub enum Error {
         what: String,
     },
     /// A JSON file that is not what it should be.
-    #[error("{object}: {fault}")]
+    #[error("invalid file {object}: {fault}")]
     Json {
         /// Where it lies.
         object: String,
@@ -66,7 +71,7 @@ pub enum Error {
         fault: String,
     },
     /// An object says that it belongs to something else.
-    #[error("{object} belongs to {got}, not to {want}")]
+    #[error("misplaced object {object}: its contents belong to {got}, not to {want}")]
     Stranger {
         /// Where it lies.
         object: String,
@@ -76,7 +81,7 @@ pub enum Error {
         want: String,
     },
     /// An object's key is not at hand.
-    #[error("{object} is sealed to generation {generation} of the archive's keys, {why}")]
+    #[error("cannot decrypt {object} (key generation {generation}): {why}")]
     Closed {
         /// Where it lies.
         object: String,
@@ -86,27 +91,34 @@ pub enum Error {
         why: Closed,
     },
     /// The identities that were given open none of the archive's keys.
-    #[error("none of the identities given opens the keys of {place}, which are sealed to others")]
+    #[error(
+        "cannot decrypt archive {place}: none of the private keys (--identity) matches its \
+         recipients"
+    )]
     WrongIdentity {
         /// The archive.
         place: String,
     },
     /// No sealed key is there.
-    #[error("{place} is sealed, but the secret of its keys is gone: nothing is left in its keys/")]
+    #[error(
+        "missing encryption key: archive {place} is encrypted, but its key file is missing from \
+         keys/"
+    )]
     KeysGone {
         /// The archive.
         place: String,
     },
     /// Whoever writes knows older keys than the archive has.
     #[error(
-        "the keys of {place} were changed: what is written with those of before could be read by whoever was removed"
+        "the keys of archive {place} have changed: data written with the old keys could be \
+             read by a removed recipient"
     )]
     KeysChanged {
         /// The archive.
         place: String,
     },
     /// A sealed key that was damaged, or is not what its place says.
-    #[error("{object}, which should hold a key of the archive: {fault}")]
+    #[error("invalid key file {object}: {fault}")]
     KeyObject {
         /// Where it lies.
         object: String,
@@ -115,8 +127,8 @@ pub enum Error {
     },
     /// The archive states another public key than the one whose secret its owners hold.
     #[error(
-        "the archive states a public key for generation {generation} that is not the one of the \
-         secret in {object}: somebody may have put a key of his own there"
+        "key mismatch: the archive's public key for generation {generation} does not match \
+             the secret key in {object}; an attacker may have replaced the public key"
     )]
     SwappedKey {
         /// Where the secret lies.
@@ -126,39 +138,47 @@ pub enum Error {
     },
     /// Public keys that nobody who held the secret of the generation before has endorsed.
     #[error(
-        "{object} states new keys for the archive, but nobody who holds its keys has endorsed them: \
-         somebody may have put a key of his own there"
+        "untrusted keys in {object}: the new keys are not signed by the archive's previous \
+             key; an attacker may have added them"
     )]
     Unendorsed {
         /// Where they stand.
         object: String,
     },
     /// An object is not sealed, though the archive is.
-    #[error("{object} is not sealed, as everything in this archive is: it is none of its own")]
+    #[error("unencrypted object in an encrypted archive: {object} does not belong to this archive")]
     NotSealed {
         /// Where it lies.
         object: String,
     },
     /// An object is not signed, though the archive demands it.
-    #[error("{object} is not signed, as everything in this archive is: it is none of its own")]
+    #[error(
+        "unsigned object in an archive that requires signatures: {object} does not belong to this \
+         archive"
+    )]
     Unsigned {
         /// Where it lies.
         object: String,
     },
     /// An object's signature is by none of those whom the archive trusts.
-    #[error("{object} is signed, but not by one whom the archive names as a signer")]
+    #[error(
+        "invalid signature on {object}: the object was not signed by any of the archive's signers"
+    )]
     WrongSignature {
         /// Where it lies.
         object: String,
     },
     /// The archive wants signatures, and there is nothing to make them with.
-    #[error("{place} takes only what is signed, and no signing key was given")]
+    #[error(
+        "signing key required: archive {place} accepts only signed objects, and no signing key \
+         was given"
+    )]
     NoSigningKey {
         /// The archive.
         place: String,
     },
     /// A signing key that the archive does not trust.
-    #[error("{place} does not name {signer} as one of its signers")]
+    #[error("untrusted signing key: {signer} is not a signer of archive {place}")]
     ForeignSigningKey {
         /// The archive.
         place: String,
@@ -166,22 +186,25 @@ pub enum Error {
         signer: String,
     },
     /// Something should be sealed, and to nobody.
-    #[error("nobody is named to whom the archive's keys are to be sealed")]
+    #[error("no recipients given: an encrypted archive requires at least one public key")]
     NoRecipients,
     /// Files of a host are kept in encrypted archives only.
-    #[error("{place} is not encrypted, and files of a host hold its keys")]
+    #[error(
+        "cannot save host files to {place}: the archive is not encrypted, and host files contain \
+         private keys"
+    )]
     FilesUnsealed {
         /// The place.
         place: String,
     },
     /// Too much for files of a host.
-    #[error("these are more than {} MiB of files", max >> 20)]
+    #[error("the host files exceed the size limit of {} MiB", max >> 20)]
     FilesTooLarge {
         /// Most bytes.
         max: usize,
     },
     /// A host that cannot be called so.
-    #[error("\"{host}\" is no name of a host")]
+    #[error("invalid host name \"{host}\"")]
     NoHost {
         /// What it is called.
         host: String,
@@ -190,7 +213,7 @@ pub enum Error {
     #[error(transparent)]
     Rekey(#[from] RekeyFault),
     /// Something could not be sealed.
-    #[error("sealing {what}: {cause}")]
+    #[error("cannot encrypt {what}: {cause}")]
     Sealing {
         /// What it is.
         what: &'static str,
@@ -201,16 +224,19 @@ pub enum Error {
     #[error(transparent)]
     Source(#[from] rekindle_etcd::Error),
     /// The frame of small buckets cannot be written.
-    #[error("writing the small buckets: {0}")]
+    #[error("cannot write etcd's metadata buckets (members, leases, users): {0}")]
     Frame(#[from] rekindle_bolt::BulkError),
     /// A small bucket has grown out of all proportion.
-    #[error("the buckets beside the records have more than {max} bytes, which no etcd writes")]
+    #[error(
+        "invalid snapshot: etcd's metadata buckets (members, leases, users) exceed the limit of \
+         {max} bytes"
+    )]
     FrameTooLarge {
         /// The most that is archived.
         max: usize,
     },
     /// A record that no block takes.
-    #[error("record {record}: {fault}")]
+    #[error("cannot store key version {record}: {fault}")]
     Record {
         /// Its revision.
         record: String,
@@ -226,16 +252,18 @@ pub enum Error {
         cause: String,
     },
     /// A thread of ours has panicked.
-    #[error("a thread has panicked: this is a fault of rekindle")]
+    #[error("internal error: a worker thread panicked; this is a bug in rekindle")]
     Panicked,
     /// An object that a base needs is not there.
-    #[error("{object} is gone, and a base needs it")]
+    #[error("missing object {object}: a base backup requires this object")]
     Missing {
         /// Where it should lie.
         object: String,
     },
     /// A range of the log that a base needs is not there.
-    #[error("{base} needs revision {missing} of the log, which no segment has")]
+    #[error(
+        "gap in the change log: no segment contains revision {missing}, which is required by {base}"
+    )]
     LogMissing {
         /// The base.
         base: String,
@@ -243,7 +271,7 @@ pub enum Error {
         missing: Revision,
     },
     /// Records were erased from a base, and another one stands for it.
-    #[error("records were erased from {base}, and {by} stands for it")]
+    #[error("base backup {base} was replaced by {by} when keys were erased from the archive")]
     Replaced {
         /// The base.
         base: String,
@@ -251,7 +279,7 @@ pub enum Error {
         by: String,
     },
     /// Two segments of the log have a revision in different ways.
-    #[error("{} and {} tell different things of revision {revision}: two histories were written as one", objects[0], objects[1])]
+    #[error("conflicting histories in one timeline: {} and {} differ at revision {revision}", objects[0], objects[1])]
     Forked {
         /// Both of them.
         objects: [String; 2],
@@ -260,7 +288,8 @@ pub enum Error {
     },
     /// The records of a part are not those that a base means.
     #[error(
-        "{base}: the archive's records from revision {first} to {last} are not those it was made of"
+        "change log mismatch: revisions {first} to {last} in the archive differ from the data \
+             that base backup {base} was created from"
     )]
     Log {
         /// The base.
@@ -271,25 +300,30 @@ pub enum Error {
         last: Revision,
     },
     /// The snapshot contradicts the cluster's last base.
-    #[error("the snapshot contradicts the last base: {0}")]
+    #[error("the snapshot contradicts the last base backup: {0}")]
     Contradiction(Contradiction),
     /// The snapshot is older than what the archive has, and nothing says that the cluster went back.
     #[error(
-        "the snapshot is older than the newest base, and no linearizable read shows whether the \
-         cluster went back or this member lags behind"
+        "the snapshot is older than the newest base backup: without a linearizable read, \
+             rekindle cannot determine whether the cluster was rolled back or this member is \
+             lagging"
     )]
     Lagging,
     /// The base took so long that what it shares with older ones may have been pruned.
-    #[error("the base took more than 12 hours")]
+    #[error("the base backup exceeded the time limit of 12 hours")]
     TooLate,
     /// What the base shares with an older one was pruned meanwhile, or something was erased that the base may still have.
-    #[error("{object} was pruned or erased meanwhile, and the base with it")]
+    #[error(
+        "cannot complete the backup: {object} was pruned or erased while the backup was being \
+         written"
+    )]
     Vanished {
         /// What is gone.
         object: String,
     },
     /// What is old cannot be told.
-    #[error("this host's clock is {} minutes ahead of that of {place}: nothing was removed", ahead / 60_000)]
+    #[error("clock skew: this host's clock is {} minutes ahead of the storage clock at {place}, \
+             so nothing was deleted", ahead / 60_000)]
     ClockAhead {
         /// The archive.
         place: String,
@@ -297,7 +331,7 @@ pub enum Error {
         ahead: i64,
     },
     /// Another one writes the log now.
-    #[error("{host} writes the log of {place} now")]
+    #[error("another writer is active: the change log of {place} is now written by {host}")]
     Overtaken {
         /// The archive.
         place: String,
@@ -305,13 +339,16 @@ pub enum Error {
         host: String,
     },
     /// What says whose turn it is to write the log is not there any more.
-    #[error("{object} is gone: another place has its name, or somebody has removed it")]
+    #[error(
+        "missing writer claim {object}: the file was deleted, or the location now points to \
+         different storage"
+    )]
     ClaimGone {
         /// Where it should lie.
         object: String,
     },
     /// What was followed cannot be read where it was put, in the journal of this host or in the archive.
-    #[error("{path} of what was followed cannot be read: {cause}")]
+    #[error("cannot read the captured changes at {path}: {cause}")]
     Journal {
         /// The file.
         path: String,

@@ -45,7 +45,7 @@ impl Archive {
         }
         let raw = files.encode();
         // What nobody could read is not written.
-        Files::parse(&raw).map_err(|fault| Error::damaged("the files of a host", fault))?;
+        Files::parse(&raw).map_err(|fault| Error::damaged("the host file backup", fault))?;
         if raw.len() > FILES_MAX {
             return Err(Error::FilesTooLarge { max: FILES_MAX });
         }
@@ -118,8 +118,10 @@ fn compressed(raw: &[u8]) -> Result<Vec<u8>, Error> {
     use crate::format::Put;
     let mut content = Vec::new();
     content.put_varint(raw.len() as u64);
-    let packed = zstd::bulk::compress(raw, LEVEL)
-        .map_err(|error| Error::Machine { what: "compressing", cause: error.to_string() })?;
+    let packed = zstd::bulk::compress(raw, LEVEL).map_err(|error| Error::Machine {
+        what: "compressing host files",
+        cause: error.to_string(),
+    })?;
     content.extend(packed);
     Ok(content)
 }
@@ -133,12 +135,12 @@ pub(crate) fn check(archive: &Archive, name: &str, bytes: bytes::Bytes) -> Resul
     let facts = &opened.header.facts;
     match names::files(&files.host, facts.ended, facts.id) == name {
         true => Ok(files),
-        false => Err(damaged(FormatFault::Senseless { what: "its place" })),
+        false => Err(damaged(FormatFault::Senseless { what: "the object name" })),
     }
 }
 
 fn parse(content: &[u8]) -> Result<Files, FormatFault> {
-    let what = "the files of a host";
+    let what = "the host file backup";
     let mut cursor = crate::format::Cursor::new(content, what);
     let len = cursor.length()?;
     if len > FILES_MAX {

@@ -65,7 +65,7 @@ fn finish(archive: &Archive, facts: &Facts, mut bytes: Vec<u8>) -> Result<Built,
     let size = header::size(flags);
     if let Some(recipient) = &keys.newest().recipient {
         keys::seal_in_place(std::slice::from_ref(recipient), &mut bytes, size)
-            .map_err(|cause| Error::Sealing { what: "a body", cause })?;
+            .map_err(|cause| Error::Sealing { what: "the object body", cause })?;
     }
     let body = bytes.get(size..).unwrap_or_default();
     let (body_bytes, body_digest) = (body.len() as u64, Domain::Body.digest(&[body]));
@@ -192,7 +192,7 @@ fn unsealed(archive: &Archive, name: &str, header: &Header, body: Bytes) -> Resu
 /// The body of the object that lies at `name` does not open.
 pub(crate) fn unopened(name: &str, why: Unopened) -> Error {
     let cause = match why {
-        Unopened::NotOurs => "it is sealed to another".to_owned(),
+        Unopened::NotOurs => "the object is encrypted with a different key".to_owned(),
         Unopened::Damaged(cause) => cause,
     };
     Error::damaged(name, FormatFault::Sealed { cause })
@@ -216,8 +216,8 @@ pub(crate) fn parse(
     if !stem.ends_with(&id.to_string()) {
         return Err(Error::Stranger {
             object: name.to_owned(),
-            got: format!("the name {id}"),
-            want: "this one".to_owned(),
+            got: format!("object ID {id}"),
+            want: "the ID in its name".to_owned(),
         });
     }
     if header.facts.archive != archive.id() {
@@ -235,7 +235,7 @@ pub(crate) fn parse(
 pub(crate) fn random_id() -> Result<ObjectId, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Error::Machine {
-        what: "asking the machine for randomness",
+        what: "getting random bytes from the operating system",
         cause: error.to_string(),
     })?;
     Ok(ObjectId(bytes))

@@ -806,7 +806,11 @@ fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
         };
         let file: MarkFile = from_json(&object, &bytes)?;
         if !file.digest.is_empty() && file.digest != file.digest() {
-            return Err(Error::Json { object, fault: "it is not as it was written".to_owned() });
+            return Err(Error::Json {
+                object,
+                fault: "checksum mismatch: the deletion mark was modified after it was written"
+                    .to_owned(),
+            });
         }
         let marked = file
             .marked

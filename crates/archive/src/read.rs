@@ -58,7 +58,7 @@ pub fn read_base(archive: &Archive, entry: &BaseEntry) -> Result<Base, Error> {
         && facts.erased == (base.erased > 0);
     match whole && frame_is_its_own {
         true => Ok(base),
-        false => Err(damaged(FormatFault::Senseless { what: "a base" })),
+        false => Err(damaged(FormatFault::Senseless { what: "the base backup" })),
     }
 }
 
@@ -301,7 +301,9 @@ impl BaseRecords {
         let ((count, want), (last, should)) = (self.count, self.last);
         match !self.is_whole || last == should && want.is_none_or(|want| want == count) {
             true => Ok(()),
-            false => Err(Error::damaged(&self.base, FormatFault::Ends { what: "its records" })),
+            false => {
+                Err(Error::damaged(&self.base, FormatFault::Ends { what: "the list of records" }))
+            }
         }
     }
 }

@@ -106,7 +106,10 @@ impl<'a> Transfer<'a> {
                 Some(_) if matches!(reading.what, What::Timeline) => {}
                 Some(bytes) => transfer.leave(
                     name,
-                    &format!("one of {bytes} bytes is there already: it needs repair"),
+                    &format!(
+                        "the destination already has this object with a different size ({bytes} \
+                         bytes) and needs repair"
+                    ),
                 ),
             }
         }
@@ -138,9 +141,11 @@ impl<'a> Transfer<'a> {
             if point.needs.iter().any(is_going) {
                 self.left.push(Left {
                     name: name.to_string(),
-                    reason: "a prune there is about to take what it needs; if it is wanted all the same, run rekindle \
-                             archive prune there when the grace of 24 hours is over, and copy again"
-                        .to_owned(),
+                    reason:
+                        "this base backup requires objects that are about to be pruned from the \
+                         destination; to copy it anyway, run rekindle archive prune on the \
+                         destination after the 24-hour grace period, then copy again"
+                            .to_owned(),
                     // Older ones were pruned there before, or would be; the newest one is missed.
                     is_meant: !is_newest(&point.entry, points),
                 });
@@ -185,7 +190,10 @@ impl<'a> Transfer<'a> {
                     let segments = source.segments_of(first, last).into_iter();
                     wanted.extend(segments.filter(|name| !there.contains_key(&**name)));
                     if !has_log(&[&here, &source], &name, (first, last)) {
-                        transfer.leave(&name, "the other archive does not have all of this log");
+                        transfer.leave(
+                            &name,
+                            "the other archive also lacks part of this change log range",
+                        );
                     }
                 }
                 (Some(_), _) => {
@@ -200,7 +208,7 @@ impl<'a> Transfer<'a> {
                 // What the log lacks was looked for already.
                 (None, _)
                     if names::timeline_of(&name).map(names::log).as_deref() == Some(&*name) => {}
-                (None, _) => transfer.leave(&name, "the other archive does not have it"),
+                (None, _) => transfer.leave(&name, "the object is missing from the other archive"),
             }
         }
         wanted.extend(source.lost_in(&here, &bases, request.level, progress)?);
@@ -213,7 +221,7 @@ impl<'a> Transfer<'a> {
                 Some(Sight::Good) => {
                     transfer.add(&name, &reading, there.contains_key(&*name));
                 }
-                _ => transfer.leave(&name, "it is damaged in the other archive, too"),
+                _ => transfer.leave(&name, "the object is also corrupt in the other archive"),
             }
         }
         Ok(transfer)
@@ -258,10 +266,15 @@ impl<'a> Transfer<'a> {
                         let name: Arc<str> = segment.name.as_str().into();
                         let reading = source.reading_of(&name);
                         self.withheld.extend(reading.map(|reading| (name, reading)));
-                        "records were erased here, and it may have them: erase them there, too, and say --erased-there"
+                        "this segment may contain keys that were erased from the archive being \
+                         repaired: erase them from the other archive too, then add \
+                         --copy-already-erased"
                     }
                     // It would hide that a record was deleted which is here still.
-                    (false, true) => "records were erased there: erase them here, too",
+                    (false, true) => {
+                        "keys were erased from this segment in the other archive: erase them from \
+                         the archive being repaired too"
+                    }
                     _ => {
                         wanted.insert(segment.name.as_str().into());
                         continue;
@@ -339,7 +352,7 @@ impl<'a> Transfer<'a> {
                     None => now.push((name, reading)),
                     Some(need) => done.left.push(Left {
                         name: name.to_string(),
-                        reason: format!("it needs {need}, which did not come over"),
+                        reason: format!("the required object {need} was not copied"),
                         is_meant: false,
                     }),
                 }
@@ -388,7 +401,8 @@ impl<'a> Transfer<'a> {
             !there.contains_key(name) && !needed.contains(name)
         };
         for left in done.left.iter_mut().filter(|left| !left.is_meant).filter(is_pruned) {
-            (left.is_meant, left.reason) = (true, "it was pruned there meanwhile".to_owned());
+            (left.is_meant, left.reason) =
+                (true, "the object was pruned from the source during the copy".to_owned());
         }
         Ok(())
     }
@@ -431,7 +445,9 @@ impl<'a> Transfer<'a> {
             self.to.remove(base)?;
             done.objects -= 1;
             done.bytes -= self.readings.get(base).map_or(0, |reading| reading.bytes);
-            let reason = format!("{gone} was pruned there meanwhile");
+            let reason = format!(
+                "the required object {gone} was pruned from the destination during the copy"
+            );
             done.left.push(Left { name: base.to_string(), reason, is_meant: false });
         }
         Ok(())
@@ -476,7 +492,8 @@ impl<'a> Transfer<'a> {
             if needed.contains(&name) || pruned.contains(&name) {
                 continue;
             }
-            let reason = "records were erased there, and it may have them: erase them here, too";
+            let reason = "this segment may contain keys that were erased from the destination: erase them \
+                 from the source too";
             unwanted.insert(name);
             let (name, reason) = (segment.name.clone(), reason.to_owned());
             self.left.push(Left { name, reason, is_meant: true });
@@ -485,7 +502,10 @@ impl<'a> Transfer<'a> {
             let name = point.entry.name.clone();
             unwanted.insert(name.as_str().into());
             if !instead.is_some_and(|base| self.has_lost_the_same(&point.entry, base)) {
-                let reason = "records of it were erased there: erase them here, too".to_owned();
+                let reason =
+                    "keys were erased from this base backup in the destination: erase them from \
+                     the source too"
+                        .to_owned();
                 self.left.push(Left { name, reason, is_meant: true });
             }
         }

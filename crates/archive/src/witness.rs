@@ -127,6 +127,6 @@ pub(crate) fn check(
     let own = names::witness(facts.timeline, facts.last, facts.id);
     match own == name {
         true => Testimony::parse(&opened.content).map_err(damaged),
-        false => Err(damaged(crate::format::FormatFault::Senseless { what: "its place" })),
+        false => Err(damaged(crate::format::FormatFault::Senseless { what: "the object name" })),
     }
 }

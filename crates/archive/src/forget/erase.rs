@@ -79,7 +79,7 @@ impl<'a> Eraser<'a> {
         let old = read_base(self.archive, entry)?;
         let expected = expected(self.archive, entry, &old, self.request)?;
         if (expected.now, expected.records) != (old.hash, losses.records) {
-            let what = "the keyspace that it brings back";
+            let what = "the restored keyspace";
             let full_name = self.archive.store().full_name(&entry.name);
             return Err(Error::damaged(&full_name, FormatFault::Digest { what }));
         }
@@ -137,7 +137,7 @@ impl<'a> Eraser<'a> {
         let entry = BaseEntry { name: name.clone(), bytes: 0, header };
         let damaged = |fault| Error::damaged(&store.full_name(&name), fault);
         if hash_of(archive, &entry, base, self.request.progress)? != base.hash {
-            return Err(damaged(FormatFault::Digest { what: "the keyspace that it brings back" }));
+            return Err(damaged(FormatFault::Digest { what: "the restored keyspace" }));
         }
         let content = base.encode().map_err(damaged)?;
         let object = object::build(archive, &facts, &[&content])?;

@@ -169,7 +169,7 @@ impl Cutter {
     /// # Errors
     /// It does not, or is damaged.
     pub(super) fn add_cut(&mut self, cut: &Cut) -> Result<(), Error> {
-        let failed = |fault| Error::Record { record: format!("of revision {}", cut.first), fault };
+        let failed = |fault| Error::Record { record: format!("at revision {}", cut.first), fault };
         let (notes, content) = segment::parse(&cut.content).map_err(failed)?;
         let run = run::Run::parse_index(content).map_err(failed)?;
         for (range, entry) in run.blocks() {
@@ -200,7 +200,7 @@ impl Cutter {
         notes.unseen.into_iter().for_each(|range| self.add_unseen(range));
         match cut.last.later(1) == Some(self.next) {
             true => Ok(()),
-            false => Err(failed(FormatFault::Ends { what: "a cut" })),
+            false => Err(failed(FormatFault::Ends { what: "a batch of changes" })),
         }
     }
 
@@ -210,7 +210,10 @@ impl Cutter {
             Some((key, _)) if key.revision == self.next => self.add_revision(records),
             first => {
                 let record = first.map_or_else(String::new, |(key, _)| key.to_string());
-                Err(Error::Record { record, fault: FormatFault::Senseless { what: "a cut" } })
+                Err(Error::Record {
+                    record,
+                    fault: FormatFault::Senseless { what: "a batch of changes" },
+                })
             }
         }
     }
@@ -282,7 +285,7 @@ impl Cutter {
 
     fn close_block(&mut self) -> Result<(), Error> {
         let Some(filled) = self.block.take() else { return Ok(()) };
-        let failed = |fault| Error::Record { record: "of a block".to_owned(), fault };
+        let failed = |fault| Error::Record { record: "in a block".to_owned(), fault };
         let (stored, entry) = filled.compress(self.packing).map_err(failed)?;
         self.run.add(&stored, entry);
         Ok(())

@@ -37,7 +37,7 @@ use std::sync::Arc;
 const MAGIC: &[u8; 16] = b"rekindle cut 1\0\0";
 /// Bytes before the content.
 const HEAD: usize = MAGIC.len() + 10 * 8;
-const WHAT: &str = "a piece of the journal";
+const WHAT: &str = "a journal file";
 const EXTENSION: &str = "cut";
 /// Of the file that says which timeline of an archive it feeds.
 const MARK: &str = "feeds";
@@ -103,7 +103,10 @@ impl Journal {
         let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
         let lock = lock.map_err(|error| at(&path, &error))?;
         if lock.try_lock().is_err() {
-            let cause = "another capture on this host uses it, or has not ended yet".to_owned();
+            let cause =
+                "the journal is locked by another capture process on this host, which is running \
+                 or still shutting down"
+                    .to_owned();
             return Err(Error::Spool { path: directory.display().to_string(), cause });
         }
         let paths = files(directory, EXTENSION)?;

@@ -224,7 +224,9 @@ impl Merger {
             let latest = pieces.iter().map(|kept| kept.state).max();
             let told = (records, Some(state), Witness { cluster, member, term });
             if told != (kept, latest, last.witness) {
-                return Err(last.damaged(&"the archive has another one's"));
+                return Err(last.damaged(
+                    &"the archive's segment for these revisions was not written from this journal",
+                ));
             }
         }
         Ok(())

@@ -202,7 +202,7 @@ impl Archive {
         match self.read_claim(timeline, epoch) {
             // Somebody has the turn, or had it: whoever is silent loses it.
             Err(Error::Json { .. }) => {
-                let (writer, host) = (ObjectId([0; 16]), "somebody".to_owned());
+                let (writer, host) = (ObjectId([0; 16]), "an unknown host".to_owned());
                 Ok(Some(Claim { epoch, writer, host }))
             }
             claim => claim.map(Some),
@@ -218,7 +218,10 @@ impl Archive {
         let is_own = file.timeline == timeline.to_string() && file.epoch == epoch.0;
         match writer.filter(|_| is_own) {
             Some(writer) => Ok(Claim { epoch, writer, host: file.host }),
-            None => Err(Error::Json { object, fault: "it is no claim to this log".to_owned() }),
+            None => Err(Error::Json {
+                object,
+                fault: "the file is not a valid writer claim for this change log".to_owned(),
+            }),
         }
     }
 
@@ -270,7 +273,7 @@ impl Archive {
 
     fn overtaken(&self, timeline: TimelineId, epoch: Epoch) -> Error {
         let host = self.read_claim(timeline, epoch).map(|claim| claim.host);
-        let host = host.unwrap_or_else(|_| "somebody".to_owned());
+        let host = host.unwrap_or_else(|_| "an unknown host".to_owned());
         Error::Overtaken { place: self.store().place().to_owned(), host }
     }
 }

@@ -132,24 +132,30 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Newest => f.write_str("the newest"),
-            Self::Whole => f.write_str("the newest of which nothing is missing"),
-            Self::Proven => f.write_str("the newest that was proven"),
-            Self::Read => f.write_str("the newest that was read and found good"),
-            Self::Further => f.write_str("its history got further than all later ones"),
-            Self::Left => f.write_str("the last before the cluster went back, within a week"),
-            Self::NewestReadable => f.write_str("the newest that can be read"),
-            Self::NoRule => f.write_str("within the limits"),
-            Self::Last => f.write_str("one of the last"),
-            Self::Within => f.write_str("young"),
-            Self::Log => f.write_str("the kept log goes on from it"),
-            Self::Period { unit, begins } => write!(f, "{unit} of {begins}"),
-            Self::Postponed => f.write_str("it goes next time"),
-            Self::Replaced => f.write_str("another stands for it, with less: forget again"),
-            Self::Twin { .. } => f.write_str("another is the same"),
-            Self::Unkept => f.write_str("no rule keeps it"),
-            Self::TooOld => f.write_str("older than the limit"),
-            Self::TooMany => f.write_str("more than the limit"),
+            Self::Newest => f.write_str("newest backup"),
+            Self::Whole => f.write_str("newest complete backup"),
+            Self::Proven => f.write_str("newest backup verified by HashKV"),
+            Self::Read => f.write_str("newest backup verified by checksums"),
+            Self::Further => f.write_str(
+                "last backup of a timeline that reached a higher revision than all later timelines",
+            ),
+            Self::Left => f.write_str(
+                "last backup before the cluster was restored or rolled back (kept for a week)",
+            ),
+            Self::NewestReadable => f.write_str("newest readable backup"),
+            Self::NoRule => f.write_str("within the retention limits"),
+            Self::Last => f.write_str("among the most recent backups"),
+            Self::Within => f.write_str("within the retention period"),
+            Self::Log => f.write_str("required for point-in-time recovery"),
+            Self::Period { unit, begins } => write!(f, "newest backup of the {unit} {begins}"),
+            Self::Postponed => f.write_str("deletion postponed to the next prune"),
+            Self::Replaced => f.write_str(
+                "replaced by a copy without the erased keys: run rekindle archive forget again",
+            ),
+            Self::Twin { .. } => f.write_str("duplicate of another backup"),
+            Self::Unkept => f.write_str("matches no retention rule"),
+            Self::TooOld => f.write_str("exceeds the maximum age"),
+            Self::TooMany => f.write_str("exceeds the maximum number of backups"),
         }
     }
 }
@@ -421,7 +427,11 @@ mod tests {
             |hours: &i64| (Moment(now - hours * HOUR), TimelineId([1; 16]), Revision::default());
         let dated: Vec<_> = ages.iter().map(dated).collect();
         let reasons = of_one_cluster(&dated, policy, &BTreeSet::new(), Moment(now));
-        let shown: Vec<_> = reasons.iter().map(ToString::to_string).collect();
+        let name = |reason: &Reason| match reason {
+            Reason::Period { unit, begins } => format!("{unit} of {begins}"),
+            other => format!("{other:?}"),
+        };
+        let shown: Vec<_> = reasons.iter().map(name).collect();
         assert_eq!(shown.join("; "), want, "{policy:?}");
     }
 
@@ -429,43 +439,33 @@ mod tests {
     fn rules_keep() {
         let none = Policy::default();
         check(&none, &[], "");
-        check(&none, &[1, 50], "the newest; within the limits");
+        check(&none, &[1, 50], "Newest; NoRule");
         let last = Policy { last: 2, ..Policy::default() };
-        check(&last, &[1, 2, 3], "the newest; one of the last; no rule keeps it");
+        check(&last, &[1, 2, 3], "Newest; Last; Unkept");
         let within = Policy { within: Some(DAY), ..Policy::default() };
-        check(&within, &[40, 50], "the newest; no rule keeps it");
-        check(&within, &[1, 24, 25], "the newest; young; no rule keeps it");
+        check(&within, &[40, 50], "Newest; Unkept");
+        check(&within, &[1, 24, 25], "Newest; Within; Unkept");
         let daily = Policy { daily: 2, ..Policy::default() };
         // Of days that have none, none is counted.
-        check(
-            &daily,
-            &[1, 2, 70, 71, 100],
-            "the newest; no rule keeps it; day of 2026-11-15; no rule keeps it; no rule keeps it",
-        );
+        check(&daily, &[1, 2, 70, 71, 100], "Newest; Unkept; day of 2026-11-15; Unkept; Unkept");
         let hourly = Policy { hourly: 2, ..Policy::default() };
-        check(&hourly, &[0, 0, 1], "the newest; no rule keeps it; hour of 2026-11-18T11:00Z");
+        check(&hourly, &[0, 0, 1], "Newest; Unkept; hour of 2026-11-18T11:00Z");
         let weekly = Policy { weekly: 3, monthly: 2, ..Policy::default() };
         check(
             &weekly,
             &[1, 24, 4 * 24, 11 * 24, 20 * 24, 60 * 24],
-            "the newest; no rule keeps it; week of 2026-11-09; week of 2026-11-02; \
-             month of 2026-10; no rule keeps it",
+            "Newest; Unkept; week of 2026-11-09; week of 2026-11-02; month of 2026-10; Unkept",
         );
     }
 
     #[test]
     fn the_log_needs_a_base_to_stand_on() {
         let log = Policy { log: Some(2 * DAY), ..Policy::default() };
-        let goes_on = "the kept log goes on from it";
         // The second one is the newest of its day: tomorrow the log may stand on it.
-        check(
-            &log,
-            &[1, 14, 30, 49, 60],
-            &format!("the newest; {goes_on}; no rule keeps it; {goes_on}; no rule keeps it"),
-        );
+        check(&log, &[1, 14, 30, 49, 60], "Newest; Log; Unkept; Log; Unkept");
         // It once went where none was older than the log that is kept.
-        check(&log, &[1, 20, 30], &format!("the newest; {goes_on}; {goes_on}"));
-        check(&log, &[1], "the newest");
+        check(&log, &[1, 20, 30], "Newest; Log; Log");
+        check(&log, &[1], "Newest");
         // A history that a take-over has ended, of which the log is young; and one whose log is not kept.
         let [one, two, old] = [1, 2, 3].map(|number| TimelineId([number; 16]));
         let ages = [(1, two), (3, one), (4, one), (5, one), (50, old)];
@@ -481,11 +481,11 @@ mod tests {
     #[test]
     fn limits_take_away() {
         let ttl = Policy { ttl: Some(DAY), last: 3, ..Policy::default() };
-        check(&ttl, &[20, 24, 25], "the newest; one of the last; older than the limit");
-        check(&ttl, &[100, 200], "the newest; older than the limit");
+        check(&ttl, &[20, 24, 25], "Newest; Last; TooOld");
+        check(&ttl, &[100, 200], "Newest; TooOld");
         let max = Policy { max_bases: Some(2), ..Policy::default() };
-        check(&max, &[1, 2, 3], "the newest; within the limits; more than the limit");
+        check(&max, &[1, 2, 3], "Newest; NoRule; TooMany");
         let none = Policy { max_bases: Some(0), ..Policy::default() };
-        check(&none, &[1, 2], "the newest; more than the limit");
+        check(&none, &[1, 2], "Newest; TooMany");
     }
 }

@@ -172,12 +172,12 @@ pub(crate) fn judge(level: Level, observed: &Observed) -> Verdict {
         let (word, reason) = match sight {
             Sight::Good => continue,
             _ if observed.is_left_over(name) => {
-                (Word::Orphan, "no base needs it, and a prune takes it")
+                (Word::Orphan, "not required by any base backup, and marked for deletion by prune")
             }
             Sight::Bad(reason) => (Word::Lost, reason.as_str()),
             Sight::Withheld(reason) => (Word::Delayed, reason.as_str()),
-            Sight::Young => (Word::Uploading, "no base names it yet"),
-            Sight::Old => (Word::Orphan, "no base names it"),
+            Sight::Young => (Word::Uploading, "not referenced by any base backup yet"),
+            Sight::Old => (Word::Orphan, "not referenced by any base backup"),
         };
         let takes = observed.needing(name);
         taken.extend(takes.iter().cloned());
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn points_are_lost_with_what_they_need() {
-        let bad = || Sight::Bad("it is not there".to_owned());
+        let bad = || Sight::Bad("the object is missing".to_owned());
         let withheld = || Sight::Withheld("timed out".to_owned());
         check(&[], None, &["x y"]);
         check(&[("a", Sight::Good), ("x", Sight::Good)], None, &["x y"]);

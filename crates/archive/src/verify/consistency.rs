@@ -46,7 +46,8 @@ impl Verdict {
         for NotCompared { base, error } in found.not_compared {
             let reason = match &error {
                 Some(error) => error.to_string(),
-                None => "compaction or erasure left no record in common with the log".to_owned(),
+                None => "compaction or erasure left no key version in common with the change log"
+                    .to_owned(),
             };
             let is_transient =
                 |error: Error| matches!(error, Error::Store(_)) && !error.is_damage();

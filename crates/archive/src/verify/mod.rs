@@ -165,8 +165,9 @@ impl<'a> Verification<'a> {
                 let object = error.object().unwrap_or_default();
                 let at = object.rfind(names::PRUNE).unwrap_or_default();
                 let reason = format!(
-                    "{error}. It says what was pruned or erased, and without it none of the log comes back: remove it where \
-                     nothing was erased, or after erasing that again"
+                    "{error}. This deletion mark lists pruned or erased objects, and the change \
+                     log cannot be restored while the mark is unreadable. If no keys were erased, \
+                     delete the file. Otherwise, erase the keys again and then delete the file"
                 );
                 let name = object.get(at..).unwrap_or_default().into();
                 self.observed.objects.insert(name, Sight::Bad(reason));
@@ -194,8 +195,8 @@ impl<'a> Verification<'a> {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();
-                    let reason = "no segment has these revisions, and what came behind them is no restore point \
-                                  until there is another base";
+                    let reason = "no segment contains these revisions, so later revisions cannot be \
+                         restored until the next base backup";
                     self.observed.revisions.insert(Arc::clone(&name), gap);
                     self.observed.objects.insert(name, Sight::Bad(reason.to_owned()));
                 }
@@ -316,7 +317,8 @@ impl<'a> Verification<'a> {
         verdict.findings.extend(missed.into_iter().map(|(object, at)| Finding {
             word: Word::Lost,
             reason: format!(
-                "it was there at {}, and nobody has pruned it since; whoever removes verified/ of the archive accepts that",
+                "this base backup existed at {} and is now missing, although it was not pruned; \
+                 to accept the loss, delete the archive's verified/ directory",
                 shown(at)
             ),
             revisions: None,
@@ -386,7 +388,7 @@ impl<'a> Verification<'a> {
                 Finding {
                     word: Word::Forked,
                     object,
-                    reason: format!("{other} has the same revisions in another way"),
+                    reason: format!("{other} has different data for the same revisions"),
                     revisions: Some((fork.revision, fork.revision)),
                     takes: Vec::new(),
                     is_gap: false,
@@ -602,7 +604,7 @@ impl<'a> Verification<'a> {
                     }
                 }
                 Err(missing) => {
-                    let reason = format!("no segment has revision {missing} of the log");
+                    let reason = format!("revision {missing} is missing from the change log");
                     let revisions = Some(revisions);
                     trouble = trouble.or(Some(Trouble { word: Word::Lost, reason, revisions }));
                 }
@@ -648,7 +650,9 @@ impl<'a> Verification<'a> {
                 }
                 (Some(bytes), What::Pack(_)) if *bytes != reading.bytes => {
                     let want = reading.bytes;
-                    Sight::Bad(format!("it has {bytes} bytes, and should have {want}"))
+                    Sight::Bad(format!(
+                        "size mismatch: the object has {bytes} bytes, expected {want}"
+                    ))
                 }
                 (Some(_), _) => Sight::Good,
             };
@@ -674,11 +678,11 @@ impl<'a> Verification<'a> {
         let name = self.archive.store().full_name(&found.name);
         let header = object::parse(self.archive, &name, kind, start)?;
         let want = (header.size() as u64).saturating_add(header.body_bytes);
-        let what = "its body";
+        let what = "the body";
         let (facts, told) = (&header.facts, names::parse_segment(&found.name));
         let is_its_own = |it: SegmentName| (it.first, it.last) == (facts.first, facts.last);
         if kind == Kind::Segment && !told.is_some_and(is_its_own) {
-            return Err(Error::damaged(&name, FormatFault::Senseless { what: "its place" }));
+            return Err(Error::damaged(&name, FormatFault::Senseless { what: "the object name" }));
         }
         match found.bytes {
             bytes if bytes < want => Err(Error::damaged(&name, FormatFault::Ends { what })),
@@ -731,18 +735,18 @@ pub(crate) fn sight_of(seen: Result<(), Error>) -> Result<Sight, Error> {
     let Err(error) = seen else { return Ok(Sight::Good) };
     Ok(match error {
         Error::Store(fault) => match fault.kind {
-            StoreFaultKind::NotFound => Sight::Bad("it is not there".to_owned()),
+            StoreFaultKind::NotFound => Sight::Bad("the object is missing".to_owned()),
             StoreFaultKind::TooLarge => Sight::Bad(fault.cause),
             _ => Sight::Withheld(fault.cause),
         },
         Error::Damaged { ref fault, .. } if fault.is_too_new() => return Err(error),
         Error::Damaged { fault, .. } => Sight::Bad(fault.to_string()),
         Error::Json { fault, .. } => Sight::Bad(fault),
-        Error::KeyObject { fault, .. } => {
-            Sight::Bad(format!("{fault}; whoever needs this key of the archive is locked out"))
-        }
+        Error::KeyObject { fault, .. } => Sight::Bad(format!(
+            "{fault}; recipients that depend on this key file cannot decrypt the archive"
+        )),
         Error::Closed { ref why, .. } if why.is_lost() => Sight::Bad(error.to_string()),
-        Error::Stranger { got, .. } => Sight::Bad(format!("it belongs to {got}")),
+        Error::Stranger { got, .. } => Sight::Bad(format!("the object belongs to {got}")),
         Error::Missing { .. }
         | Error::LogMissing { .. }
         | Error::Log { .. }

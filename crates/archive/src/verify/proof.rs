@@ -32,7 +32,10 @@ pub(super) fn prove(
     let trouble = match hashes {
         Ok((got, want)) if got == want => None,
         Ok((got, want)) => {
-            let reason = format!("its records give HashKV {got}, and the snapshot had {want}");
+            let reason = format!(
+                "HashKV mismatch: the archived data has hash {got}, but the original snapshot had \
+                 {want}"
+            );
             Some(Trouble { word: Word::Lost, reason, revisions: None })
         }
         Err(error) => Some(trouble_of(error)?),

@@ -97,7 +97,7 @@ impl Reading {
                 let base = Base::parse(&object.content).map_err(damaged)?;
                 match base.living() == Some(object.header.facts.records) {
                     true => Ok(()),
-                    false => Err(damaged(FormatFault::Senseless { what: "a base" })),
+                    false => Err(damaged(FormatFault::Senseless { what: "the base backup" })),
                 }
             }
             What::Witness => witness::check(archive, name, bytes.clone()).map(drop),
@@ -111,7 +111,7 @@ impl Reading {
                 let is_its_own = told == Some((first, last)) && name.starts_with(&place);
                 match is_its_own {
                     true => Ok(()),
-                    false => Err(damaged(FormatFault::Senseless { what: "its place" })),
+                    false => Err(damaged(FormatFault::Senseless { what: "the object name" })),
                 }
             }
         }

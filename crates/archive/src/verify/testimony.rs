@@ -60,7 +60,8 @@ type Known = BTreeMap<(Option<Revision>, bool), Option<u32>>;
 fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
     let (member, revision) = (entry.facts.member, entry.facts.last);
     let reason = format!(
-        "member {member} has said HashKV {said} of revision {revision}, and the archive has {got}"
+        "HashKV mismatch: member {member} reported {said} at revision {revision}, but the \
+         archived data has hash {got}"
     );
     Finding {
         word: Word::Contradicts,

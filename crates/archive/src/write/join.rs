@@ -46,12 +46,17 @@ pub enum ContradictionKind {
 impl fmt::Display for Contradiction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.kind {
-            ContradictionKind::Missing => "is missing in the snapshot, and nothing explains it",
-            ContradictionKind::Added => "is in the snapshot, and the archive never saw it",
-            ContradictionKind::Changed => "differs from what the archive has",
-            ContradictionKind::Hole => "does not follow on the one before it",
+            ContradictionKind::Missing => {
+                "is in the archive but missing from the snapshot, and compaction does not explain \
+                 its absence"
+            }
+            ContradictionKind::Added => "is in the snapshot but not in the archive",
+            ContradictionKind::Changed => "differs between the snapshot and the archive",
+            ContradictionKind::Hole => {
+                "does not directly follow the previous key version in the snapshot"
+            }
         };
-        write!(f, "record {} {what}", self.record)
+        write!(f, "key version {} {what}", self.record)
     }
 }
 

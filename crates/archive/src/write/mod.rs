@@ -372,7 +372,7 @@ fn last_base(
 ) -> Result<(Option<LastBase>, Option<Comparison>), Error> {
     Ok(match choice {
         Choice::GoesOn(_) if request.full => {
-            let reason = "that was asked for".to_owned();
+            let reason = "a full backup was requested".to_owned();
             (None, Some(Comparison::Unknown { reason }))
         }
         Choice::GoesOn(timeline) => match LastBase::find(request, listing, *timeline, revision)? {
@@ -449,32 +449,34 @@ impl LastBase {
         revision: Revision,
     ) -> Result<Result<Self, String>, Error> {
         let Some(path) = table_path(request) else {
-            return Ok(Err("there is no spool".to_owned()));
+            return Ok(Err("no spool directory is available".to_owned()));
         };
         let table = match Table::open(&path) {
             Ok(Some(table)) => table,
-            Ok(None) => return Ok(Err("this host has not saved this cluster yet".to_owned())),
+            Ok(None) => return Ok(Err("this host has not backed up this cluster yet".to_owned())),
             Err(error) => return Ok(Err(error.to_string())),
         };
         let is_it =
             |entry: &&BaseEntry| entry.name == table.base && entry.header.body_digest == table.body;
         let Some(entry) = listing.bases.iter().find(is_it) else {
-            return Ok(Err("the last base of this host is not in the archive".to_owned()));
+            return Ok(Err("this host's last base backup is not in the archive".to_owned()));
         };
         let facts = &entry.header.facts;
         if facts.timeline != timeline {
-            return Ok(Err("the last base of this host is of another history".to_owned()));
+            return Ok(Err("this host's last base backup belongs to another timeline".to_owned()));
         }
         // A save beside a capture may have taken a later snapshot, and been done first.
         if facts.ended >= request.origin.state && facts.last > revision {
-            return Ok(Err("the last base of this host is of a later snapshot".to_owned()));
+            return Ok(Err("this host's last base backup is newer than this snapshot".to_owned()));
         }
         // Whoever only saves need not be able to read it.
         if request.archive.was_found_damaged(&entry.name) {
-            return Ok(Err("the last base of this host was found damaged".to_owned()));
+            return Ok(Err(
+                "verification found that this host's last base backup is corrupt".to_owned()
+            ));
         }
         if let Some(missing) = missing(request.archive, &table.parts)? {
-            return Ok(Err(format!("the archive has lost {missing}")));
+            return Ok(Err(format!("{missing} is missing or incomplete in the archive")));
         }
         Ok(Ok(Self {
             revision: facts.last,
@@ -542,7 +544,7 @@ pub(crate) fn missing_of(
                 Ok(pieces) => segments.extend(
                     pieces.into_iter().map(|it| (it.segment.name.clone(), it.segment.bytes)),
                 ),
-                Err(lost) => return Ok(Some(format!("revision {lost} of the log"))),
+                Err(lost) => return Ok(Some(format!("revision {lost} of the change log"))),
             },
         }
     }

@@ -60,7 +60,7 @@ pub(super) fn work(filled: &Mutex<Receiver<ToWork>>, marks: &Marks, worked: &Syn
             (row, (to == To::Log).then(|| digests.of(value)))
         });
         let rows = rows.collect();
-        let failed = |fault| Error::Record { record: "of a block".to_owned(), fault };
+        let failed = |fault| Error::Record { record: "in a block".to_owned(), fault };
         let mut compress = || match &mut press {
             Some(press) => Press::compress(press, &block),
             None => press.insert(Press::new(Packing::QUICK)?).compress(&block),

@@ -63,7 +63,7 @@ impl Marks {
     pub(crate) fn random() -> Result<Self, Error> {
         let mut key = [0; KEY];
         getrandom::fill(&mut key).map_err(|error| Error::Machine {
-            what: "asking the machine for randomness",
+            what: "getting random bytes from the operating system",
             cause: error.to_string(),
         })?;
         Ok(Self(key))
@@ -347,7 +347,7 @@ mod tests {
         let path = directory.path().join("spool/a.table");
         assert!(Table::open(&path).unwrap().is_none());
         drop(TableWriter::create(&path, &Marks([3; KEY])).unwrap());
-        assert!(Table::open(&path).unwrap().is_none(), "it was not ended");
+        assert!(Table::open(&path).unwrap().is_none(), "the table was not committed");
         write(&path);
         let table = Table::open(&path).unwrap().unwrap();
         assert_eq!((table.base.as_str(), table.body), ("its name", [7; DIGEST]));
@@ -358,7 +358,7 @@ mod tests {
         }
         assert_eq!(read.next_row().unwrap(), None);
         let files = std::fs::read_dir(path.parent().unwrap()).unwrap();
-        assert_eq!(files.count(), 1, "no .part stays");
+        assert_eq!(files.count(), 1, "no .part file remains");
     }
 
     #[test]
@@ -412,7 +412,7 @@ mod tests {
                 while let Ok(Some(_)) = rows.next_row() {
                     count += 1;
                 }
-                prop_assert!(count <= bytes.len() / 34, "a row has so many bytes at least");
+                prop_assert!(count <= bytes.len() / 34, "a row has at least 34 bytes");
             }
         }
     }

@@ -30,7 +30,7 @@ impl Choice {
         let (fork, reason) = match is_of_log && request.followed && request.log.is_some() {
             // A delete that the log lacks shows at a record of the base, which was compared itself.
             true => (fork.max(base), DISPUTES),
-            false => (fork, "what the cluster has contradicts its last base"),
+            false => (fork, "the cluster's data contradicts its last base backup"),
         };
         Self::Begins(TimelineOrigin { parent: Some(parent), fork, reason })
     }
@@ -40,7 +40,7 @@ impl Choice {
         Self::Begins(TimelineOrigin {
             parent: Some(parent),
             fork: Revision::default(),
-            reason: "nothing shows that the cluster has what was followed before",
+            reason: "cannot confirm that the cluster continues the captured change log",
         })
     }
 
@@ -80,7 +80,7 @@ pub(super) fn choose(
         return Ok(Choice::Begins(TimelineOrigin {
             parent: None,
             fork: Revision::default(),
-            reason: "the first base of the cluster",
+            reason: "first base backup of the cluster",
         }));
     };
     let before = newest_first.find(|base| base.header.facts.ended < origin.state);
@@ -88,10 +88,10 @@ pub(super) fn choose(
     let reason = match before.map(|base| &base.header.facts) {
         Some(base) if went_back(base, snapshot) && !origin.current => return Err(Error::Lagging),
         Some(base) if went_back(base, snapshot) => {
-            "the cluster went back behind the newest base: it was restored"
+            "the cluster was restored: its state is older than the newest base backup"
         }
         Some(base) if was_bumped(base, snapshot) => {
-            "the revision was raised: the cluster was restored"
+            "the cluster was restored: its revision was bumped"
         }
         _ => return Ok(Choice::GoesOn(timeline)),
     };
