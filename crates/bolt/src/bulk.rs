@@ -49,7 +49,7 @@ pub enum BulkError {
     #[error(transparent)]
     Write(#[from] io::Error),
     /// Buckets or keys were not handed over in ascending order, or twice.
-    #[error("{what} {} does not come after the one before", hex(.key))]
+    #[error("{what} {} is out of order: bbolt requires unique names in ascending order", hex(.key))]
     Order {
         /// "bucket" or "key".
         what: &'static str,
@@ -57,7 +57,7 @@ pub enum BulkError {
         key: Vec<u8>,
     },
     /// A key or bucket name that bbolt would not take.
-    #[error("a key of {size} bytes, where 1 to {max} are possible")]
+    #[error("invalid key size: {size} bytes (bbolt allows 1 to {max})")]
     KeySize {
         /// Its bytes.
         size: usize,
@@ -65,10 +65,10 @@ pub enum BulkError {
         max: usize,
     },
     /// More buckets than one root page holds.
-    #[error("more than 65,533 buckets")]
+    #[error("too many buckets: the maximum is 65,533")]
     TooManyBuckets,
     /// A value that bbolt would not take.
-    #[error("a value of {size} bytes, where at most {max} are possible")]
+    #[error("value too large: {size} bytes (bbolt allows at most {max})")]
     ValueSize {
         /// Its bytes.
         size: usize,

@@ -232,11 +232,11 @@ fn looks_like<S: ReadAt>(source: &S) -> Option<&'static str> {
     let head = head.get_mut(..len)?;
     source.read_exact_at(head, 0).ok()?;
     const SIGNS: [(&[u8], &str); 7] = [
-        (b"\x1f\x8b", "gzip (decompress it first)"),
-        (b"\x28\xb5\x2f\xfd", "zstd (decompress it first)"),
+        (b"\x1f\x8b", "a gzip file (decompress it first)"),
+        (b"\x28\xb5\x2f\xfd", "a zstd file (decompress it first)"),
         (b"PK\x03\x04", "a zip archive (unpack it first)"),
-        (b"\xfd7zXZ\x00", "xz (decompress it first)"),
-        (b"BZh", "bzip2 (decompress it first)"),
+        (b"\xfd7zXZ\x00", "an xz file (decompress it first)"),
+        (b"BZh", "a bzip2 file (decompress it first)"),
         (b"age-encryption.org/", "an age-encrypted file (decrypt it first)"),
         (b"-----BEGIN ", "a PEM file (a certificate or a key)"),
     ];
@@ -247,8 +247,8 @@ fn looks_like<S: ReadAt>(source: &S) -> Option<&'static str> {
         return Some("a tar archive (unpack it first)");
     }
     if head.iter().all(|byte| *byte == 0) {
-        return Some("a file of zeros");
+        return Some("a file that is filled with zeros");
     }
     let text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    head.iter().all(text).then_some("text")
+    head.iter().all(text).then_some("a text file")
 }

@@ -20,7 +20,7 @@ pub enum Error {
         os: Option<i32>,
     },
     /// Neither of the two metas is there: not a bbolt file, or one whose head is lost.
-    #[error("not a bbolt database: {}{first}; the second meta was looked for at every page size", looks_like_text(.looks_like))]
+    #[error("not a bbolt database: {}{first}; no valid second meta page was found at any page size", looks_like_text(.looks_like))]
     NotBolt {
         /// What is wrong with the first meta.
         first: Damage,
@@ -36,7 +36,7 @@ pub enum Error {
 }
 
 fn looks_like_text(what: &Option<&'static str>) -> String {
-    what.map(|what| format!("it looks like {what}; ")).unwrap_or_default()
+    what.map(|what| format!("this looks like {what}; ")).unwrap_or_default()
 }
 
 fn os_text(kind: io::ErrorKind, os: Option<i32>) -> String {
@@ -66,7 +66,7 @@ pub struct Damage {
 #[non_exhaustive]
 pub enum Reason {
     /// The file ends inside the page.
-    #[error("the file ends after {have} bytes, the page needs {want}")]
+    #[error("unexpected end of file: the file has {have} bytes, but the page requires {want}")]
     FileEnds {
         /// Bytes in the file.
         have: u64,
@@ -74,19 +74,19 @@ pub enum Reason {
         want: u64,
     },
     /// The meta's magic number is another one.
-    #[error("meta has magic {got:#010x}, not 0xed0cdaed")]
+    #[error("invalid magic number in the meta page: found {got:#010x}, expected 0xed0cdaed")]
     MetaMagic {
         /// What stands there.
         got: u32,
     },
     /// A version of bbolt's format that there has never been.
-    #[error("meta has version {got}, not 2")]
+    #[error("unsupported bbolt version in the meta page: found {got}, expected 2")]
     MetaVersion {
         /// What stands there.
         got: u32,
     },
     /// The meta's checksum does not fit its bytes.
-    #[error("meta has checksum {got:#018x}, its bytes give {want:#018x}")]
+    #[error("checksum mismatch in the meta page: stored {got:#018x}, computed {want:#018x}")]
     MetaChecksum {
         /// What stands there.
         got: u64,
@@ -94,19 +94,19 @@ pub enum Reason {
         want: u64,
     },
     /// The meta's page size is none, or is not where the meta was found.
-    #[error("meta says page size {got}, which cannot be")]
+    #[error("invalid page size in the meta page: {got}")]
     MetaPageSize {
         /// What stands there.
         got: u32,
     },
     /// The page header carries another page's number.
-    #[error("the page calls itself page {got}")]
+    #[error("page ID mismatch: the page header has ID {got}")]
     PageId {
         /// What stands there.
         got: u64,
     },
     /// The page is of another kind than its place asks for.
-    #[error("page flags {got:#06x}, want {want}")]
+    #[error("unexpected page type: found flags {got:#06x}, expected {want}")]
     PageKind {
         /// What stands there.
         got: u16,
@@ -114,7 +114,7 @@ pub enum Reason {
         want: &'static str,
     },
     /// A page number outside the file's pages.
-    #[error("reference to page {got}, outside 2..{high_water}")]
+    #[error("reference to page {got} is outside the valid range 2..{high_water}")]
     PageOutside {
         /// The number.
         got: u64,
@@ -122,7 +122,10 @@ pub enum Reason {
         high_water: u64,
     },
     /// The page claims more overflow pages than the file has, or than any etcd writes.
-    #[error("{overflow} overflow pages do not fit below page {high_water}")]
+    #[error(
+        "invalid overflow count: {overflow} overflow pages do not fit into a database of \
+         {high_water} pages"
+    )]
     Overflow {
         /// What the header says.
         overflow: u32,
@@ -130,7 +133,7 @@ pub enum Reason {
         high_water: u64,
     },
     /// More elements than the page has room for.
-    #[error("{count} elements do not fit into {room} bytes")]
+    #[error("invalid element count: {count} elements do not fit into {room} bytes")]
     Elements {
         /// What the header says.
         count: usize,
@@ -139,7 +142,8 @@ pub enum Reason {
     },
     /// An element's key or value lies outside the page or over another's.
     #[error(
-        "element {index}: {size} bytes at {position} lie outside the page or over another element"
+        "element {index} ({size} bytes at position {position}) is outside the page or \
+             overlaps another element"
     )]
     ElementBounds {
         /// Its place in the page.
@@ -150,7 +154,7 @@ pub enum Reason {
         size: u64,
     },
     /// An element's flags are neither "value" nor "bucket".
-    #[error("element {index}: flags {got:#x}")]
+    #[error("element {index} has invalid flags {got:#x}")]
     ElementFlags {
         /// Its place in the page.
         index: usize,
@@ -158,37 +162,42 @@ pub enum Reason {
         got: u32,
     },
     /// A key without bytes.
-    #[error("element {index}: empty key")]
+    #[error("element {index} has an empty key")]
     EmptyKey {
         /// Its place in the page.
         index: usize,
     },
     /// Keys do not ascend.
-    #[error("element {index}: its key is not above the one before")]
+    #[error("keys out of order: the key of element {index} is not greater than the previous key")]
     KeyOrder {
         /// Its place in the page.
         index: usize,
     },
     /// The first key is below the separator in the parent page.
-    #[error("its first key is below the separator in its parent")]
+    #[error(
+        "keys out of order: the page's first key is less than its separator key in the parent page"
+    )]
     BelowSeparator,
     /// A key is not below the next separator in the parent page.
-    #[error("its last key is not below the next separator in its parent")]
+    #[error(
+        "keys out of order: the page's last key is not less than the next separator key in the \
+         parent page"
+    )]
     AboveSeparator,
     /// A branch page without children.
-    #[error("branch page without children")]
+    #[error("the branch page has no children")]
     EmptyBranch,
     /// A leaf page without keys that is not a bucket's root.
-    #[error("leaf page without keys below a branch")]
+    #[error("the leaf page has no keys, but is not the root of a bucket")]
     EmptyLeaf,
     /// A tree deeper than any file can need: a cycle.
-    #[error("the tree is deeper than {max} pages: a cycle")]
+    #[error("the B+tree is more than {max} levels deep, so its pages probably form a cycle")]
     TooDeep {
         /// The limit.
         max: usize,
     },
     /// Buckets in buckets deeper than is followed.
-    #[error("buckets nested deeper than {max}")]
+    #[error("buckets are nested more than {max} levels deep")]
     NestedTooDeep {
         /// The limit.
         max: usize,
@@ -197,13 +206,15 @@ pub enum Reason {
     #[error("the page is referenced twice")]
     ReachedTwice,
     /// The page is both in use and on the freelist.
-    #[error("the page is in use and on the freelist")]
+    #[error("the page is in use, but is also on the freelist")]
     ReachedButFree,
     /// The page is neither in use nor free.
-    #[error("the page is neither in use nor free")]
+    #[error("the page is unreachable: it is neither in use nor on the freelist")]
     Lost,
     /// The freelist names a page twice or out of order.
-    #[error("freelist entry {index} names page {got}, not above the one before")]
+    #[error(
+        "freelist out of order: entry {index} (page {got}) is not greater than the previous entry"
+    )]
     FreelistOrder {
         /// Its place in the list.
         index: u64,
@@ -211,7 +222,7 @@ pub enum Reason {
         got: u64,
     },
     /// A bucket's value is too short for its header.
-    #[error("element {index}: a bucket of {size} bytes, shorter than its header")]
+    #[error("element {index} is a bucket of {size} bytes, which is shorter than a bucket header")]
     BucketHeader {
         /// Its place in the page.
         index: usize,
@@ -219,10 +230,10 @@ pub enum Reason {
         size: usize,
     },
     /// An inline bucket is damaged.
-    #[error("inline bucket: {0}")]
+    #[error("corrupt inline bucket: {0}")]
     Inline(Box<Reason>),
     /// The root bucket holds a plain value.
-    #[error("element {index}: a plain value in the root bucket, which may hold only buckets")]
+    #[error("element {index} is a plain value, but the root bucket may contain only buckets")]
     PlainValueInRoot {
         /// Its place in the page.
         index: usize,

@@ -121,7 +121,7 @@ impl Connector {
         let addresses = tokio::net::lookup_host((host, port))
             .await
             .map_err(|error| unknown(error.to_string()))?;
-        let mut failure = unknown("it has no address".to_owned());
+        let mut failure = unknown("the DNS lookup returned no addresses".to_owned());
         for address in addresses {
             match TcpStream::connect(address).await {
                 Ok(stream) => {

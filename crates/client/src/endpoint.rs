@@ -34,19 +34,19 @@ pub(crate) enum Address {
 #[non_exhaustive]
 pub enum EndpointFault {
     /// There is no host, or no path of a socket.
-    #[error("no host is named")]
+    #[error("the host name or socket path is missing")]
     NoHost,
     /// Only http, https, unix and unixs are known.
-    #[error("scheme {0:?} is none of http, https, unix, unixs")]
+    #[error("unsupported scheme {0:?}: expected http, https, unix or unixs")]
     Scheme(String),
     /// The port is not a number from 1 to 65535.
-    #[error("{0:?} is not a port")]
+    #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     Port(String),
     /// Something follows the port.
-    #[error("an endpoint has no path, but this has {0:?}")]
+    #[error("an endpoint must not have a path, but got {0:?}")]
     Path(String),
     /// User and password stand elsewhere; the text is not repeated, as it may hold one.
-    #[error("an endpoint has no user or password before an \"@\"")]
+    #[error("an endpoint must not contain a user name or password (the part before \"@\")")]
     UserInfo,
 }
 

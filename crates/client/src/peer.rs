@@ -66,7 +66,7 @@ pub async fn at_peer_url(
     };
     let within = timeouts.command;
     let answer = timeout(within, asked).await;
-    let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {within:?}")));
+    let answer = answer.unwrap_or_else(|_| Err(format!("the request timed out after {within:?}")));
     let cluster = |(id, started)| AtPeerUrl::Cluster { id, started };
     Ok(answer.map_or_else(AtPeerUrl::Unknown, cluster))
 }
@@ -85,8 +85,9 @@ async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Vec<u64
         let response = sender.send_request(request).await.map_err(failed)?;
         let id = response.headers().get(CLUSTER_ID).and_then(|value| value.to_str().ok());
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id =
-            id.ok_or_else(|| format!("it answers {} and names no cluster", response.status()))?;
+        let id = id.ok_or_else(|| {
+            format!("the server returned HTTP {} without an etcd cluster ID", response.status())
+        })?;
         let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
         Ok((id, started(&body.map_err(|error| error.to_string())?.to_bytes())))
     };

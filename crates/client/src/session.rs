@@ -120,7 +120,7 @@ fn read_token(member: &Member, text: String) -> Result<Token, Error> {
     let mut value = MetadataValue::try_from(text).map_err(|_| Error::Protocol {
         endpoint: member.endpoint().clone(),
         call: AUTHENTICATE.name(),
-        what: "a token that is not ASCII",
+        what: "an authentication token that is not ASCII",
     })?;
     value.set_sensitive(true);
     Ok(Token(value))

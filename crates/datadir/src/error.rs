@@ -22,25 +22,25 @@ pub enum Error {
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
     /// An etcd is running on the directory.
-    #[error("{} is locked: an etcd is running on this data directory", database.display())]
+    #[error("{} is locked: etcd is running on this data directory", database.display())]
     InUse {
         /// The database that is locked.
         database: PathBuf,
     },
     /// Another run is at work on the same directory or file.
-    #[error("another run is at work on {}", path.display())]
+    #[error("another Rekindle process is using {}", path.display())]
     AtWork {
         /// What it is building, or has put in place.
         path: PathBuf,
     },
     /// A restore was interrupted while it exchanged the directories.
-    #[error("an earlier restore was interrupted half-way; {} says how far it came", journal.display())]
+    #[error("an earlier restore was interrupted and is unfinished; its progress is recorded in {}", journal.display())]
     Unfinished {
         /// Its journal.
         journal: PathBuf,
     },
     /// Something is in the directory, and no member of a cluster.
-    #[error("{} is no etcd data directory: there is no member in it, but {holds}", path.display())]
+    #[error("{} is not an etcd data directory: it contains {holds}, but no \"member\" subdirectory", path.display())]
     NotADataDir {
         /// The directory.
         path: PathBuf,
@@ -48,13 +48,13 @@ pub enum Error {
         holds: String,
     },
     /// A member's log is not below its data directory, and nobody says where it is.
-    #[error("the member in {} has its log in a directory of its own", path.display())]
+    #[error("the member in {} has a separate WAL directory, and its location is unknown", path.display())]
     LogElsewhere {
         /// The data directory, or one that was set aside.
         path: PathBuf,
     },
     /// There is nothing to resume or to roll back.
-    #[error("{} has nothing to {verb}: {reason}", target.display())]
+    #[error("nothing to {verb} in {}: {reason}", target.display())]
     NothingTo {
         /// "resume" or "roll back".
         verb: &'static str,
@@ -64,7 +64,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// The journal of a restore cannot be read.
-    #[error("{}: not a restore journal: {reason}", journal.display())]
+    #[error("invalid restore journal {}: {reason}", journal.display())]
     Journal {
         /// Its path.
         journal: PathBuf,
@@ -72,7 +72,7 @@ pub enum Error {
         reason: String,
     },
     /// Something that this program did not make stands where it would build.
-    #[error("{} is in the way: it is there already, and was not left by an unfinished restore", path.display())]
+    #[error("{} already exists, and is not a leftover of an unfinished restore", path.display())]
     InTheWay {
         /// What it is.
         path: PathBuf,
@@ -84,13 +84,13 @@ pub enum Error {
         path: PathBuf,
     },
     /// A directory stands where a file should go.
-    #[error("{} is a directory", path.display())]
+    #[error("{} is a directory, but a file is required", path.display())]
     NotAFile {
         /// What it is.
         path: PathBuf,
     },
     /// Exchanging the directories failed, and so did undoing it.
-    #[error("{error}; undoing what was done failed too: {undo}")]
+    #[error("{error}; the rollback also failed: {undo}")]
     Stuck {
         /// What failed first.
         error: Box<Error>,
@@ -98,13 +98,13 @@ pub enum Error {
         undo: Box<Error>,
     },
     /// No id of a fence.
-    #[error("\"{id}\" is no id of a fence: letters, digits and - alone")]
+    #[error("invalid fence ID \"{id}\": expected 1 to 64 letters, digits or hyphens")]
     FenceId {
         /// What it is.
         id: String,
     },
     /// Another fence stands there.
-    #[error("{} is fenced by {id}", path.display())]
+    #[error("{} is fenced by operation {id}, so etcd cannot start on this directory", path.display())]
     FencedBy {
         /// What is fenced.
         path: PathBuf,
@@ -112,7 +112,7 @@ pub enum Error {
         id: String,
     },
     /// A fence does not stand there any more, or not yet.
-    #[error("{} is not fenced by {id}", path.display())]
+    #[error("{} is not fenced by operation {id}: the fence was removed or never created", path.display())]
     NotFenced {
         /// What should be fenced.
         path: PathBuf,

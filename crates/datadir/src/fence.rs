@@ -122,12 +122,12 @@ impl<'a> Fence<'a> {
         let aside = self.set_aside();
         let aside = aside.display();
         let text = format!(
-            "{TEXT}{}\n{why}\nWhat was here is {aside}; to have the whole cluster back as it was there: rekindle recover {aside} \
-             --although-it-serves\n",
+            "{TEXT}{}\n{why}\nThe previous data was moved to {aside}. To restore the entire \
+             cluster from that data, run: rekindle recover {aside} --allow-healthy-cluster\n",
             self.id
         );
         let path = self.place.swapped.clone();
-        let is_there = disk.stat(&path).at("looking at", &path)?.is_some();
+        let is_there = disk.stat(&path).at("inspecting", &path)?.is_some();
         if is_there && self.state(disk)? == Fenced::Opened {
             return Err(Error::NotFenced { path, id: self.id.to_owned() });
         }
@@ -160,9 +160,9 @@ impl<'a> Fence<'a> {
         if blocked && !is_directory(disk, &staged)? {
             let target = self.place.data_dir.clone();
             return Err(Error::NothingTo {
-                verb: "put in place",
+                verb: "install",
                 target,
-                reason: "nothing is staged",
+                reason: "no new data directory has been staged",
             });
         }
         // etcd may run as somebody else, and whoever restores as root.
@@ -211,14 +211,14 @@ impl<'a> Fence<'a> {
         let empty = self.beside(path, "staged");
         // An interrupted turn has left it.
         unblock(disk, &empty)?;
-        let found = disk.stat(aside).at("looking at", aside)?;
+        let found = disk.stat(aside).at("inspecting", aside)?;
         let found = found.filter(|found| found.is_directory);
         let (Some(found), true) = (found, blocked_by(disk, path)?.is_some()) else {
             return unblock(disk, path);
         };
         remove_if_there(disk, &empty)?;
         disk.create_directory(&empty, found.mode).at("creating", &empty)?;
-        disk.adopt(&empty, aside).at("giving the owner to", &empty)?;
+        disk.adopt(&empty, aside).at("setting the owner of", &empty)?;
         exchange_in(disk, path, &empty)
     }
 
@@ -227,7 +227,7 @@ impl<'a> Fence<'a> {
     /// # Errors
     /// [`Error::InUse`] where an etcd runs on what came; [`Error::FencedBy`]; [`Error::Io`].
     pub fn undo(&self, disk: &dyn Disk) -> Result<(), Error> {
-        let text = format!("{TEXT}{}\nIt is being taken back.\n", self.id);
+        let text = format!("{TEXT}{}\nThe operation is being rolled back.\n", self.id);
         let (data, aside) = (&self.place.swapped, self.set_aside());
         if self.state(disk)? == Fenced::Opened {
             let _locks = self.locks(disk, data)?;
@@ -297,7 +297,7 @@ impl<'a> Fence<'a> {
     fn locks(&self, disk: &dyn Disk, swapped: &Path) -> Result<Vec<Box<dyn Lock>>, Error> {
         let database = self.place.database_in(swapped);
         let mut locks = Vec::new();
-        if disk.stat(&database).at("looking at", &database)?.is_some() {
+        if disk.stat(&database).at("inspecting", &database)?.is_some() {
             match disk.lock(&database) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     return Err(Error::InUse { database });
@@ -325,7 +325,7 @@ impl<'a> Fence<'a> {
             return disk.sync_directory(&parent(path)).at("syncing", &parent(path));
         }
         make_parents(disk, path)?;
-        let found = disk.stat(path).at("looking at", path)?;
+        let found = disk.stat(path).at("inspecting", path)?;
         if found.is_some() && is_directory(disk, aside)? {
             return Err(Error::InTheWay { path: aside.to_owned() });
         }
@@ -359,7 +359,7 @@ impl<'a> Fence<'a> {
 
 /// The id of the fence whose file is there.
 fn blocked_by(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
-    let found = disk.stat(path).at("looking at", path)?;
+    let found = disk.stat(path).at("inspecting", path)?;
     if found.is_none_or(|found| found.is_directory) {
         return Ok(None);
     }
@@ -369,12 +369,12 @@ fn blocked_by(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
 }
 
 fn is_directory(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
-    Ok(disk.stat(path).at("looking at", path)?.is_some_and(|found| found.is_directory))
+    Ok(disk.stat(path).at("inspecting", path)?.is_some_and(|found| found.is_directory))
 }
 
 /// A blocker that is durable before anything else is done.
 fn write_blocker(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> {
-    if disk.stat(path).at("looking at", path)?.is_some() {
+    if disk.stat(path).at("inspecting", path)?.is_some() {
         // A crash has left it.
         disk.remove_file(path).at("removing", path)?;
     }
@@ -387,7 +387,7 @@ fn write_blocker(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> 
 /// What is staged comes in the place of a blocker, which goes.
 fn exchange_in(disk: &dyn Disk, path: &Path, staged: &Path) -> Result<(), Error> {
     let blocked = blocked_by(disk, path)?.is_some();
-    let is_free = disk.stat(path).at("looking at", path)?.is_none();
+    let is_free = disk.stat(path).at("inspecting", path)?.is_none();
     if (blocked || is_free) && is_directory(disk, staged)? {
         let exchanged =
             if is_free { Ok(false) } else { disk.exchange(path, staged).map(|()| true) };
@@ -450,13 +450,13 @@ fn adopt_tree(disk: &dyn Disk, path: &Path, like: &Path) -> Result<(), Error> {
     if !is_directory(disk, like)? {
         return Ok(());
     }
-    let Some(found) = disk.stat(path).at("looking at", path)? else { return Ok(()) };
+    let Some(found) = disk.stat(path).at("inspecting", path)? else { return Ok(()) };
     if found.is_directory {
         for name in disk.list(path).at("listing", path)? {
             adopt_tree(disk, &path.join(name), like)?;
         }
     }
-    disk.adopt(path, like).at("giving the owner to", path)
+    disk.adopt(path, like).at("setting the owner of", path)
 }
 
 fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), Error> {

@@ -192,7 +192,9 @@ impl Writer {
 
     fn end(self) -> io::Result<()> {
         drop(self.full);
-        self.thread.join().map_err(|_| io::Error::other("the writing thread has panicked"))?
+        self.thread
+            .join()
+            .map_err(|_| io::Error::other("internal error: the file writer thread panicked"))?
     }
 }
 
@@ -230,7 +232,9 @@ impl Syncer {
 
     fn end(self) -> io::Result<()> {
         drop(self.calls);
-        self.thread.join().map_err(|_| io::Error::other("the syncing thread has panicked"))?
+        self.thread
+            .join()
+            .map_err(|_| io::Error::other("internal error: the file sync thread panicked"))?
     }
 }
 

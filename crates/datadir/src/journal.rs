@@ -54,7 +54,10 @@ impl Journal {
         let journal: Self =
             serde_json::from_slice(&bytes).map_err(|error| fault(error.to_string()))?;
         if journal.format != FORMAT {
-            return Err(fault(format!("format {}, not {FORMAT}", journal.format)));
+            return Err(fault(format!(
+                "unsupported format version {} (expected {FORMAT})",
+                journal.format
+            )));
         }
         Ok(Some(journal))
     }
@@ -62,7 +65,7 @@ impl Journal {
     /// What a crash has left of one that was being written.
     pub(crate) fn remove_part(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let new = path.with_extension(PART);
-        match disk.stat(&new).at("looking at", &new)? {
+        match disk.stat(&new).at("inspecting", &new)? {
             Some(_) => disk.remove_file(&new).at("removing", &new),
             None => Ok(()),
         }
@@ -83,7 +86,7 @@ impl Journal {
     }
 
     pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-        if disk.stat(path).at("looking at", path)?.is_some() {
+        if disk.stat(path).at("inspecting", path)?.is_some() {
             disk.remove_file(path).at("removing", path)?;
             sync_parent(disk, path)?;
         }
@@ -93,7 +96,7 @@ impl Journal {
     /// Removes what the restore has made, as far as it is still where it was made.
     pub(crate) fn remove_made(&self, disk: &dyn Disk) -> Result<(), Error> {
         for made in &self.made {
-            match disk.stat(&made.path).at("looking at", &made.path)? {
+            match disk.stat(&made.path).at("inspecting", &made.path)? {
                 Some(found) if found.identity != made.identity => {}
                 Some(found) if found.is_directory => {
                     disk.remove_tree(&made.path).at("removing", &made.path)?;

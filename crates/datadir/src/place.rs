@@ -181,7 +181,7 @@ pub(crate) fn parent(path: &Path) -> PathBuf {
 /// Makes the directories above a path.
 pub(crate) fn make_parents(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     let parent = parent(path);
-    if parent == path || disk.stat(&parent).at("looking at", &parent)?.is_some() {
+    if parent == path || disk.stat(&parent).at("inspecting", &parent)?.is_some() {
         return Ok(());
     }
     make_parents(disk, &parent)?;

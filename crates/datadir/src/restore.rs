@@ -81,7 +81,7 @@ pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     }
     for path in [Some(&place.data_dir), place.wal.as_ref().map(|wal| &wal.wal_dir)] {
         let Some(path) = path else { continue };
-        let found = disk.stat(path).at("looking at", path)?;
+        let found = disk.stat(path).at("inspecting", path)?;
         if found.is_some_and(|found| !found.is_directory) {
             return Err(Error::NotADirectory { path: path.clone() });
         }
@@ -94,7 +94,7 @@ pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
 /// Fails where something is in the directory that is no member: it would all be moved away.
 fn check_is_data_dir(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     let path = &place.data_dir;
-    if place.swapped != *path || disk.stat(path).at("looking at", path)?.is_none() {
+    if place.swapped != *path || disk.stat(path).at("inspecting", path)?.is_none() {
         return Ok(());
     }
     let names = disk.list(path).at("listing", path)?;
@@ -109,7 +109,7 @@ fn check_is_data_dir(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
 /// Fails where `swapped`, the old directory now or before, holds a member without its log, and no
 /// directory is named for that: the two must come and go together.
 fn check_log_is_known(disk: &dyn Disk, place: &Place, swapped: &Path) -> Result<(), Error> {
-    let is_there = |path: &Path| Ok::<_, Error>(disk.stat(path).at("looking at", path)?.is_some());
+    let is_there = |path: &Path| Ok::<_, Error>(disk.stat(path).at("inspecting", path)?.is_some());
     let log = swapped.join(place.strip("member/wal"));
     if place.wal.is_none() && is_there(&place.database_in(swapped))? && !is_there(&log)? {
         return Err(Error::LogElsewhere { path: swapped.to_owned() });
@@ -183,7 +183,7 @@ pub fn restore<S: ReadAt, E: From<Error>>(
 /// The journal of a restore that was interrupted and is not at work any more.
 fn interrupted(disk: &dyn Disk, place: &Place) -> Result<Journal, Error> {
     let journal = Journal::read(disk, &place.journal())?.ok_or_else(|| {
-        let reason = "no restore was interrupted";
+        let reason = "no interrupted restore was found";
         Error::NothingTo { verb: "resume", target: place.data_dir.clone(), reason }
     })?;
     check_idle(disk, place, &journal)?;
@@ -202,7 +202,8 @@ pub fn check_resume(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
 }
 
 fn not_whole(place: &Place) -> Error {
-    let reason = "it was interrupted before the new directory was whole; restore again";
+    let reason = "the restore was interrupted before the new data directory was complete. Run the restore \
+         again";
     Error::NothingTo { verb: "resume", target: place.data_dir.clone(), reason }
 }
 
@@ -254,10 +255,10 @@ pub fn plan_roll_back(disk: &dyn Disk, place: &Place) -> Result<Undo, Error> {
     let (before, time) = place.newest_before(disk)?.ok_or_else(|| {
         // etcd may have run on what is in place, so that is not taken away for nothing.
         let reason = match journal {
-            None => "no earlier directory was set aside beside it",
+            None => "no previous data directory from an earlier restore was found",
             Some(_) => {
-                "the interrupted restore has put its directory in place, and there was no earlier one; \
-                 restore --resume ends it"
+                "the interrupted restore has already installed the new data directory, and \
+                        no previous one exists. Finish the restore with rekindle restore --resume"
             }
         };
         Error::NothingTo { verb: "roll back", target: place.data_dir.clone(), reason }
@@ -344,7 +345,7 @@ fn build<'a, S: ReadAt>(
         check_target(disk, &target.place)?;
         let log = target.place.wal.as_ref().map(|wal| wal.before(job.time));
         for aside in [Some(target.place.before(job.time)), log].into_iter().flatten() {
-            if disk.stat(&aside).at("looking at", &aside)?.is_some() {
+            if disk.stat(&aside).at("inspecting", &aside)?.is_some() {
                 return Err(Error::InTheWay { path: aside });
             }
         }
@@ -453,13 +454,13 @@ impl Site<'_> {
 
     /// Makes an empty directory with the owner and permissions of the one that it will replace.
     fn make(&mut self, disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
-        if let Some(found) = disk.stat(path).at("looking at", path)? {
+        if let Some(found) = disk.stat(path).at("inspecting", path)? {
             if !found.is_directory || !disk.list(path).at("listing", path)?.is_empty() {
                 return Err(Error::InTheWay { path: path.to_owned() });
             }
             disk.remove_tree(path).at("removing", path)?;
         }
-        let mode = disk.stat(old).at("looking at", old)?.map_or(0o700, |old| old.mode);
+        let mode = disk.stat(old).at("inspecting", old)?.map_or(0o700, |old| old.mode);
         disk.create_directory(path, mode).at("creating", path)?;
         adopt(disk, path, old)?;
         let identity =
@@ -489,7 +490,7 @@ impl Site<'_> {
         }
         file.write_all(bytes).at("writing", &path)?;
         if planned.reserve > 0 {
-            file.reserve(planned.reserve).at("reserving room for", &path)?;
+            file.reserve(planned.reserve).at("reserving disk space for", &path)?;
         }
         file.sync().at("syncing", &path)
     }
@@ -571,9 +572,9 @@ impl Site<'_> {
         let path = self.place.blocked();
         let probe = path.with_added_extension("part");
         let text = format!(
-            "{BLOCKER_TEXT} If it was interrupted, finish it with\n\
-             rekindle restore --resume --data-dir {data}\nor take it back with\n\
-             rekindle restore --rollback --data-dir {data}\nIts journal is {}\n",
+            "{BLOCKER_TEXT} If the restore was interrupted, finish it with\nrekindle restore \
+             --resume --data-dir {data}\nor roll it back with\nrekindle restore --rollback \
+             --data-dir {data}\nThe restore journal is {}\n",
             journal.display(),
             data = self.place.data_dir.display(),
         );
@@ -636,7 +637,7 @@ fn wal_moves(
             moves.push(Move { target, leaves, arrives: None });
         }
     }
-    if !moves.is_empty() && disk.stat(aside).at("looking at", aside)?.is_none() {
+    if !moves.is_empty() && disk.stat(aside).at("inspecting", aside)?.is_none() {
         disk.create_directory(aside, 0o700).at("creating", aside)?;
         disk.sync_directory(&wal.wal_dir).at("syncing", &wal.wal_dir)?;
     }
@@ -649,26 +650,26 @@ fn wal_moves(
 
 /// What is at a path, with its other place; nothing, where it is an empty directory.
 fn leg(disk: &dyn Disk, path: &Path, other: PathBuf) -> Result<Option<Leg>, Error> {
-    let Some(found) = disk.stat(path).at("looking at", path)? else { return Ok(None) };
+    let Some(found) = disk.stat(path).at("inspecting", path)? else { return Ok(None) };
     let empty = found.is_directory && disk.list(path).at("listing", path)?.is_empty();
     Ok((!empty).then_some(Leg { what: found.identity, place: other }))
 }
 
 fn found(disk: &dyn Disk, path: &Path) -> Result<Option<crate::Identity>, Error> {
-    Ok(disk.stat(path).at("looking at", path)?.map(|found| found.identity))
+    Ok(disk.stat(path).at("inspecting", path)?.map(|found| found.identity))
 }
 
 /// Gives a new file or directory the owner of the one that it will replace. Where there is none, that is who has the directory
 /// that it will be in: an etcd with a user of its own could not open what root has restored for it.
 fn adopt(disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
-    if disk.stat(old).at("looking at", old)?.is_some() {
-        return disk.adopt(path, old).at("giving the owner to", path);
+    if disk.stat(old).at("inspecting", old)?.is_some() {
+        return disk.adopt(path, old).at("setting the owner of", path);
     }
     let above = old.ancestors().skip(1).find(|above| matches!(disk.stat(above), Ok(Some(_))));
     match above.map_or(Ok(()), |above| disk.adopt(path, above)) {
         // Who is not root keeps it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        adopted => adopted.at("giving the owner to", path),
+        adopted => adopted.at("setting the owner of", path),
     }
 }
 
@@ -676,7 +677,7 @@ fn adopt(disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
 fn sync_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     for name in disk.list(path).at("listing", path)? {
         let below = path.join(name);
-        if disk.stat(&below).at("looking at", &below)?.is_some_and(|found| found.is_directory) {
+        if disk.stat(&below).at("inspecting", &below)?.is_some_and(|found| found.is_directory) {
             sync_tree(disk, &below)?;
         }
     }

@@ -46,7 +46,7 @@ impl<'a> NewSnapshot<'a> {
     /// the name; [`Error::Io`].
     pub fn create(disk: &'a dyn Disk, path: &Path) -> Result<Self, Error> {
         let is_directory = |path: &Path| {
-            let found = disk.stat(path).at("looking at", path)?;
+            let found = disk.stat(path).at("inspecting", path)?;
             Ok::<_, Error>(found.map(|found| found.is_directory))
         };
         let part = path.with_added_extension("part");

@@ -49,14 +49,14 @@ pub enum Step {
 impl Step {
     fn is_done(&self, disk: &dyn Disk) -> Result<bool, Error> {
         let is = |path: &Path, identity: Identity| {
-            let found = disk.stat(path).at("looking at", path)?;
+            let found = disk.stat(path).at("inspecting", path)?;
             Ok(found.is_some_and(|found| found.identity == identity))
         };
         match self {
             Self::Exchange { one, becomes, .. } => is(one, *becomes),
             Self::Rename { to, what, .. } => is(to, *what),
             Self::CheckUnlocked { .. } => Ok(false),
-            Self::Remove { path } => Ok(disk.stat(path).at("looking at", path)?.is_none()),
+            Self::Remove { path } => Ok(disk.stat(path).at("inspecting", path)?.is_none()),
         }
     }
 

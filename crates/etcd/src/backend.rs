@@ -246,7 +246,7 @@ impl<S: ReadAt> Backend<S> {
     pub(crate) fn members_bucket(&self) -> Result<Vec<Member>, Error> {
         let small = Small::read(self, schema::MEMBERS, "members")?;
         let parse = |(key, value): &(Vec<u8>, Vec<u8>)| {
-            let what = "a member with id and peerURLs";
+            let what = "a member object with \"id\" and \"peerURLs\"";
             Member::parse_json(value).ok_or_else(|| small.fault(key, PairFault::Json { what }))
         };
         small.pairs.iter().map(parse).collect()
@@ -341,7 +341,7 @@ impl Small {
     fn downgrade(&self) -> Result<Option<Downgrade>, Error> {
         let key = schema::cluster::DOWNGRADE;
         let parse = |value| {
-            let what = "an object with target-version and enabled";
+            let what = "an object with \"target-version\" and \"enabled\"";
             let object = serde_json::from_slice::<Value>(value).ok().filter(Value::is_object);
             let object = object.ok_or_else(|| self.fault(key, PairFault::Json { what }))?;
             let target = object.get("target-version").and_then(Value::as_str).unwrap_or_default();

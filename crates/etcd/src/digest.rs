@@ -39,13 +39,18 @@ impl fmt::Debug for Sha256Digest {
 #[non_exhaustive]
 pub enum DigestFault {
     /// The length is not that of a database and a digest: cut short, or something else.
-    #[error("{length} bytes are not a database and its 32-byte SHA-256: the end is missing")]
+    #[error(
+        "snapshot is truncated or has no checksum: {length} bytes is not the size of a database \
+         followed by a 32-byte SHA-256"
+    )]
     Length {
         /// Bytes in all.
         length: u64,
     },
     /// The bytes are not those that were digested.
-    #[error("the SHA-256 at the end is {stored}, the bytes before it give {computed}")]
+    #[error(
+        "snapshot checksum mismatch: stored SHA-256 is {stored}, computed SHA-256 is {computed}"
+    )]
     Mismatch {
         /// What stands at the end.
         stored: Sha256Digest,

@@ -12,13 +12,13 @@ pub enum Error {
     #[error(transparent)]
     Bolt(#[from] bolt::Error),
     /// The file has no `key` bucket: a bbolt database of something else.
-    #[error("a bbolt database, but not etcd's: it has no bucket \"key\"")]
+    #[error("not an etcd database: the bbolt file has no \"key\" bucket")]
     NotEtcd,
     /// A record that etcd could not read.
     #[error(transparent)]
     Record(#[from] RecordDamage),
     /// A pair of a small bucket that etcd could not read.
-    #[error("bucket {bucket}, key {key}: {fault}")]
+    #[error("invalid entry in database bucket {bucket}, key {key}: {fault}")]
     Pair {
         /// The bucket.
         bucket: &'static str,
@@ -28,7 +28,9 @@ pub enum Error {
         fault: PairFault,
     },
     /// A bucket that should be small is not.
-    #[error("bucket {bucket} holds more than {max} bytes, which no etcd writes")]
+    #[error(
+        "database bucket {bucket} is too large for a valid etcd database (more than {max} bytes)"
+    )]
     BucketTooLarge {
         /// The bucket.
         bucket: &'static str,
@@ -36,7 +38,9 @@ pub enum Error {
         max: usize,
     },
     /// HashKV of a revision whose records were compacted away.
-    #[error("revision {asked} has been compacted: the oldest that can be hashed is {compact}")]
+    #[error(
+        "revision {asked} has been compacted: the oldest revision that can be hashed is {compact}"
+    )]
     Compacted {
         /// The revision asked for.
         asked: Revision,
@@ -44,7 +48,7 @@ pub enum Error {
         compact: Revision,
     },
     /// HashKV of a revision that has not been.
-    #[error("revision {asked} is in the future: the latest is {latest}")]
+    #[error("revision {asked} is a future revision: the latest revision is {latest}")]
     FutureRevision {
         /// The revision asked for.
         asked: Revision,
@@ -52,7 +56,10 @@ pub enum Error {
         latest: Revision,
     },
     /// A HashKV at a compact revision below the database's own: those records are gone.
-    #[error("compact revision {asked} cannot be hashed: records up to {compact} were compacted")]
+    #[error(
+        "cannot compute HashKV for compact revision {asked}: the database is already compacted up \
+         to revision {compact}"
+    )]
     CompactRevision {
         /// The compact revision asked for.
         asked: Revision,
@@ -60,13 +67,13 @@ pub enum Error {
         compact: Revision,
     },
     /// More records than can be told apart.
-    #[error("more than 2^40 records")]
+    #[error("the database has too many key versions (more than 2^40)")]
     TooManyRecords,
 }
 
 /// A record that etcd could not read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("record {}: {fault}", record_text(.key))]
+#[error("corrupt key version {}: {fault}", record_text(.key))]
 pub struct RecordDamage {
     /// The record's key as it stands in the bucket.
     pub key: Vec<u8>,
@@ -95,16 +102,16 @@ pub enum RecordFault {
     #[error(transparent)]
     Key(#[from] RecordKeyFault),
     /// Its value is no KeyValue.
-    #[error("its value is no KeyValue: {0}")]
+    #[error("the value is not a valid KeyValue message: {0}")]
     Value(#[from] WireFault),
     /// The KeyValue belongs to another revision.
-    #[error("its value says that it was written at revision {got}")]
+    #[error("the value has mod revision {got}, which differs from the revision it is stored under")]
     ModRevision {
         /// What it says.
         got: i64,
     },
     /// The value is a bucket.
-    #[error("a bucket in place of a value")]
+    #[error("expected a value, found a nested bucket")]
     Bucket,
 }
 
@@ -113,7 +120,7 @@ pub enum RecordFault {
 #[non_exhaustive]
 pub enum PairFault {
     /// Another length than etcd writes.
-    #[error("{got} bytes, not {want}")]
+    #[error("invalid length: found {got} bytes, expected {want}")]
     Length {
         /// Its length.
         got: usize,
@@ -127,18 +134,18 @@ pub enum PairFault {
     #[error(transparent)]
     Wire(#[from] WireFault),
     /// No version number.
-    #[error("\"{got}\" is no version")]
+    #[error("invalid version \"{got}\"")]
     Version {
         /// What stands there.
         got: String,
     },
     /// No JSON of the expected shape.
-    #[error("not the JSON that etcd writes: {what}")]
+    #[error("invalid JSON: expected {what}")]
     Json {
         /// What is missing or wrong.
         what: &'static str,
     },
     /// No member id.
-    #[error("not a member id")]
+    #[error("invalid member ID")]
     MemberId,
 }

@@ -35,7 +35,7 @@ impl Url {
         let (scheme, rest) = text.split_once("://").ok_or_else(|| fault("has no scheme"))?;
         let scheme = scheme.to_ascii_lowercase();
         if rest.chars().any(|c| c.is_whitespace() || c.is_control()) {
-            return Err(fault("contains blanks"));
+            return Err(fault("contains whitespace or control characters"));
         }
         match scheme.as_str() {
             "http" | "https" => {
@@ -94,16 +94,16 @@ pub struct InitialCluster {
 #[non_exhaustive]
 pub enum ClusterFault {
     /// No member at all.
-    #[error("the initial cluster is empty")]
+    #[error("the initial cluster list is empty")]
     Empty,
     /// A part that is not `name=url`.
-    #[error("\"{part}\" in the initial cluster is not NAME=URL")]
+    #[error("invalid initial cluster entry \"{part}\": expected NAME=URL")]
     NotNamed {
         /// The part.
         part: String,
     },
     /// A peer URL that etcd does not accept.
-    #[error("initial cluster, member {name}: {fault}")]
+    #[error("invalid peer URL for member {name} in the initial cluster: {fault}")]
     Url {
         /// The member.
         name: String,
@@ -117,7 +117,7 @@ pub enum ClusterFault {
         url: Url,
     },
     /// Two members came out with the same id, or one with id 0.
-    #[error("two members have the id {id}; choose another cluster token")]
+    #[error("two members would have the same ID {id}; choose a different --initial-cluster-token")]
     SameId {
         /// The id.
         id: MemberId,
@@ -380,7 +380,10 @@ mod tests {
         check("http://:1", Err("URL \"http://:1\" does not have the form \"host:port\""));
         check("http://::1:1", Err("URL \"http://::1:1\" does not have the form \"host:port\""));
         check("http://h:x", Err("URL \"http://h:x\" does not have the form \"host:port\""));
-        check("http://a b:1", Err("URL \"http://a b:1\" contains blanks"));
+        check(
+            "http://a b:1",
+            Err("URL \"http://a b:1\" contains whitespace or control characters"),
+        );
         check(
             "ftp://h:1",
             Err("URL \"ftp://h:1\" must have the scheme http, https, unix or unixs"),
@@ -392,11 +395,14 @@ mod tests {
         let check = |text: &str, want: &str| {
             assert_eq!(InitialCluster::parse(text).unwrap_err().to_string(), want);
         };
-        check("", "the initial cluster is empty");
-        check(" , ", "the initial cluster is empty");
-        check("http://h:1", "\"http://h:1\" in the initial cluster is not NAME=URL");
-        check("=http://h:1", "\"=http://h:1\" in the initial cluster is not NAME=URL");
-        check("a=h:1", "initial cluster, member a: URL \"h:1\" has no scheme");
+        check("", "the initial cluster list is empty");
+        check(" , ", "the initial cluster list is empty");
+        check("http://h:1", "invalid initial cluster entry \"http://h:1\": expected NAME=URL");
+        check("=http://h:1", "invalid initial cluster entry \"=http://h:1\": expected NAME=URL");
+        check(
+            "a=h:1",
+            "invalid peer URL for member a in the initial cluster: URL \"h:1\" has no scheme",
+        );
         check(
             "a=http://h:1,b=http://h:1",
             "peer URL http://h:1 is used twice in the initial cluster",

@@ -71,25 +71,25 @@ pub struct RecordKey {
 #[non_exhaustive]
 pub enum RecordKeyFault {
     /// Neither 17 nor 18 bytes.
-    #[error("a record key of {got} bytes, not 17 or 18")]
+    #[error("invalid revision key length: found {got} bytes, expected 17 or 18")]
     Length {
         /// Its length.
         got: usize,
     },
     /// No `_` between the two numbers.
-    #[error("byte {got:#04x} between the numbers, not 0x5f")]
+    #[error("invalid separator in the revision key: found {got:#04x}, expected 0x5f")]
     Separator {
         /// What stands there.
         got: u8,
     },
     /// The 18th byte is not `t`.
-    #[error("byte {got:#04x} as the tombstone mark, not 0x74")]
+    #[error("invalid tombstone marker in the revision key: found {got:#04x}, expected 0x74")]
     Mark {
         /// What stands there.
         got: u8,
     },
     /// A number with its highest bit set.
-    #[error("a negative revision")]
+    #[error("the revision key contains a negative revision")]
     Negative,
 }
 

@@ -14,13 +14,13 @@ use crate::wire::{self, Fields, WireFault};
 #[non_exhaustive]
 pub enum SnapFault {
     /// No message.
-    #[error("not a raft snapshot: {0}")]
+    #[error("invalid raft snapshot: {0}")]
     Wire(#[from] WireFault),
     /// etcd takes it for empty.
-    #[error("the snapshot is empty")]
+    #[error("the raft snapshot is empty")]
     Empty,
     /// The CRC does not fit.
-    #[error("CRC {got:#010x}, its bytes give {want:#010x}")]
+    #[error("CRC mismatch in the raft snapshot: stored {got:#010x}, computed {want:#010x}")]
     Crc {
         /// What stands there.
         got: u32,

@@ -144,27 +144,32 @@ const fn from_to(minor: u32, from: u32, mended: u32) -> (Version, Version) {
 /// Faults worth a warning when a member of such a version is backed up.
 const ADVISORIES: [Advisory; 5] = [
     Advisory {
-        text: "members can silently diverge after a crash: compare HashKV of all members, upgrade",
+        text: "members of this version can silently become inconsistent after a crash. Compare \
+               the HashKV of all members, and upgrade etcd",
         reference: "postmortem v3.5-data-inconsistency, issue 13766",
         affected: &[from_to(5, 0, 3)],
     },
     Advisory {
-        text: "a crash during defragmentation can leave a member at another revision: upgrade",
+        text: "in this version, a crash during defragmentation can leave a member with an \
+               inconsistent revision. Upgrade etcd",
         reference: "PR 14733",
         affected: &[from_to(5, 0, 6)],
     },
     Advisory {
-        text: "the revision can go back after a crash during compaction: upgrade",
+        text: "in this version, the revision can decrease after a crash during compaction. \
+               Upgrade etcd",
         reference: "issue 17780",
         affected: &[from_to(4, 0, 32), from_to(5, 0, 14)],
     },
     Advisory {
-        text: "deletes at the compact revision can be lost by watches and compaction: upgrade",
+        text: "in this version, watches and compaction can lose deletions at the compact \
+               revision. Upgrade etcd",
         reference: "issues 18089, 19179",
         affected: &[from_to(4, 0, 36), from_to(5, 0, 18)],
     },
     Advisory {
-        text: "transactions can read around role-based access control: upgrade",
+        text: "in this version, transactions can bypass role-based access control to read keys. \
+               Upgrade etcd",
         reference: "CVE-2026-44283",
         affected: &[from_to(4, 0, 44), from_to(5, 0, 30), from_to(6, 0, 11)],
     },

@@ -81,7 +81,7 @@ pub enum Record<'a> {
 
 /// Why a WAL cannot be read on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("segment {segment} at offset {offset}: {reason}")]
+#[error("WAL segment {segment} at offset {offset}: {reason}")]
 pub struct WalDamage {
     /// The segment's file name.
     pub segment: String,
@@ -96,20 +96,20 @@ pub struct WalDamage {
 #[non_exhaustive]
 pub enum WalReason {
     /// The medium failed.
-    #[error("reading failed: {0}")]
+    #[error("cannot read the file: {0}")]
     Read(io::ErrorKind),
     /// The file ends inside a frame, or the frame's rest is zeros: a write that was cut off. etcd
     /// mends that in its last segment.
-    #[error("the last write was cut off")]
+    #[error("the last WAL record is incomplete (torn write)")]
     Torn,
     /// A record longer than any etcd writes.
-    #[error("a record of {got} bytes")]
+    #[error("invalid WAL record length: {got} bytes")]
     RecordLength {
         /// What the frame says.
         got: u64,
     },
     /// A record whose CRC does not fit.
-    #[error("a record has CRC {got:#010x}, its bytes give {want:#010x}")]
+    #[error("CRC mismatch in a WAL record: stored {got:#010x}, computed {want:#010x}")]
     Crc {
         /// What stands there.
         got: u32,
@@ -117,10 +117,10 @@ pub enum WalReason {
         want: u32,
     },
     /// A record that is no message.
-    #[error("a record is no message: {0}")]
+    #[error("cannot decode a WAL record: {0}")]
     Wire(#[from] WireFault),
     /// A kind of record that etcd does not have.
-    #[error("a record of type {got}")]
+    #[error("unknown WAL record type {got}")]
     Type {
         /// What stands there.
         got: i64,

@@ -7,19 +7,19 @@
 #[non_exhaustive]
 pub enum WireFault {
     /// The message ends inside a field.
-    #[error("the message ends inside a field")]
+    #[error("the protobuf message is truncated inside a field")]
     Ends,
     /// A number has more than 64 bits.
-    #[error("a varint has more than 64 bits")]
+    #[error("a protobuf varint is longer than 64 bits")]
     Varint,
     /// A field number or wire type that does not exist.
-    #[error("tag {tag:#x} is none")]
+    #[error("invalid protobuf tag {tag:#x}")]
     Tag {
         /// The tag as it stands there.
         tag: u64,
     },
     /// A known field has another wire type.
-    #[error("field {field} has wire type {got}")]
+    #[error("protobuf field {field} has unexpected wire type {got}")]
     Type {
         /// The field's number.
         field: u32,

@@ -7,14 +7,15 @@ use rekindle_etcd::wire::WireFault;
 #[non_exhaustive]
 pub enum Fault {
     /// Neither Kubernetes' protobuf envelope nor JSON with a kind.
-    #[error("the value is no Kubernetes object")]
+    #[error("the value is not a Kubernetes object")]
     Foreign,
     /// CBOR, which API servers write where the feature gate `CBORServingAndStorage` is on.
-    #[error("the value is CBOR, which is not read")]
+    #[error("the value is encoded as CBOR, which is not supported")]
     Cbor,
     /// It is encrypted, and no key was given that opens it.
     #[error(
-        "the value is encrypted by the provider {provider:?} (key {key:?}), and its key is not given"
+        "the value is encrypted at rest (provider {provider:?}, key {key:?}), and this \
+             encryption key was not given"
     )]
     Sealed {
         /// `aescbc`, `aesgcm`, `secretbox` or `kms`.
@@ -24,7 +25,8 @@ pub enum Fault {
     },
     /// It is encrypted, and the key of that name does not open it.
     #[error(
-        "the value does not open with the key {key:?} of the provider {provider:?}: another key, or damage"
+        "cannot decrypt the value with key {key:?} of provider {provider:?}: the key is wrong \
+             or the value is corrupt"
     )]
     NotOpened {
         /// `aescbc`, `aesgcm` or `secretbox`.
@@ -33,10 +35,10 @@ pub enum Fault {
         key: String,
     },
     /// The protobuf in it breaks off or is none.
-    #[error("the object's protobuf is damaged: {0}")]
+    #[error("the Kubernetes object has invalid protobuf data: {0}")]
     Wire(#[from] WireFault),
     /// The JSON in it breaks off or is none.
-    #[error("the object's JSON is damaged at line {line}, column {column}")]
+    #[error("the Kubernetes object has invalid JSON at line {line}, column {column}")]
     Json {
         /// Counted from 1.
         line: usize,
@@ -44,13 +46,13 @@ pub enum Fault {
         column: usize,
     },
     /// More in it than in any real object.
-    #[error("the object has more than {structs_max} structs in it")]
+    #[error("the Kubernetes object is too large: it has more than {structs_max} nested structures")]
     Large {
         /// How many an object may have.
         structs_max: usize,
     },
     /// Nested deeper than any real object.
-    #[error("the object is nested deeper than {depth_max} levels")]
+    #[error("the Kubernetes object is nested more than {depth_max} levels deep")]
     Deep {
         /// How deep an object may be.
         depth_max: usize,

@@ -67,10 +67,13 @@ impl fmt::Debug for Keys {
 #[non_exhaustive]
 pub enum KeysFault {
     /// It is of another kind.
-    #[error("its kind is not EncryptionConfiguration")]
+    #[error("the file's kind is not EncryptionConfiguration")]
     Kind,
     /// A key without a name, or whose secret is no base64 of 16, 24 or 32 bytes (32 for secretbox).
-    #[error("a key of {provider} has no name, or its secret is not the base64 of a key")]
+    #[error(
+        "invalid {provider} key: the name is missing, or the secret is not a base64-encoded key \
+         of a valid length"
+    )]
     Key {
         /// `aescbc`, `aesgcm` or `secretbox`.
         provider: &'static str,

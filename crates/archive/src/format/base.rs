@@ -49,7 +49,7 @@ const A_RANGE: u8 = 2;
 const KUBERNETES: u8 = 1;
 const ERASED: u8 = 2;
 
-const WHAT: &str = "a base";
+const WHAT: &str = "the base backup";
 
 /// A base.
 #[derive(Clone, Debug, PartialEq)]
@@ -137,8 +137,9 @@ impl Base {
         }
         out.put_varint(self.parts.len() as u64);
         self.parts.iter().for_each(|part| part.put(&mut out));
-        let frame = zstd::bulk::compress(&self.frame, 3)
-            .map_err(|_| FormatFault::Compression { what: "the frame of a base" })?;
+        let frame = zstd::bulk::compress(&self.frame, 3).map_err(|_| FormatFault::Compression {
+            what: "the etcd metadata of the base backup",
+        })?;
         out.put_varint(self.frame.len() as u64);
         out.put_sized(&frame);
         Ok(out)
@@ -173,7 +174,8 @@ impl Base {
         check_frame(raw)?;
         let frame = zstd::bulk::decompress(cursor.sized()?, raw).ok();
         let frame = frame.filter(|frame| frame.len() == raw);
-        let frame = frame.ok_or(FormatFault::Compression { what: "the frame of a base" })?;
+        let frame = frame
+            .ok_or(FormatFault::Compression { what: "the etcd metadata of the base backup" })?;
         cursor.end()?;
         Ok(Self { hash, kubernetes, erased, parts, frame })
     }
@@ -219,7 +221,11 @@ impl Part {
                 index_digest: cursor.array()?,
             },
             A_RANGE => PartKind::Log { digest: cursor.array()? },
-            _ => return Err(FormatFault::NotYet { what: "a base with parts of another sort" }),
+            _ => {
+                return Err(FormatFault::NotYet {
+                    what: "a base backup that has a part of an unknown type",
+                });
+            }
         };
         match first <= last && records > 0 {
             true => Ok(Self { timeline, first, last, records, bytes, dead, what }),
@@ -243,7 +249,7 @@ fn check_frame(bytes: usize) -> Result<(), FormatFault> {
     match bytes > FRAME_MAX {
         true => {
             let (got, max) = (bytes as u64, FRAME_MAX as u64);
-            Err(FormatFault::TooLarge { what: "the frame of a base", got, max })
+            Err(FormatFault::TooLarge { what: "the etcd metadata of the base backup", got, max })
         }
         false => Ok(()),
     }

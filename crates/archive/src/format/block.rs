@@ -28,7 +28,7 @@ pub const RAW_MAX: usize = 256 << 20;
 /// Most bytes of an entry, and more than stand before the entries: three varints.
 const ENTRY_MAX: usize = 30;
 
-const WHAT: &str = "a block";
+const WHAT: &str = "a data block";
 
 /// How much is compressed together, and how hard that is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl Builder {
     pub fn add(&mut self, key: RecordKey, value: &[u8], name: &[u8]) -> Result<(), FormatFault> {
         let before = match self.last() {
             Some(last) if key <= last => {
-                return Err(FormatFault::Senseless { what: "a record's place" });
+                return Err(FormatFault::Senseless { what: "the revision order of a data block" });
             }
             Some(last) => last.revision.get(),
             None => 0,
@@ -560,7 +560,10 @@ pub(crate) mod tests {
         builder.add(a_key(5, 1, false), b"", b"").unwrap();
         for key in [a_key(5, 1, false), a_key(5, 0, true), a_key(4, 9, false)] {
             let fault = builder.add(key, b"", b"").unwrap_err();
-            assert_eq!(fault, FormatFault::Senseless { what: "a record's place" });
+            assert_eq!(
+                fault,
+                FormatFault::Senseless { what: "the revision order of a data block" }
+            );
         }
         builder.add(a_key(5, 1, true), b"", b"").unwrap();
     }

@@ -7,22 +7,25 @@ use super::header::{Kind, VERSION};
 #[non_exhaustive]
 pub enum FormatFault {
     /// Another magic.
-    #[error("it is no object of an archive: it does not begin with \"rekindle\"")]
+    #[error("not an archive object: the data does not start with the magic bytes \"rekindle\"")]
     NotOurs,
     /// Written by a later version of this program.
-    #[error("its format version is {got}, and this rekindle knows those up to {VERSION}")]
+    #[error(
+        "unsupported format version {got}: this version of Rekindle reads format versions up to \
+         {VERSION}"
+    )]
     Version {
         /// What stands there.
         got: u16,
     },
     /// A kind of object that this version does not know.
-    #[error("it is of kind {got}, which this rekindle does not know")]
+    #[error("unsupported object kind {got}: this version of Rekindle cannot read the object")]
     UnknownKind {
         /// What stands there.
         got: u8,
     },
     /// Another kind than its place says.
-    #[error("it is a {got}, not a {want}")]
+    #[error("wrong object kind: expected {want}, found {got}")]
     Kind {
         /// What it is.
         got: Kind,
@@ -30,31 +33,31 @@ pub enum FormatFault {
         want: Kind,
     },
     /// Flags that this version does not know.
-    #[error("it has flags {got:#04x}, which this rekindle does not know")]
+    #[error("unsupported header flags {got:#04x}: this version of Rekindle cannot read the object")]
     Flags {
         /// What stands there.
         got: u8,
     },
     /// The key of its generation does not open it.
-    #[error("its body does not open with the key that its header names: {cause}")]
+    #[error("cannot decrypt the object with the key generation named in its header: {cause}")]
     Sealed {
         /// What the opening came to.
         cause: String,
     },
     /// Something that only a later version of this program writes.
-    #[error("it is {what}, which this rekindle cannot read yet")]
+    #[error("unsupported format: this version of Rekindle cannot read {what}")]
     NotYet {
         /// What it is.
         what: &'static str,
     },
     /// It ends too early.
-    #[error("it ends within {what}")]
+    #[error("unexpected end of data in {what}")]
     Ends {
         /// What was being read.
         what: &'static str,
     },
     /// There is more than there should be.
-    #[error("{extra} bytes too many stand behind {what}")]
+    #[error("{extra} unexpected bytes after {what}")]
     Extra {
         /// What should have been the end.
         what: &'static str,
@@ -62,22 +65,22 @@ pub enum FormatFault {
         extra: usize,
     },
     /// A digest says that bytes were changed.
-    #[error("{what} was changed: its digest is another")]
+    #[error("checksum mismatch in {what}")]
     Digest {
         /// What was digested.
         what: &'static str,
     },
     /// The body belongs to another header.
-    #[error("its body belongs to another object")]
+    #[error("the object body does not match the header: the body belongs to a different object")]
     Foreign,
     /// Something that no writer writes.
-    #[error("{what} makes no sense")]
+    #[error("invalid data in {what}")]
     Senseless {
         /// What it is.
         what: &'static str,
     },
     /// More than is ever written, and more than is read.
-    #[error("{what} would have {got} bytes, more than {max}")]
+    #[error("size limit exceeded: {what} would have {got} bytes (maximum: {max})")]
     TooLarge {
         /// What it is.
         what: &'static str,
@@ -87,7 +90,7 @@ pub enum FormatFault {
         max: u64,
     },
     /// Compressed bytes that do not come apart.
-    #[error("{what} cannot be decompressed")]
+    #[error("cannot decompress {what}")]
     Compression {
         /// What it is.
         what: &'static str,

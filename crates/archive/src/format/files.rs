@@ -112,7 +112,7 @@ impl Files {
     /// # Errors
     /// Whatever no writer writes: also a path that is not in order, has `..` in it, or lies below what is no directory.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
-        let mut cursor = Cursor::new(bytes, "the files of a host");
+        let mut cursor = Cursor::new(bytes, "the backup of host files");
         let host = text(&mut cursor)?;
         if !is_host(&host) {
             return Err(cursor.senseless());

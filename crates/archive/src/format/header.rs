@@ -315,7 +315,7 @@ impl Header {
     /// # Errors
     /// Whatever no writer of a version up to [`VERSION`] writes.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
-        let ends = FormatFault::Ends { what: "its header" };
+        let ends = FormatFault::Ends { what: "the object header" };
         if !bytes.starts_with(&MAGIC) {
             let short = MAGIC.starts_with(bytes) && !bytes.is_empty();
             return Err(if short { ends } else { FormatFault::NotOurs });
@@ -324,13 +324,13 @@ impl Header {
         let version = u16::from_le_bytes(field.array(at::VERSION)?);
         if version != VERSION {
             return Err(match field.is_ours_but_for_version() {
-                true => FormatFault::Digest { what: "its header" },
+                true => FormatFault::Digest { what: "the object header" },
                 false => FormatFault::Version { got: version },
             });
         }
         let head = bytes.get(..at::CHECKSUM).ok_or(ends)?;
         if Domain::Header.digest(&[head]) != field.array(at::CHECKSUM)? {
-            return Err(FormatFault::Digest { what: "its header" });
+            return Err(FormatFault::Digest { what: "the object header" });
         }
         let [flags] = field.array(at::FLAGS)?;
         if flags & !(FLAG_SEALED | FLAG_SIGNED | FLAG_ERASED) != 0 {
@@ -338,7 +338,7 @@ impl Header {
         }
         let generation = Generation(u32::from_le_bytes(field.array(at::GENERATION)?));
         if (flags & FLAG_SEALED == 0) != (generation == Generation::NONE) {
-            return Err(FormatFault::Senseless { what: "the generation of its keys" });
+            return Err(FormatFault::Senseless { what: "the header's key generation" });
         }
         Ok(Self {
             facts: field.facts()?,
@@ -372,14 +372,14 @@ impl Header {
         let body = object.get(self.size()..).unwrap_or_default();
         let have = body.len() as u64;
         if have < self.body_bytes {
-            return Err(FormatFault::Ends { what: "its body" });
+            return Err(FormatFault::Ends { what: "the object body" });
         }
         if have > self.body_bytes {
             let extra = usize::try_from(have - self.body_bytes).unwrap_or(usize::MAX);
-            return Err(FormatFault::Extra { what: "its body", extra });
+            return Err(FormatFault::Extra { what: "the object body", extra });
         }
         if Domain::Body.digest(&[body]) != self.body_digest {
-            return Err(FormatFault::Digest { what: "its body" });
+            return Err(FormatFault::Digest { what: "the object body" });
         }
         Ok(body)
     }
@@ -389,8 +389,9 @@ impl Header {
     /// # Errors
     /// [`FormatFault::Foreign`].
     pub fn content<'a>(&self, unsealed: &'a [u8]) -> Result<&'a [u8], FormatFault> {
-        let (digest, content) =
-            unsealed.split_first_chunk::<DIGEST>().ok_or(FormatFault::Ends { what: "its body" })?;
+        let (digest, content) = unsealed
+            .split_first_chunk::<DIGEST>()
+            .ok_or(FormatFault::Ends { what: "the object body" })?;
         if *digest != self.facts.digest(self.flags, self.generation) {
             return Err(FormatFault::Foreign);
         }
@@ -404,7 +405,7 @@ struct Fields<'a>(&'a [u8]);
 impl Fields<'_> {
     fn array<const N: usize>(&self, at: usize) -> Result<[u8; N], FormatFault> {
         let found = self.0.get(at..).and_then(<[u8]>::first_chunk);
-        found.copied().ok_or(FormatFault::Ends { what: "its header" })
+        found.copied().ok_or(FormatFault::Ends { what: "the object header" })
     }
 
     /// Whether the digest fits once our own version stands there again: then the version was damaged, and no later
@@ -426,7 +427,8 @@ impl Fields<'_> {
     }
 
     fn revision(&self, at: usize) -> Result<Revision, FormatFault> {
-        Revision::new(self.i64(at)?).ok_or(FormatFault::Senseless { what: "a revision" })
+        Revision::new(self.i64(at)?)
+            .ok_or(FormatFault::Senseless { what: "the header's first or last revision" })
     }
 
     fn facts(&self) -> Result<Facts, FormatFault> {
@@ -434,7 +436,9 @@ impl Fields<'_> {
         let [kind] = self.array(at::KIND)?;
         let compact = match self.i64(at::COMPACT)? {
             -1 => None,
-            number => Some(Revision::new(number).ok_or(senseless("the compact revision"))?),
+            number => {
+                Some(Revision::new(number).ok_or(senseless("the header's compact revision"))?)
+            }
         };
         let etcd: [u8; at::BODY - at::ETCD] = self.array(at::ETCD)?;
         let length = etcd.iter().position(|byte| *byte == 0).unwrap_or(etcd.len());
@@ -443,7 +447,7 @@ impl Fields<'_> {
             .ok()
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
         if zeros.iter().any(|byte| *byte != 0) {
-            return Err(senseless("the etcd version"));
+            return Err(senseless("the header's etcd version"));
         }
         let (kind, [flags]) = (Kind::of(kind)?, self.array(at::FLAGS)?);
         let (first, last) = (self.revision(at::FIRST)?, self.revision(at::LAST)?);
@@ -451,7 +455,7 @@ impl Fields<'_> {
         let is_empty =
             kind == Kind::Segment && self.u64(at::RECORDS)? == 0 && last.later(1) == Some(first);
         if first > last && !is_empty {
-            return Err(senseless("the span of revisions"));
+            return Err(senseless("the header's revision range"));
         }
         let erased = flags & FLAG_ERASED != 0;
         if erased && !matches!(kind, Kind::Base | Kind::Segment) {
@@ -475,7 +479,7 @@ impl Fields<'_> {
             new_bytes: self.u64(at::NEW)?,
             cluster: ClusterId(self.u64(at::CLUSTER)?),
             member: MemberId(self.u64(at::MEMBER)?),
-            etcd: etcd.ok_or(senseless("the etcd version"))?.to_owned(),
+            etcd: etcd.ok_or(senseless("the header's etcd version"))?.to_owned(),
             erased,
         })
     }
@@ -574,8 +578,8 @@ pub(crate) mod tests {
             let fault = read(&changed).unwrap_err();
             let want = match bit / 8 {
                 0..at::VERSION => matches!(fault, FormatFault::NotOurs),
-                at::VERSION..at::END => fault == FormatFault::Digest { what: "its header" },
-                _ => fault == FormatFault::Digest { what: "its body" },
+                at::VERSION..at::END => fault == FormatFault::Digest { what: "the object header" },
+                _ => fault == FormatFault::Digest { what: "the object body" },
             };
             assert!(want, "bit {bit}: {fault}");
         }
@@ -584,7 +588,7 @@ pub(crate) mod tests {
             let want = matches!(fault, FormatFault::Ends { .. }) || length == 0;
             assert!(want, "{length} bytes: {fault}");
         }
-        let extra = FormatFault::Extra { what: "its body", extra: 1 };
+        let extra = FormatFault::Extra { what: "the object body", extra: 1 };
         assert_eq!(read(&[&object[..], &[0]].concat()).unwrap_err(), extra);
     }
 
@@ -608,14 +612,14 @@ pub(crate) mod tests {
             b[at::FLAGS] = FLAG_ERASED;
         };
         check(an_erased_pack, FormatFault::Flags { got: FLAG_ERASED });
-        check(|b| b[at::GENERATION] = 1, senseless("the generation of its keys"));
-        check(|b| b[at::FLAGS] = FLAG_SEALED, senseless("the generation of its keys"));
-        check(|b| b[at::FIRST + 7] = 0x80, senseless("a revision"));
-        check(|b| b[at::COMPACT + 7] = 0x80, senseless("the compact revision"));
-        check(|b| b[at::ETCD] = 0, senseless("the etcd version"));
-        check(|b| b[at::ETCD] = 0xff, senseless("the etcd version"));
-        check(|b| b[at::ETCD] = 0x1b, senseless("the etcd version"));
-        check(|b| b[at::FIRST + 6] = 1, senseless("the span of revisions"));
+        check(|b| b[at::GENERATION] = 1, senseless("the header's key generation"));
+        check(|b| b[at::FLAGS] = FLAG_SEALED, senseless("the header's key generation"));
+        check(|b| b[at::FIRST + 7] = 0x80, senseless("the header's first or last revision"));
+        check(|b| b[at::COMPACT + 7] = 0x80, senseless("the header's compact revision"));
+        check(|b| b[at::ETCD] = 0, senseless("the header's etcd version"));
+        check(|b| b[at::ETCD] = 0xff, senseless("the header's etcd version"));
+        check(|b| b[at::ETCD] = 0x1b, senseless("the header's etcd version"));
+        check(|b| b[at::FIRST + 6] = 1, senseless("the header's revision range"));
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub const PUBLIC_KEY: usize = 32;
 /// Most bytes of a sealed secret: some thousands of recipients.
 pub const SECRET_TEXT_MAX: u64 = 1 << 20;
 
-const WHAT: &str = "the text of a key";
+const WHAT: &str = "the decrypted archive key";
 const ARCHIVE: &str = "# rekindle archive ";
 const GENERATION: &str = "# generation ";
 const RECIPIENT: &str = "# recipient ";
@@ -150,7 +150,7 @@ pub struct SecretText<'a> {
 
 impl fmt::Debug for SecretText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the secret of generation {} of {}", self.generation, self.archive)
+        write!(f, "private key of generation {} of archive {}", self.generation, self.archive)
     }
 }
 

@@ -27,7 +27,7 @@ use super::header::Facts;
 use rekindle_etcd::{RecordKey, Revision};
 use std::ops::Range;
 
-const WHAT: &str = "the index of a run";
+const WHAT: &str = "the block index";
 
 /// A run that is being written.
 #[derive(Debug, Default)]
@@ -222,7 +222,7 @@ impl Run {
         content: &'a [u8],
         range: &Range<usize>,
     ) -> Result<&'a [u8], FormatFault> {
-        content.get(range.clone()).ok_or(FormatFault::Ends { what: "a block" })
+        content.get(range.clone()).ok_or(FormatFault::Ends { what: "a data block" })
     }
 
     /// The records of a block out of the run's content, whose digest was compared.

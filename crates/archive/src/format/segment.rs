@@ -63,7 +63,7 @@ const AUTH: u64 = 10;
 /// The sort of the section of compactions. Even, so that older readers skip it.
 const COMPACTIONS: u64 = 12;
 
-const WHAT: &str = "a segment";
+const WHAT: &str = "the change-log segment";
 
 /// What a segment says beside its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -320,14 +320,18 @@ pub fn parse(content: &[u8]) -> Result<(Notes, &[u8]), FormatFault> {
             AUTH => notes.auth = Some(parse_auth(section)?),
             COMPACTIONS => notes.compactions = parse_compactions(section)?,
             unknown if unknown % 2 == 0 => {}
-            _ => return Err(FormatFault::NotYet { what: "a segment with more than records" }),
+            _ => {
+                return Err(FormatFault::NotYet {
+                    what: "a change-log segment that has an unknown required section",
+                });
+            }
         }
     }
     Ok((notes, cursor.rest()))
 }
 
 fn parse_compactions(section: &[u8]) -> Result<Vec<Compaction>, FormatFault> {
-    let mut cursor = Cursor::new(section, "the compactions of a segment");
+    let mut cursor = Cursor::new(section, "the compaction list of the change-log segment");
     let mut compactions = Vec::new();
     for _ in 0..cursor.varint()? {
         let (seen_at, distance) = (cursor.varint()?, cursor.varint()?);
@@ -341,7 +345,7 @@ fn parse_compactions(section: &[u8]) -> Result<Vec<Compaction>, FormatFault> {
 }
 
 fn parse_auth(section: &[u8]) -> Result<Auth, FormatFault> {
-    let mut cursor = Cursor::new(section, "the authentication of a segment");
+    let mut cursor = Cursor::new(section, "the authentication status of the change-log segment");
     let auth = Auth { enabled: parse_flag(&mut cursor)?, revision: cursor.varint()? };
     cursor.end().map(|()| auth)
 }
@@ -354,7 +358,7 @@ fn parse_flag(cursor: &mut Cursor<'_>) -> Result<bool, FormatFault> {
 }
 
 fn parse_leases(section: &[u8]) -> Result<Vec<LeaseGrant>, FormatFault> {
-    let mut cursor = Cursor::new(section, "the leases of a segment");
+    let mut cursor = Cursor::new(section, "the lease list of the change-log segment");
     let mut leases = Vec::new();
     for _ in 0..cursor.varint()? {
         leases
@@ -365,7 +369,8 @@ fn parse_leases(section: &[u8]) -> Result<Vec<LeaseGrant>, FormatFault> {
 }
 
 fn parse_unseen(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatFault> {
-    let mut cursor = Cursor::new(section, "the unseen revisions of a segment");
+    let mut cursor =
+        Cursor::new(section, "the segment's list of revisions with unknown write times");
     let (mut unseen, mut before) = (Vec::new(), Revision::default());
     for number in 0..cursor.varint()? {
         let (step, behind) = (cursor.varint()?, cursor.varint()?);
@@ -380,7 +385,7 @@ fn parse_unseen(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatFault
 }
 
 fn parse_times(section: &[u8]) -> Result<Times, FormatFault> {
-    let mut cursor = Cursor::new(section, "the times of a segment");
+    let mut cursor = Cursor::new(section, "the timestamps of the change-log segment");
     let reckoned = parse_flag(&mut cursor)?;
     let mut marks: Vec<(Revision, Moment)> = Vec::new();
     let mut before = Revision::default();

@@ -33,7 +33,7 @@ impl Testimony {
     /// # Errors
     /// Whatever no writer writes.
     pub fn parse(content: &[u8]) -> Result<Self, FormatFault> {
-        let mut cursor = Cursor::new(content, "a witness");
+        let mut cursor = Cursor::new(content, "the stored member hash");
         let hash = u32::from_le_bytes(cursor.array()?);
         let took_ms = cursor.varint()?;
         cursor.end()?;

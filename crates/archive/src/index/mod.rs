@@ -149,11 +149,12 @@ impl Indexed {
         let body = Ranged::of(archive, &object, &header, [start, end])?;
         header.content(&body.read(0..DIGEST)?).map_err(damaged)?;
         let index = run::last_bytes(&body.read_last(END)?).filter(|index| *index <= body.len());
-        let index = index.ok_or(FormatFault::Ends { what: "its index" }).map_err(damaged)?;
+        let index = index.ok_or(FormatFault::Ends { what: "the block index" }).map_err(damaged)?;
         let run = Run::parse_end(&body.read_last(index)?, &header.facts).map_err(damaged)?;
         let stored = usize::try_from(run.stored_bytes()).unwrap_or(usize::MAX);
         let blocks = (body.len() - index).checked_sub(stored).filter(|blocks| *blocks >= DIGEST);
-        let blocks = blocks.ok_or(FormatFault::Ends { what: "its blocks" }).map_err(damaged)?;
+        let blocks =
+            blocks.ok_or(FormatFault::Ends { what: "the data blocks" }).map_err(damaged)?;
         let body = Body::InStore(Box::new(body), blocks);
         Ok(Self { archive: archive.clone(), object, header, run, body })
     }

@@ -35,7 +35,7 @@ impl Ranged {
         let full_name = archive.store().full_name(&object.name);
         let is_whole = (header.size() as u64).checked_add(header.body_bytes) == Some(object.bytes);
         let Some(len) = usize::try_from(object.bytes).ok().filter(|_| is_whole) else {
-            return Err(Error::damaged(&full_name, FormatFault::Ends { what: "its body" }));
+            return Err(Error::damaged(&full_name, FormatFault::Ends { what: "the object body" }));
         };
         let body = header.size()..len;
         let unseal = || {
@@ -61,7 +61,7 @@ impl Ranged {
     pub(super) fn read(&self, range: Range<usize>) -> Result<Bytes, Error> {
         let name = || self.store.full_name(&self.name);
         if range.end > self.len() {
-            return Err(Error::damaged(&name(), FormatFault::Ends { what: "its body" }));
+            return Err(Error::damaged(&name(), FormatFault::Ends { what: "the object body" }));
         }
         match &self.sealed {
             _ if range.is_empty() => Ok(Bytes::new()),

@@ -101,7 +101,7 @@ impl Keys {
         let public = match (self.is_sealed(), is(FLAG_SEALED)) {
             (false, false) => &self.first,
             (true, false) => return Err(Error::NotSealed { object: name }),
-            (false, true) => return Err(stranger(name, "an archive that is encrypted")),
+            (false, true) => return Err(stranger(name, "an encrypted archive")),
             (true, true) => {
                 let generation = header.generation;
                 let unknown =
@@ -111,7 +111,7 @@ impl Keys {
         };
         match (public.signers.is_empty(), header.signature(object)) {
             (true, None) => Ok(()),
-            (true, Some(_)) => Err(stranger(name, "an archive that has signers")),
+            (true, Some(_)) => Err(stranger(name, "an archive that requires signatures")),
             (false, None) => Err(Error::Unsigned { object: name }),
             (false, Some((signed, signature))) => {
                 let good = public.signers.iter().any(|key| key.has_signed(signed, signature));
@@ -132,5 +132,5 @@ impl Keys {
 }
 
 fn stranger(object: String, got: &str) -> Error {
-    Error::Stranger { object, got: got.to_owned(), want: "this one, which is not so".to_owned() }
+    Error::Stranger { object, got: got.to_owned(), want: "this archive".to_owned() }
 }

@@ -114,18 +114,22 @@ impl ArchiveKeys {
         let bad = |fault: &str| Error::Json { object: object.to_owned(), fault: fault.to_owned() };
         let is_required = |what| requires.iter().any(|required| required == what);
         if is_required(SEALED) == is_required(UNENCRYPTED) {
-            return Err(bad("it is neither sealed nor not"));
+            return Err(bad(
+                "the \"requires\" list must contain exactly one of \"sealed\" and \"unencrypted\"",
+            ));
         }
         let mut recipient = None;
         let mut endorser = None;
         if let Some(sealing) = &self.sealing {
             let keys = (sealing.recipient.parse().ok(), sealing.endorser.parse().ok());
-            let (Some(to), Some(by)) = keys else { return Err(bad("its public key is none")) };
+            let (Some(to), Some(by)) = keys else {
+                return Err(bad("the archive's public key is invalid"));
+            };
             (recipient, endorser) = (Some(to), Some(by));
         }
         let signers: Option<Vec<Signer>> =
             self.signers.iter().map(|signer| signer.parse().ok()).collect();
-        let signers = signers.ok_or_else(|| bad("a signer's public key is none"))?;
+        let signers = signers.ok_or_else(|| bad("the public key of a signer is invalid"))?;
         let sealing = recipient.as_ref().zip(endorser).map(|(to, by): (&Recipient, Signer)| {
             SealingKeys { recipient: to.to_string(), endorser: by.to_bytes() }
         });
@@ -138,14 +142,20 @@ impl ArchiveKeys {
         };
         let fingerprint = keys.fingerprint();
         if !keys.signers.is_sorted_by(|a, b| a < b) {
-            return Err(bad("its signers are out of order"));
+            return Err(bad("the list of signers is not sorted, or has duplicates"));
         }
         let public = Public { keys, fingerprint, recipient, endorser, signers };
         if public.requires() != requires {
-            return Err(bad("its keys are not what it says that it requires"));
+            return Err(bad("the keys in the file do not match its \"requires\" list"));
         }
         let says_so = Self::of(&public).fingerprint == self.fingerprint;
-        if says_so { Ok(public) } else { Err(bad("its keys do not have its fingerprint")) }
+        if says_so {
+            Ok(public)
+        } else {
+            Err(bad(
+                "fingerprint mismatch: the keys in the file do not match its stored fingerprint",
+            ))
+        }
     }
 }
 
@@ -201,8 +211,10 @@ pub(crate) fn later_generations(
         let object = store.full_name(&name);
         let before = later.last().unwrap_or(first);
         if generation != before.keys.generation.next() {
-            let fault =
-                format!("generation {} is missing before it", before.keys.generation.next());
+            let fault = format!(
+                "the preceding key generation {} is missing",
+                before.keys.generation.next()
+            );
             return Err(Error::Json { object, fault });
         }
         let file: GenerationFile = from_json(&object, &store.read(&name, JSON_MAX)?)?;
@@ -271,7 +283,7 @@ mod tests {
         store.create(&names::public_keys(Generation(3)), file).unwrap();
         let refused = later_generations(&store, archive, &first).unwrap_err();
         // Its fingerprint is over what came before.
-        assert!(refused.to_string().contains("its keys do not have its fingerprint"), "{refused}");
+        assert!(refused.to_string().contains("fingerprint mismatch"), "{refused}");
     }
 
     #[test]
@@ -282,7 +294,7 @@ mod tests {
         let file = generation_file(&third, &second.fingerprint, &secret, Moment(0));
         store.create(&names::public_keys(Generation(3)), file).unwrap();
         let refused = later_generations(&store, archive, &first).unwrap_err();
-        assert!(refused.to_string().contains("generation 2 is missing before it"), "{refused}");
+        assert!(refused.to_string().contains("key generation 2 is missing"), "{refused}");
     }
 
     #[test]
@@ -296,14 +308,18 @@ mod tests {
             assert!(refused.contains(want), "{refused}");
         };
         let whole: fn(&mut ArchiveKeys) = |_| {};
-        check(whole, &[], "neither sealed nor not");
-        check(whole, &["sealed", "unencrypted"], "neither sealed nor not");
-        check(whole, &["unencrypted"], "are not what it says that it requires");
-        check(whole, &["sealed", "signed"], "are not what it says that it requires");
-        check(|keys| keys.sealing = None, &["sealed"], "are not what it says that it requires");
-        check(|keys| keys.fingerprint = None, &["sealed"], "do not have its fingerprint");
-        check(|keys| keys.signers.push("x".into()), &["sealed"], "a signer's public key is none");
+        check(whole, &[], "must contain exactly one of");
+        check(whole, &["sealed", "unencrypted"], "must contain exactly one of");
+        check(whole, &["unencrypted"], "do not match its \"requires\" list");
+        check(whole, &["sealed", "signed"], "do not match its \"requires\" list");
+        check(|keys| keys.sealing = None, &["sealed"], "do not match its \"requires\" list");
+        check(|keys| keys.fingerprint = None, &["sealed"], "fingerprint mismatch");
+        check(
+            |keys| keys.signers.push("x".into()),
+            &["sealed"],
+            "the public key of a signer is invalid",
+        );
         let bad = |keys: &mut ArchiveKeys| keys.sealing.as_mut().unwrap().recipient.push('x');
-        check(bad, &["sealed"], "its public key is none");
+        check(bad, &["sealed"], "the archive's public key is invalid");
     }
 }

@@ -29,28 +29,28 @@ pub struct RekeyRequest {
 #[non_exhaustive]
 pub enum RekeyFault {
     /// Neither adds nor removes anybody.
-    #[error("nothing says who is to be added or removed")]
+    #[error("nothing to change: no recipient or signer to add or remove was given")]
     Nothing,
     /// Somebody is added who is there.
-    #[error("{who} can read the archive already")]
+    #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]
     AlreadyThere {
         /// The public key.
         who: String,
     },
     /// Somebody is removed who is not there.
-    #[error("{who} is none of those who can read what is written now, or may sign it")]
+    #[error("cannot remove key {who}: the key is not a current recipient or signer of the archive")]
     NotThere {
         /// The public key.
         who: String,
     },
     /// Nobody could read what is written then.
-    #[error("nobody would be left who can read what is written from now on")]
+    #[error("cannot remove the last recipient: no private key could decrypt new backups")]
     Nobody,
     /// Objects of an archive without keys are not sealed.
-    #[error("the archive is not encrypted: it has no keys to be changed")]
+    #[error("cannot change the archive's keys: the archive is not encrypted")]
     Unencrypted,
     /// The plan was made when the archive had other keys.
-    #[error("somebody else has changed the keys of the archive meanwhile")]
+    #[error("another process changed the archive's keys while this command was running")]
     Overtaken,
 }
 

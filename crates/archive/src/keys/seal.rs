@@ -26,37 +26,40 @@ const OVERHEAD: usize = 1024;
 #[non_exhaustive]
 pub enum KeyFault {
     /// Neither of the below.
-    #[error("it is no public key of age, which begins with age1")]
+    #[error("invalid recipient: expected an age public key, which starts with age1")]
     NotARecipient,
     /// A secret where a public key was wanted.
-    #[error("it is a secret key, where its public key is wanted")]
+    #[error("expected a public key, but got a private key")]
     IsSecret,
     /// A public key where a secret was wanted.
-    #[error("it is a public key, where the secret one is wanted")]
+    #[error("expected a private key, but got a public key")]
     IsPublic,
     /// A key of SSH.
-    #[error("it is a key of SSH, which this rekindle does not use")]
+    #[error("SSH keys are not supported")]
     Ssh,
     /// A key that only a plugin of age can use.
-    #[error("it needs a plugin of age, which rekindle does not run")]
+    #[error("keys that require an age plugin are not supported")]
     Plugin,
     /// An identity file that is protected with a passphrase.
-    #[error("it is protected with a passphrase, which rekindle does not ask for")]
+    #[error("passphrase-protected identity files are not supported")]
     Passphrase,
     /// No line of it is an identity of age.
-    #[error("it holds no secret key of age, which begins with AGE-SECRET-KEY-1")]
+    #[error("no age private key was found (expected a line that starts with AGE-SECRET-KEY-1)")]
     NoIdentity,
     /// A line of an identity file that is nothing.
-    #[error("line {line} is no secret key of age")]
+    #[error("line {line} is not a valid age private key")]
     Line {
         /// From 1.
         line: usize,
     },
     /// No signing key.
-    #[error("it holds no signing key, which begins with REKINDLE-SIGNING-KEY-")]
+    #[error(
+        "invalid signing key file: expected exactly one key, which starts with \
+         REKINDLE-SIGNING-KEY-"
+    )]
     NotASigningKey,
     /// No public key of a signing key.
-    #[error("it is no public signing key, which has 64 hexadecimal digits in lower case")]
+    #[error("invalid public signing key: expected 64 lower-case hexadecimal digits")]
     NotASigner,
 }
 
@@ -101,7 +104,7 @@ pub struct Identity(age::x25519::Identity);
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the identity of {}", self.public())
+        write!(f, "private key for {}", self.public())
     }
 }
 
@@ -179,7 +182,9 @@ pub fn open_sealed<'a>(
     let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| plain(&error))?;
     let identities = identities.iter().map(|it| &it.0 as &dyn age::Identity);
     decryptor.decrypt(identities).map_err(|error| match error {
-        age::DecryptError::NoMatchingKeys => "it was sealed to others than these identities",
+        age::DecryptError::NoMatchingKeys => {
+            "cannot decrypt the file: none of the private keys (--identity) matches its recipients"
+        }
         error => plain(&error),
     })
 }
@@ -276,7 +281,7 @@ pub(crate) fn seal_in_place(
     drop(encryptor.wrap_output(&mut head).map_err(|error| error.to_string())?);
     let key = joint.payload_key(head.last_chunk());
     let sealed = key.ok_or(Changed).and_then(|key| key.seal(&head, bytes, start));
-    sealed.map_err(|Changed| "the cipher failed".to_owned())
+    sealed.map_err(|Changed| "encryption failed in the cipher library".to_owned())
 }
 
 /// Opens what was sealed, whole. What comes out is wiped when it is dropped.
@@ -352,7 +357,7 @@ impl SealedBody {
 }
 
 fn changed(_: Changed) -> Unopened {
-    Unopened::Damaged("it was changed or cut".to_owned())
+    Unopened::Damaged("the encrypted data is corrupt or truncated".to_owned())
 }
 
 fn unseal_into(
@@ -387,10 +392,12 @@ fn payload_key(identities: &[Identity], sealed: &[u8]) -> Result<(PayloadKey, us
 /// age's errors in our words: its own come in the language of the environment.
 fn plain(error: &age::DecryptError) -> &'static str {
     match error {
-        age::DecryptError::InvalidMac => "its head was changed",
-        age::DecryptError::UnknownFormat => "it is of a later version of age",
-        age::DecryptError::Io(_) => "it ends within its head",
-        _ => "it is nothing that age has sealed",
+        age::DecryptError::InvalidMac => "the age encryption header is corrupt (MAC mismatch)",
+        age::DecryptError::UnknownFormat => {
+            "the data was encrypted with a newer, unsupported version of the age format"
+        }
+        age::DecryptError::Io(_) => "the age encryption header is truncated",
+        _ => "the data is not in the age encryption format",
     }
 }
 

@@ -42,14 +42,22 @@ impl Closed {
 impl fmt::Display for Closed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoIdentity => f.write_str("and no identity was given"),
+            Self::NoIdentity => f.write_str("no private key (--identity) was given"),
             Self::Others { open } => {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
-                write!(f, "which the identities given do not open: they open {}", open.join(", "))
+                write!(
+                    f,
+                    "the private keys (--identity) decrypt only these key generations: {}",
+                    open.join(", ")
+                )
             }
-            Self::Unknown => f.write_str("which the archive does not state"),
-            Self::Gone => f.write_str("whose secret is gone: nothing is left of it in keys/"),
-            Self::Damaged { fault } => write!(f, "whose secret cannot be had: {fault}"),
+            Self::Unknown => f.write_str("the archive has no such key generation"),
+            Self::Gone => f.write_str(
+                "the key file of this generation is missing from the archive's keys/ directory",
+            ),
+            Self::Damaged { fault } => {
+                write!(f, "the key file of this generation is unusable: {fault}")
+            }
         }
     }
 }
@@ -166,7 +174,10 @@ fn read_key_object(
         });
     }
     if text.generation != generation {
-        return Err(bad(format!("it holds the key of generation {}", text.generation)));
+        return Err(bad(format!(
+            "the key file contains the key of a different generation ({})",
+            text.generation
+        )));
     }
     let recipients: Option<_> = text.recipients.iter().map(|text| text.parse().ok()).collect();
     match (Identity::parse(text.secret), recipients) {
@@ -174,7 +185,7 @@ fn read_key_object(
             Ok(Some(Secret { identity, recipients }))
         }
         (Some(_), Some(_)) => Err(Error::SwappedKey { object: object.to_owned(), generation }),
-        _ => Err(bad("what it holds is no key".to_owned())),
+        _ => Err(bad("the decrypted key file does not contain a valid key".to_owned())),
     }
 }
 
@@ -184,7 +195,9 @@ pub(crate) fn check_key_object(object: &str, sealed: &[u8]) -> Result<(), Error>
         true => Ok(()),
         false => Err(Error::KeyObject {
             object: object.to_owned(),
-            fault: "it was changed: its name is another's".to_owned(),
+            fault: "checksum mismatch: the content of the key file does not match the digest in \
+                    its name"
+                .to_owned(),
         }),
     }
 }
@@ -210,7 +223,7 @@ pub(crate) fn create_key_object(
     let text = SecretText { archive, generation, recipients, secret: &text }.encode();
     let mut sealed = Vec::new();
     seal(&secret.recipients, &[&text], &mut sealed)
-        .map_err(|cause| Error::Sealing { what: "a key", cause })?;
+        .map_err(|cause| Error::Sealing { what: "an archive key", cause })?;
     let name = names::key_object(generation, key_object_id(&sealed));
     store.create(&name, sealed)?;
     Ok(name)

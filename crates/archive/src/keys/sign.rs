@@ -22,7 +22,7 @@ pub struct SigningKey(ed25519_dalek::SigningKey);
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the signing key of {}", self.public())
+        write!(f, "signing key for {}", self.public())
     }
 }
 
@@ -34,7 +34,7 @@ impl SigningKey {
     pub fn generate() -> Result<Self, Error> {
         let mut seed = Zeroizing::new([0; PUBLIC_KEY]);
         getrandom::fill(seed.as_mut()).map_err(|error| Error::Machine {
-            what: "asking the machine for randomness",
+            what: "getting random bytes from the operating system",
             cause: error.to_string(),
         })?;
         Ok(Self(ed25519_dalek::SigningKey::from_bytes(&seed)))

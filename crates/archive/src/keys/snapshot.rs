@@ -50,7 +50,9 @@ impl SnapshotEncryptor {
     /// `recipients` is empty.
     pub fn new(recipients: &[Recipient], lineage: &Lineage) -> io::Result<Self> {
         if recipients.is_empty() {
-            return Err(io::Error::other("no recipient was given"));
+            return Err(io::Error::other(
+                "cannot encrypt the snapshot: no recipient (public key) was given",
+            ));
         }
         let stanza = LineageStanza(lineage);
         let keys = recipients.iter().map(|recipient| &recipient.0 as &dyn age::Recipient);

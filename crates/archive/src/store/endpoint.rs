@@ -25,7 +25,8 @@ const GCS_CREDENTIALS: [&str; 5] = [
     "GOOGLE_BEARER_TOKEN",
 ];
 
-const NO_SCHEME: &str = "the endpoint begins neither with https:// nor with http://, as in --endpoint-url https://HOST:PORT";
+const NO_SCHEME: &str = "the storage endpoint must start with https:// or http://, for example --endpoint-url \
+     https://HOST:PORT";
 
 impl Provider {
     /// The environment variables that name this provider's endpoint, in order of precedence.
@@ -90,14 +91,16 @@ impl Endpoint {
         let url = if is_local_emulator { format!("http://{value}") } else { value.to_owned() };
         let Some(("http" | "https", rest)) = url.split_once("://") else { return Err(NO_SCHEME) };
         if rest.contains(['@', '?', '#']) {
-            return Err(
-                "the endpoint holds a user or parameters, which belong into the environment",
-            );
+            return Err("the storage endpoint must not contain a user name, a password or query \
+                 parameters. Set credentials in environment variables");
         }
-        let parsed = Url::parse(&url).map_err(|_| "the endpoint is no URL")?;
+        let parsed = Url::parse(&url).map_err(|_| "the storage endpoint is not a valid URL")?;
         let is_azure_account = parsed.host_str().is_some_and(|host| host.contains(".blob.core."));
         if provider == Provider::Azure && is_azure_account && parsed.path() != "/" {
-            return Err("the endpoint includes a container: remove the path after the host name");
+            return Err(
+                "the Azure storage endpoint includes a container: remove the path after the host \
+                 name",
+            );
         }
         let has_credentials = GCS_CREDENTIALS.iter().any(|name| options.variable(name).is_some());
         Ok(Self {
@@ -120,7 +123,8 @@ impl Endpoint {
                 Ok(Self { url: format!("{scheme}://{service}"), virtual_host, ..self })
             }
             Some(_) => Err("the host name begins with the bucket name, which is ambiguous. Add \
-                --virtual-host-style if it is the bucket's own host; otherwise set AWS_ENDPOINT_URL instead"),
+                 --virtual-host-style if this is the bucket's own host; otherwise set \
+                 AWS_ENDPOINT_URL instead"),
             None => Ok(self),
         }
     }

@@ -117,8 +117,8 @@ fn http_fault(layer: &(dyn StdError + 'static)) -> Option<(StoreFaultKind, Strin
     let fault = layer.downcast_ref::<HttpFault>()?;
     if is_metadata_service(fault.host()) {
         let cause = format!(
-            "there are no credentials in the environment, and this host has no role of its own \
-             ({fault})"
+            "no storage credentials were found in the environment, and the cloud metadata service \
+             provided none ({fault})"
         );
         return Some((StoreFaultKind::NoCredentials, cause));
     }

@@ -19,7 +19,7 @@ impl Store {
         such: impl Fn(&str) -> bool,
     ) -> Result<(), StoreFault> {
         let Some(root) = &self.objects.root else { return Ok(()) };
-        self.objects.check_root("tidying", folder)?;
+        self.objects.check_root("removing empty directories in", folder)?;
         let path = root.path().join(folder);
         let removed = folders_in(&path).map(|found| {
             let name = |it: &fs::DirEntry| it.file_name().to_str().is_some_and(&such);
@@ -27,7 +27,9 @@ impl Store {
         });
         match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(|error| super::staged::fault("tidying", &path, &error)),
+            removed => removed.map_err(|error| {
+                super::staged::fault("removing empty directories in", &path, &error)
+            }),
         }
     }
 }

@@ -18,6 +18,6 @@ impl Objects {
             Err(error) if lacks_error_code(&error) => self.store.get(&path).await.map(|it| it.meta),
             found => found,
         };
-        found.map_err(|error| self.fault("looking at", name, &error))
+        found.map_err(|error| self.fault("reading the metadata of", name, &error))
     }
 }

@@ -47,15 +47,15 @@ pub(super) enum HttpFault {
     /// The store has answered.
     #[error(transparent)]
     Answer(Answer),
-    #[error("the certificate of {host} is not accepted: {cause}")]
+    #[error("TLS certificate verification failed for {host}: {cause}")]
     Certificate { host: String, cause: String },
-    #[error("TLS with {host} failed: {cause}")]
+    #[error("TLS handshake with {host} failed: {cause}")]
     Tls { host: String, cause: String },
-    #[error("{host} cannot be reached: {cause}")]
+    #[error("cannot connect to {host}: {cause}")]
     Unreachable { host: String, cause: String },
-    #[error("{host} sent and took nothing for {} s", .time.as_secs())]
+    #[error("request to {host} timed out: no data was sent or received for {} s", .time.as_secs())]
     Stalled { host: String, time: Duration },
-    #[error("the connection to {host} broke: {cause}")]
+    #[error("connection to {host} was lost: {cause}")]
     Cut { host: String, cause: String },
 }
 
@@ -90,7 +90,7 @@ pub(super) struct Answer {
 
 impl std::fmt::Display for Answer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} answered {}", self.host, self.status)?;
+        write!(f, "{} returned HTTP {}", self.host, self.status)?;
         if !self.code.is_empty() {
             write!(f, " {}", self.code)?;
         }
@@ -101,7 +101,7 @@ impl std::fmt::Display for Answer {
             write!(f, " (the bucket is in region {region})")?;
         }
         if let Some(date) = self.date.as_ref().filter(|_| self.code == "RequestTimeTooSkewed") {
-            write!(f, " (its clock says {date})")?;
+            write!(f, " (the server's time is {date})")?;
         }
         Ok(())
     }
@@ -390,7 +390,7 @@ fn tls(trust: Trust<'_>) -> Result<rustls::ClientConfig, String> {
             count += 1;
         }
         if count == 0 {
-            return Err("it holds no certificate in PEM".to_owned());
+            return Err("the file contains no PEM certificate".to_owned());
         }
     }
     Ok(config.with_root_certificates(roots).with_no_client_auth())
@@ -415,11 +415,13 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
 fn certificate_fault(why: &rustls::CertificateError) -> String {
     use rustls::CertificateError as C;
     match why {
-        C::UnknownIssuer => "no authority that is trusted has signed it".to_owned(),
-        C::Expired | C::ExpiredContext { .. } => "it has expired".to_owned(),
-        C::NotValidYet | C::NotValidYetContext { .. } => "it is not valid yet".to_owned(),
+        C::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
+        C::Expired | C::ExpiredContext { .. } => "the certificate has expired".to_owned(),
+        C::NotValidYet | C::NotValidYetContext { .. } => {
+            "the certificate is not valid yet".to_owned()
+        }
         C::NotValidForName | C::NotValidForNameContext { .. } => {
-            "it is for another name".to_owned()
+            "the certificate is not valid for this host name".to_owned()
         }
         other => other.to_string(),
     }
@@ -447,19 +449,19 @@ mod tests {
         let check = |body: &str, want: &str| assert_eq!(an_answer(body).to_string(), want);
         check(
             "<?xml?><Error><Code>NoSuchKey</Code><Message>It&apos;s\nnot there</Message></Error>",
-            "h answered 404 NoSuchKey: It's not there",
+            "h returned HTTP 404 NoSuchKey: It's not there",
         );
         check(
             r#"{"error": {"message": "gone", "errors": [{"reason": "notFound"}]}}"#,
-            "h answered 404 notFound: gone",
+            "h returned HTTP 404 notFound: gone",
         );
         check(
             r#"{"error": "invalid_grant", "error_description": "Bad"}"#,
-            "h answered 404 invalid_grant: Bad",
+            "h returned HTTP 404 invalid_grant: Bad",
         );
-        check("plain\u{1b}[31m", "h answered 404: plain [31m");
-        check("<html>Not Found</html>", "h answered 404");
-        check("", "h answered 404");
+        check("plain\u{1b}[31m", "h returned HTTP 404: plain [31m");
+        check("<html>Not Found</html>", "h returned HTTP 404");
+        check("", "h returned HTTP 404");
         assert!(an_answer(&"long ".repeat(1000)).message.len() <= MESSAGE_MAX);
     }
 

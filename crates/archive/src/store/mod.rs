@@ -132,7 +132,8 @@ impl Store {
     fn in_directory(path: &std::path::Path, lasts: bool) -> Result<Self, StoreFault> {
         let place = path.display().to_string();
         if path.metadata().is_ok_and(|found| !found.is_dir()) {
-            let (kind, cause) = (StoreFaultKind::Place, "it is a file, not a directory".to_owned());
+            let (kind, cause) =
+                (StoreFaultKind::Place, "the path is a file, not a directory".to_owned());
             return Err(StoreFault { doing: "opening", object: place, kind, cause });
         }
         let objects = LocalFileSystem::new_with_prefix(path);
@@ -165,7 +166,7 @@ impl Store {
         lock: Option<lock::Lock>,
     ) -> Result<Self, StoreFault> {
         let runtime = shared_runtime().map_err(|error| StoreFault {
-            doing: "starting a runtime for",
+            doing: "starting the I/O threads for",
             object: place.clone(),
             kind: StoreFaultKind::Failed,
             cause: error.to_string(),
@@ -382,7 +383,10 @@ impl Objects {
                 Err(unread) if unread.kind == StoreFaultKind::TooLarge => Err(fault),
                 // It may be this very object: a lost answer, and a second try of the client's.
                 Err(unread) => {
-                    let cause = format!("something is there, and not to be read: {}", unread.cause);
+                    let cause = format!(
+                        "an object with this name already exists and cannot be read: {}",
+                        unread.cause
+                    );
                     Err(StoreFault { kind: StoreFaultKind::Failed, cause, ..fault })
                 }
             },
@@ -399,7 +403,7 @@ impl Objects {
                 doing: "reading",
                 object: self.full_name(name),
                 kind: StoreFaultKind::TooLarge,
-                cause: format!("it has {size} bytes, where {bytes_max} are the most"),
+                cause: format!("the object is too large: {size} bytes (maximum: {bytes_max})"),
             });
         }
         let bytes = match found.payload {
@@ -423,7 +427,7 @@ impl Objects {
             doing: "reading",
             object: self.full_name(name),
             kind: StoreFaultKind::Failed,
-            cause: format!("{got} bytes came instead of {want}"),
+            cause: format!("incomplete read: received {got} bytes, expected {want}"),
         })
     }
 }
@@ -467,7 +471,9 @@ impl<T> Pending<T> {
                 doing: "waiting for",
                 object: self.object,
                 kind: StoreFaultKind::Failed,
-                cause: "the request was dropped: this is a fault of rekindle".to_owned(),
+                cause: "internal error: the storage request was dropped before it finished. This \
+                        is a bug in Rekindle"
+                    .to_owned(),
             })
         })
     }
@@ -504,10 +510,16 @@ mod tests {
         store.create("a/1", b"object".to_vec()).unwrap();
         objects.fail(Fault::Truncated, When::From(2));
         let cut = store.read("a/1", 100).unwrap_err();
-        assert_eq!(cut.to_string(), "reading faulty/a/1: 3 bytes came instead of 6");
+        assert_eq!(
+            cut.to_string(),
+            "reading faulty/a/1: incomplete read: received 3 bytes, expected 6"
+        );
         let starts = store.read_starts(vec![Listed { name: "a/1".to_owned(), bytes: 6 }], 4);
         let cut = starts.into_iter().next().unwrap().unwrap_err();
-        assert_eq!(cut.to_string(), "reading faulty/a/1: 2 bytes came instead of 4");
+        assert_eq!(
+            cut.to_string(),
+            "reading faulty/a/1: incomplete read: received 2 bytes, expected 4"
+        );
     }
 
     #[test]

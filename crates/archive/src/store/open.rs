@@ -93,7 +93,7 @@ impl Store {
     pub fn open(place: &Place, options: &StoreOptions) -> Result<Self, StoreFault> {
         let (provider, bucket, prefix) = match place {
             Place::Directory(_) if options.retention.is_some() => {
-                let cause = "objects are locked in S3 buckets only";
+                let cause = "object lock is supported only for S3 buckets";
                 return Err(no_place(&place.to_string(), cause));
             }
             Place::Directory(path) => return Self::directory(path),
@@ -106,13 +106,14 @@ impl Store {
             false => Trust::Authorities(options.ca.as_deref()),
         };
         let connector = Connector::new(trust, options.bandwidth.map(Pace::new));
-        let connector =
-            connector.map_err(|cause| settings(&format!("the authorities to trust: {cause}")))?;
+        let connector = connector.map_err(|cause| {
+            settings(&format!("cannot load the CA certificates for the storage server: {cause}"))
+        })?;
         let endpoint = Endpoint::resolve(options, provider, bucket);
         let endpoint = endpoint.map_err(|cause| settings(&cause))?;
         let has_endpoint = endpoint.is_some();
         if options.retention.is_some() && provider != Provider::S3 {
-            return Err(settings("objects are locked in S3 buckets only"));
+            return Err(settings("object lock is supported only for S3 buckets"));
         }
         let builder = Opening { bucket, prefix, endpoint, options, connector };
         let built = match provider {
@@ -303,6 +304,6 @@ mod tests {
         assert!(!fault.to_string().contains("canary"), "{fault}");
         let bad = StoreOptions { ca: Some(b"none".to_vec()), ..options(&[]) };
         let fault = Store::open(&place, &bad).unwrap_err();
-        assert!(fault.to_string().contains("no certificate in PEM"), "{fault}");
+        assert!(fault.to_string().contains("no PEM certificate"), "{fault}");
     }
 }

@@ -58,32 +58,45 @@ impl Place {
         let Some((scheme, rest)) = path.split_once("://") else {
             Self::check_not_mistyped(path)?;
             return match path.is_empty() {
-                true => Err(no_place("\"\"", "it is empty")),
+                true => Err(no_place("\"\"", "the location is an empty string")),
                 false => Ok(Self::Directory(Path::new(path).to_owned())),
             };
         };
         if path.len() < text.len() {
-            return Err(no_place("file://…", "invalid URL: it has two schemes"));
+            return Err(no_place(
+                "file://…",
+                "invalid URL: file:// is followed by a second scheme",
+            ));
         }
         let Some(provider) = Provider::ALL.into_iter().find(|known| known.scheme() == scheme)
         else {
             let shown = format!("{scheme}://…");
-            return Err(no_place(&shown, "places begin with s3://, gs://, az:// or file://"));
+            return Err(no_place(
+                &shown,
+                "unsupported URL scheme: use s3://, gs://, az:// or file://",
+            ));
         };
         if rest.contains(['?', '#', '@']) {
             let shown = format!("{scheme}://…");
-            let why = "a place holds no user, no password and no parameters; credentials come from \
-                       the environment";
+            let why = "a storage URL must not contain a user name, a password or query parameters. Set \
+                 credentials in environment variables";
             return Err(no_place(&shown, why));
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let prefix = prefix.trim_end_matches('/');
         let is_name = |c: char| c.is_ascii_alphanumeric() || "-._$".contains(c);
         if bucket.is_empty() || !bucket.chars().all(is_name) {
-            return Err(no_place(&format!("{scheme}://…"), "it names no bucket"));
+            return Err(no_place(
+                &format!("{scheme}://…"),
+                "invalid URL: the bucket name is missing or contains invalid characters",
+            ));
         }
         ObjectPath::parse(prefix).map_err(|_| {
-            no_place(text, "the names in it may be neither empty, nor . nor .., nor unprintable")
+            no_place(
+                text,
+                "invalid URL: a path segment is empty, is \".\" or \"..\", or contains control \
+                 characters",
+            )
         })?;
         Ok(Self::Bucket { provider, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
@@ -125,7 +138,7 @@ impl fmt::Display for Place {
 
 pub(super) fn no_place(object: &str, cause: &str) -> StoreFault {
     StoreFault {
-        doing: "reading the place",
+        doing: "opening storage location",
         object: object.to_owned(),
         kind: StoreFaultKind::Place,
         cause: cause.to_owned(),
@@ -157,17 +170,17 @@ mod tests {
             assert!(fault.to_string().contains(want), "{fault}");
             assert!(!fault.to_string().contains("secret"), "{fault}");
         };
-        check("", "it is empty");
-        check("ftp://secret@host/x", "places begin with");
-        check("s3://key:secret@bucket/x", "credentials come from the environment");
-        check("az://container/x?sig=secret", "credentials come from the environment");
-        check("s3://key:secret", "it names no bucket");
+        check("", "the location is an empty string");
+        check("ftp://secret@host/x", "unsupported URL scheme");
+        check("s3://key:secret@bucket/x", "Set credentials in environment variables");
+        check("az://container/x?sig=secret", "Set credentials in environment variables");
+        check("s3://key:secret", "the bucket name is missing");
         check("s3:/key:secret@bucket/x", "invalid URL");
         check("file://s3:/bucket/x", "invalid URL");
         check("file://s3://bucket/x", "invalid URL");
-        check("s3:///x", "it names no bucket");
-        check("s3://bucket/a//b", "may be neither empty");
-        check("s3://bucket/../b", "may be neither empty");
+        check("s3:///x", "the bucket name is missing");
+        check("s3://bucket/a//b", "a path segment is empty");
+        check("s3://bucket/../b", "a path segment is empty");
     }
 
     #[test]

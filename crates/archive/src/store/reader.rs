@@ -82,7 +82,7 @@ impl Objects {
             match fault.kind {
                 StoreFaultKind::Exists => StoreFault {
                     kind: StoreFaultKind::Unavailable,
-                    cause: "another object took its place while it was read".to_owned(),
+                    cause: "the object was replaced while it was being read".to_owned(),
                     ..fault
                 },
                 _ => fault,
@@ -151,7 +151,7 @@ mod tests {
         store.create("object", vec![1; 2 * PIECE as usize]).unwrap();
         objects.fail(Fault::Truncated, When::Once(3));
         let read: Result<Vec<Bytes>, _> = store.reader("object").unwrap().collect();
-        assert!(read.unwrap_err().to_string().contains("bytes came instead of"));
+        assert!(read.unwrap_err().to_string().contains("incomplete read"));
         objects.heal();
         let missing = store.reader("other").unwrap_err();
         assert_eq!(missing.kind, StoreFaultKind::NotFound);
@@ -160,6 +160,6 @@ mod tests {
         replaced.write(vec![2; 10].into()).unwrap();
         let tag = Some("\"another\"".to_owned());
         let changed = store.runtime.block_on(store.objects.piece("object", 0..10, tag));
-        assert!(changed.unwrap_err().cause.contains("took its place"));
+        assert!(changed.unwrap_err().cause.contains("was replaced"));
     }
 }

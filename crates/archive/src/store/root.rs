@@ -36,7 +36,11 @@ impl Objects {
         if found.is_some() && found == *known {
             return Ok(());
         }
-        let is = if found.is_none() { "is gone" } else { "is another directory than it was" };
+        let is = if found.is_none() {
+            "no longer exists"
+        } else {
+            "was unmounted or replaced after it was opened"
+        };
         Err(StoreFault {
             doing,
             object: self.full_name(name),
@@ -72,10 +76,10 @@ mod tests {
         };
         // As a file system that is unmounted, and one that is mounted over it.
         fs::rename(&here, &away).unwrap();
-        check("is gone");
+        check("no longer exists");
         assert!(!here.exists());
         fs::create_dir(&here).unwrap();
-        check("is another directory than it was");
+        check("was unmounted or replaced after it was opened");
         assert_eq!(fs::read_dir(&here).unwrap().count(), 0);
         fs::remove_dir(&here).unwrap();
         fs::rename(&away, &here).unwrap();

@@ -40,9 +40,11 @@ pub(super) fn mistyped_url(path: &str) -> Option<String> {
     let is_printable = !rest.is_empty() && !rest.contains(['@', '?', '#', ':']);
     let advice = match known {
         Some((_, Some(scheme))) if is_printable => format!("Did you mean {scheme}://{rest}?"),
-        _ => "URLs begin with s3://, gs://, az:// or file://.".to_owned(),
+        _ => "A storage URL starts with s3://, gs://, az:// or file://.".to_owned(),
     };
-    Some(format!("invalid URL. {advice} For a local path with this name, put ./ in front of it"))
+    Some(format!(
+        "invalid URL. {advice} To use a local path with this name, start the path with ./"
+    ))
 }
 
 #[cfg(test)]

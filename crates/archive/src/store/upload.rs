@@ -163,7 +163,11 @@ impl Upload {
                 doing: "uploading",
                 object: self.objects.full_name(&self.name),
                 kind: StoreFaultKind::Failed,
-                cause: format!("the store has {got} bytes of {}", self.bytes),
+                cause: format!(
+                    "size mismatch after the upload: the stored object has {got} bytes, expected \
+                     {}",
+                    self.bytes
+                ),
             }),
         }
     }

@@ -10,10 +10,10 @@ use super::Retry;
 #[non_exhaustive]
 pub enum EtcdFault {
     /// A revision that was asked for is compacted away.
-    #[error("the revision is compacted away")]
+    #[error("the required revision has been compacted")]
     Compacted,
     /// A revision that was asked for is not there yet.
-    #[error("the revision is in the future")]
+    #[error("the required revision is a future revision")]
     FutureRevision,
     /// The cluster has no leader, or the member does not see it.
     #[error("the cluster has no leader")]
@@ -22,43 +22,46 @@ pub enum EtcdFault {
     #[error("the member is not the leader")]
     NotLeader,
     /// The leader changed meanwhile.
-    #[error("the leader changed meanwhile")]
+    #[error("the leader changed during the request")]
     LeaderChanged,
     /// The cluster took too long to agree.
-    #[error("the cluster took too long to agree")]
+    #[error("the request timed out inside the etcd cluster")]
     TimedOut,
     /// The member is stopping.
-    #[error("the member is stopping")]
+    #[error("the etcd member is shutting down")]
     Stopped,
     /// Too few members are healthy.
     #[error("the cluster is unhealthy")]
     Unhealthy,
     /// The cluster does not know this call yet: it is starting, or too old.
-    #[error("the cluster is not capable of this")]
+    #[error(
+        "the cluster does not support this request (etcd is still starting, or its version is too \
+         old)"
+    )]
     NotCapable,
     /// A member found its data to differ from the others'.
-    #[error("the cluster is marked corrupt")]
+    #[error("the cluster has an active CORRUPT alarm")]
     Corrupt,
     /// The database has reached its quota.
-    #[error("the database has reached its quota")]
+    #[error("database space exceeded: the database has reached its quota")]
     NoSpace,
     /// The member is overloaded.
-    #[error("the member has too many requests")]
+    #[error("too many requests: the member is overloaded")]
     TooManyRequests,
     /// The request exceeds `--max-request-bytes`.
-    #[error("the request is too large")]
+    #[error("the request is too large (etcd's --max-request-bytes)")]
     RequestTooLarge,
     /// The transaction exceeds `--max-txn-ops`.
-    #[error("the transaction has too many operations")]
+    #[error("the transaction has too many operations (etcd's --max-txn-ops)")]
     TooManyOps,
     /// One key is changed twice in a transaction.
-    #[error("the transaction changes a key twice")]
+    #[error("the transaction modifies the same key twice")]
     DuplicateKey,
     /// The key is empty.
-    #[error("the key is empty")]
+    #[error("the request has an empty key")]
     EmptyKey,
     /// User or password is wrong.
-    #[error("user or password is wrong")]
+    #[error("authentication failed: invalid user name or password")]
     AuthFailed,
     /// Authentication is off.
     #[error("authentication is not enabled")]
@@ -67,70 +70,70 @@ pub enum EtcdFault {
     #[error("permission denied")]
     PermissionDenied,
     /// The token has expired or is not known.
-    #[error("the token is invalid")]
+    #[error("the authentication token is invalid or has expired")]
     InvalidAuthToken,
     /// Users or roles changed since the token was made.
-    #[error("users or roles changed meanwhile")]
+    #[error("the authentication token is outdated, because users or roles have changed")]
     AuthRevisionOld,
     /// Authentication is on, and the request names no user.
-    #[error("the cluster wants a user, and none is given")]
+    #[error("authentication is enabled, but no user was given")]
     UserEmpty,
     /// The user exists already.
-    #[error("the user exists already")]
+    #[error("the user already exists")]
     UserExists,
     /// There is no such user.
-    #[error("there is no such user")]
+    #[error("user not found")]
     UserNotFound,
     /// The role exists already.
-    #[error("the role exists already")]
+    #[error("the role already exists")]
     RoleExists,
     /// There is no such role.
-    #[error("there is no such role")]
+    #[error("role not found")]
     RoleNotFound,
     /// Authentication cannot be enabled without a user called root that has the root role.
-    #[error("there is no user root with the role root")]
+    #[error("authentication requires a user named root that has the root role")]
     NoRoot,
     /// There is no such member.
-    #[error("there is no such member")]
+    #[error("member not found")]
     MemberNotFound,
     /// The member exists already.
-    #[error("the member exists already")]
+    #[error("the member already exists")]
     MemberExists,
     /// Another member has this peer URL.
-    #[error("another member has this peer URL")]
+    #[error("another member already uses this peer URL")]
     PeerUrlExists,
     /// A peer URL makes no sense.
     #[error("a peer URL is invalid")]
     BadPeerUrls,
     /// The change would leave too few started members for a quorum.
-    #[error("too few members are started for this change")]
+    #[error("this membership change would leave too few started members for a quorum")]
     TooFewStarted,
     /// The member is no learner.
     #[error("the member is not a learner")]
     NotLearner,
     /// The learner has not caught up with the leader yet.
-    #[error("the learner has not caught up yet")]
+    #[error("the learner has not caught up with the leader yet")]
     LearnerNotReady,
     /// The cluster has as many learners as it allows.
     #[error("the cluster has too many learners")]
     TooManyLearners,
     /// A learner does not answer this call.
-    #[error("the member is a learner and cannot do this")]
+    #[error("the member is a learner, and learners do not serve this request")]
     LearnerCannot,
     /// The member cannot become the leader.
-    #[error("the member cannot become the leader")]
+    #[error("leadership cannot be transferred to this member")]
     BadTransferee,
     /// There is no such lease.
-    #[error("there is no such lease")]
+    #[error("lease not found")]
     LeaseNotFound,
     /// The lease exists already.
-    #[error("the lease exists already")]
+    #[error("the lease already exists")]
     LeaseExists,
     /// The lease's time is longer than etcd allows.
-    #[error("the lease's time to live is too long")]
+    #[error("the lease TTL is too large")]
     LeaseTtlTooLarge,
     /// The server gave the call up.
-    #[error("the server gave the call up")]
+    #[error("the etcd server canceled the request")]
     Canceled,
 }
 

@@ -22,7 +22,7 @@ use crate::endpoint::{Endpoint, EndpointFault};
 #[non_exhaustive]
 pub enum Error {
     /// The text of an endpoint makes no sense.
-    #[error("endpoint {text:?}: {fault}")]
+    #[error("invalid endpoint {text:?}: {fault}")]
     Endpoint {
         /// The text, without anything before an `@`.
         text: String,
@@ -30,10 +30,10 @@ pub enum Error {
         fault: EndpointFault,
     },
     /// No endpoint was given at all.
-    #[error("no endpoint is given")]
+    #[error("no etcd endpoint was given")]
     NoEndpoints,
     /// The user was given without a password.
-    #[error("user {user:?} is given without a password")]
+    #[error("no password was given for etcd user {user:?}")]
     NoPassword {
         /// The user.
         user: String,
@@ -49,7 +49,7 @@ pub enum Error {
         fault: FileFault,
     },
     /// A client certificate was given without its key, or a key without its certificate.
-    #[error("{given} {} is given, but no {missing}", path.display())]
+    #[error("{given} {} was given without a {missing}", path.display())]
     HalfIdentity {
         /// What was given.
         given: FileRole,
@@ -59,7 +59,7 @@ pub enum Error {
         missing: FileRole,
     },
     /// The key is not the certificate's.
-    #[error("the key in {} is not that of the certificate in {}", key.display(), cert.display())]
+    #[error("the private key in {} does not match the certificate in {}", key.display(), cert.display())]
     KeyMismatch {
         /// The certificate's file.
         cert: PathBuf,
@@ -75,7 +75,7 @@ pub enum Error {
         fault: DialFault,
     },
     /// TLS could not be agreed on. No request was looked at.
-    #[error("cannot speak TLS with {endpoint}: {fault}")]
+    #[error("TLS handshake with {endpoint} failed: {fault}")]
     Tls {
         /// With whom.
         endpoint: Endpoint,
@@ -83,7 +83,7 @@ pub enum Error {
         fault: Box<TlsFault>,
     },
     /// The connection ended before the answer did. The request may have been carried out.
-    #[error("the connection to {endpoint} was lost during {call}: {cause}")]
+    #[error("connection to {endpoint} was lost during the {call} request: {cause}")]
     Lost {
         /// To whom.
         endpoint: Endpoint,
@@ -93,7 +93,7 @@ pub enum Error {
         cause: String,
     },
     /// No answer came in time. The request may have been carried out, or may still be.
-    #[error("{endpoint} did not answer {call} within {after:?}")]
+    #[error("{call} request to {endpoint} timed out after {after:?}")]
     Deadline {
         /// Who.
         endpoint: Endpoint,
@@ -104,7 +104,8 @@ pub enum Error {
     },
     /// A stream stopped moving.
     #[error(
-        "{call} from {endpoint} stalled: nothing came for {after:?}, {received} bytes came before"
+        "{call} stream from {endpoint} stalled: no data for {after:?}, after {received} bytes \
+             were received"
     )]
     Stalled {
         /// Whose.
@@ -117,7 +118,7 @@ pub enum Error {
         received: u64,
     },
     /// etcd refused, for a reason that we know.
-    #[error("{endpoint} refused {call}: {fault}")]
+    #[error("{endpoint} rejected the {call} request: {fault}")]
     Etcd {
         /// Who.
         endpoint: Endpoint,
@@ -129,7 +130,7 @@ pub enum Error {
         message: String,
     },
     /// The call failed for a reason that we do not know.
-    #[error("{call} at {endpoint} failed with gRPC status {code:?}: {message}")]
+    #[error("{call} request to {endpoint} failed with gRPC status {code:?}: {message}")]
     Rpc {
         /// Where.
         endpoint: Endpoint,
@@ -141,7 +142,7 @@ pub enum Error {
         message: String,
     },
     /// An answer that no etcd gives.
-    #[error("{endpoint} answered {call} with {what}, which no etcd does")]
+    #[error("unexpected response from {endpoint} to the {call} request: received {what}")]
     Protocol {
         /// Who.
         endpoint: Endpoint,
@@ -162,7 +163,8 @@ pub enum Error {
     },
     /// A watch cannot go on: what it asks for was compacted away.
     #[error(
-        "{endpoint} cannot watch from revision {start}: all before {compact_revision} is compacted"
+        "cannot watch {endpoint} from revision {start}: revisions before {compact_revision} \
+             have been compacted"
     )]
     WatchCompacted {
         /// Who.
@@ -173,7 +175,9 @@ pub enum Error {
         compact_revision: i64,
     },
     /// One revision holds more than a watch was allowed to hold in memory.
-    #[error("revision {revision} watched at {endpoint} is larger than the limit of {limit} bytes")]
+    #[error(
+        "revision {revision} from the watch on {endpoint} exceeds the size limit of {limit} bytes"
+    )]
     RevisionTooLarge {
         /// Whose watch.
         endpoint: Endpoint,
@@ -183,7 +187,7 @@ pub enum Error {
         limit: usize,
     },
     /// No endpoint could do it; why is given for each.
-    #[error("no endpoint could do it:{}", listed(failures))]
+    #[error("the request failed on every endpoint:{}", listed(failures))]
     AllFailed {
         /// One error for each endpoint tried, in that order.
         failures: Vec<Self>,
@@ -220,7 +224,7 @@ impl std::fmt::Display for FileRole {
 #[non_exhaustive]
 pub enum FileFault {
     /// It cannot be read.
-    #[error("cannot read it: {message}")]
+    #[error("cannot read the file: {message}")]
     Read {
         /// The kind of failure.
         kind: io::ErrorKind,
@@ -228,16 +232,16 @@ pub enum FileFault {
         message: String,
     },
     /// It holds no certificate in PEM.
-    #[error("it holds no PEM certificate")]
+    #[error("no PEM certificate was found")]
     NoCertificate,
     /// It holds no private key in PEM.
-    #[error("it holds no PEM private key")]
+    #[error("no PEM private key was found")]
     NoKey,
     /// Its key is encrypted, which etcd's own tools do not take either.
-    #[error("its key is encrypted with a passphrase, which is not supported")]
+    #[error("passphrase-protected private keys are not supported")]
     EncryptedKey,
     /// It is PEM, but what is inside is damaged or of no kind that we know.
-    #[error("what it holds cannot be used: {0}")]
+    #[error("invalid or unsupported PEM content: {0}")]
     Unusable(String),
 }
 
@@ -246,7 +250,7 @@ pub enum FileFault {
 #[non_exhaustive]
 pub enum DialFault {
     /// The host is known by no name service.
-    #[error("the name {host:?} cannot be resolved: {message}")]
+    #[error("cannot resolve host name {host:?}: {message}")]
     UnknownHost {
         /// The name.
         host: String,
@@ -257,7 +261,7 @@ pub enum DialFault {
     #[error("connection refused")]
     Refused,
     /// Connection and TLS handshake took too long.
-    #[error("no connection within {0:?}")]
+    #[error("connection timed out after {0:?}")]
     TimedOut(Duration),
     /// Another fault of the network or the socket.
     #[error("{message}")]
@@ -393,9 +397,8 @@ mod tests {
         };
         assert_eq!(
             error.to_string(),
-            "no endpoint could do it:\n  \
-             cannot connect to http://h:2379: connection refused\n  \
-             http://h:2379 refused Range: permission denied"
+            "the request failed on every endpoint:\n  cannot connect to http://h:2379: connection \
+             refused\n  http://h:2379 rejected the Range request: permission denied"
         );
     }
 }

@@ -133,39 +133,56 @@ impl fmt::Display for TlsFault {
             Self::UnknownAuthority { presented, ca_file, trusted } => {
                 write!(
                     f,
-                    "its certificate{} is signed by an unknown authority: ",
+                    "the server certificate{} is signed by an unknown authority: ",
                     Presented(presented)
                 )?;
                 match ca_file {
-                    Some(path) => write!(f, "{} has {}", path.display(), trusted.join("; ")),
-                    None => f.write_str("this system does not trust it"),
+                    Some(path) => write!(
+                        f,
+                        "the CA file {} contains only {}",
+                        path.display(),
+                        trusted.join("; ")
+                    ),
+                    None => f.write_str("the issuer is not among this system's trusted CAs"),
                 }
             }
             Self::Expired { presented } => {
-                write!(f, "its certificate{} has expired", Presented(presented))
+                write!(f, "the server certificate{} has expired", Presented(presented))
             }
             Self::NotYetValid { presented } => {
-                write!(f, "its certificate{} is not valid yet", Presented(presented))
+                write!(f, "the server certificate{} is not valid yet", Presented(presented))
             }
             Self::WrongName { wanted, presented } if presented.is_empty() => {
-                write!(f, "its certificate is for no name at all, not for {wanted}")
+                write!(
+                    f,
+                    "the server certificate is not valid for {wanted}: it has no subject \
+                     alternative names"
+                )
             }
             Self::WrongName { wanted, presented } => {
-                write!(f, "its certificate is for {}, not for {wanted}", presented.join(", "))
+                write!(
+                    f,
+                    "the server certificate is valid for {}, not for {wanted}",
+                    presented.join(", ")
+                )
             }
             Self::BadCertificate { presented, reason } => {
-                write!(f, "its certificate{} is refused: {reason}", Presented(presented))
+                write!(f, "the server certificate{} is invalid: {reason}", Presented(presented))
             }
             Self::ClientCertificateWanted => {
-                f.write_str("it demands a client certificate, and none is given")
+                f.write_str("the server requires a client certificate, but none was given")
             }
             Self::ClientCertificateRefused { cert, presented, alert } => {
                 let path = cert.display();
-                write!(f, "it refuses the client certificate {path}")?;
+                write!(f, "the server rejected the client certificate {path}")?;
                 write!(f, "{}: {alert}", Presented(presented))
             }
-            Self::PeerIsPlain => f.write_str("it speaks plain HTTP, so the endpoint is http://…"),
-            Self::PeerIsTls => f.write_str("it speaks TLS, so the endpoint is https://…"),
+            Self::PeerIsPlain => f.write_str(
+                "the server does not use TLS. Use http:// instead of https:// in the endpoint",
+            ),
+            Self::PeerIsTls => f.write_str(
+                "the server requires TLS. Use https:// instead of http:// in the endpoint",
+            ),
             Self::Other(text) => f.write_str(text),
         }
     }
@@ -190,7 +207,7 @@ impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(time) = OffsetDateTime::UNIX_EPOCH.checked_add(time::Duration::seconds(self.0))
         else {
-            return write!(f, "second {}", self.0);
+            return write!(f, "Unix time {}", self.0);
         };
         let (date, month) = (time.date(), u8::from(time.month()));
         write!(f, "{:04}-{month:02}-{:02}T", date.year(), date.day())?;
@@ -225,20 +242,21 @@ mod tests {
                 ca_file: Some("/pki/ca.crt".into()),
                 trusted: vec!["CN=etcd-ca".into()],
             },
-            "its certificate (\"CN=etcd\", signed by \"CN=other-ca\", valid from \
-             1970-01-01T00:00:00Z to 2023-11-14T22:13:20Z) is signed by an unknown \
-             authority: /pki/ca.crt has CN=etcd-ca",
+            "the server certificate (\"CN=etcd\", signed by \"CN=other-ca\", valid from \
+             1970-01-01T00:00:00Z to 2023-11-14T22:13:20Z) is signed by an unknown authority: the \
+             CA file /pki/ca.crt contains only CN=etcd-ca",
         );
         check(
             &TlsFault::UnknownAuthority { presented: None, ca_file: None, trusted: Vec::new() },
-            "its certificate is signed by an unknown authority: this system does not trust it",
+            "the server certificate is signed by an unknown authority: the issuer is not among \
+             this system's trusted CAs",
         );
         check(
             &TlsFault::WrongName {
                 wanted: "10.0.0.1".into(),
                 presented: vec!["localhost".into(), "127.0.0.1".into()],
             },
-            "its certificate is for localhost, 127.0.0.1, not for 10.0.0.1",
+            "the server certificate is valid for localhost, 127.0.0.1, not for 10.0.0.1",
         );
     }
 }

@@ -148,7 +148,7 @@ impl Trust {
             // A system without authorities: no server can be verified, whatever it presents.
             return Err(Error::File {
                 role: FileRole::CaCert,
-                path: PathBuf::from("(the system's)"),
+                path: PathBuf::from("(system trust store)"),
                 fault: FileFault::NoCertificate,
             });
         }
@@ -167,7 +167,7 @@ fn system_authorities() -> &'static [CertificateDer<'static>] {
     AUTHORITIES.get_or_init(|| {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
-            tracing::debug!(%error, "some of the system's authorities cannot be read");
+            tracing::debug!(%error, "cannot read some of the system's CA certificates");
         }
         found.certs
     })

@@ -228,7 +228,7 @@ impl Watch {
 
     async fn send(&self, request: RequestUnion) -> Result<(), Error> {
         let request = pb::WatchRequest { request_union: Some(request) };
-        self.requests.send(request).await.map_err(|_| self.lost("it has ended"))
+        self.requests.send(request).await.map_err(|_| self.lost("the watch stream is closed"))
     }
 
     async fn await_created(&mut self) -> Result<(), Error> {
@@ -237,7 +237,7 @@ impl Watch {
             return Err(self.canceled(&response));
         }
         if !response.created {
-            return Err(self.protocol("changes before the watch was created"));
+            return Err(self.protocol("watch events before the watch was created"));
         }
         self.watch_id = response.watch_id;
         self.header = response.header.into();
@@ -253,7 +253,9 @@ impl Watch {
             let header = Header::from(response.header);
             if response.events.is_empty() && !response.fragment {
                 if self.assembly.is_unfinished() {
-                    return Err(self.protocol("progress amid a revision"));
+                    return Err(
+                        self.protocol("a progress notification in the middle of a revision")
+                    );
                 }
                 return Ok(WatchMessage::Progress { revision: header.revision });
             }
@@ -272,7 +274,7 @@ impl Watch {
     async fn receive(&mut self) -> Result<pb::WatchResponse, Error> {
         match self.responses.message().await {
             Ok(Some(response)) => Ok(response),
-            Ok(None) => Err(self.lost("the server ended the stream")),
+            Ok(None) => Err(self.lost("the server closed the watch stream")),
             Err(status) => Err(self.member.explain(&WATCH, &status).await),
         }
     }

@@ -135,7 +135,7 @@ pub struct Plan {
 
 /// A revision cannot be raised so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("revision {from} cannot be raised by {amount}: there is no such revision")]
+#[error("cannot bump revision {from} by {amount}: the result exceeds the maximum revision")]
 pub struct BumpTooFar {
     /// The source's revision.
     pub from: Revision,

@@ -42,7 +42,9 @@ pub enum RebuildError {
     #[error("writing the database: {0}")]
     Write(#[from] BulkError),
     /// A small bucket of the source has grown out of all proportion.
-    #[error("bucket {bucket} holds more than {max} bytes, which no etcd writes")]
+    #[error(
+        "database bucket {bucket} is too large for a valid etcd database (more than {max} bytes)"
+    )]
     BucketTooLarge {
         /// The bucket.
         bucket: String,
@@ -54,7 +56,8 @@ pub enum RebuildError {
     Records(RecordsFault),
     /// Keys of Kubernetes came up in a source in which the plan had seen none.
     #[error(
-        "the source holds keys of Kubernetes after all; say whether its revision is to be raised"
+        "Kubernetes keys were found during the restore, but the plan did not expect them. \
+             Choose whether to bump the revision"
     )]
     KubernetesAfterAll,
 }

@@ -150,14 +150,14 @@ fn create_again(store: &Store, name: &str) -> Option<String> {
     match store.create(name, b"another".to_vec()) {
         Err(fault) if fault.kind == StoreFaultKind::Exists => None,
         Err(fault) => Some(fault.cause),
-        Ok(()) => Some("an object took the place of another".to_owned()),
+        Ok(()) => Some("a create-if-absent request overwrote an existing object".to_owned()),
     }
 }
 
 fn read(store: &Store, name: &str, content: &[u8]) -> Option<String> {
     match store.read(name, LEN as u64) {
         Ok(there) if there == content => None,
-        Ok(_) => Some("what is read is not what was written".to_owned()),
+        Ok(_) => Some("reading an object returned different data than was written".to_owned()),
         Err(fault) => Some(fault.cause),
     }
 }
@@ -168,7 +168,7 @@ fn ranges(store: &Store, name: &str, content: &[u8]) -> Option<String> {
     match store.read_ranges(vec![(name.to_owned(), start as u64..end as u64)]).pop() {
         Some(Ok(part)) if Some(part.as_ref()) == content.get(start..end) => None,
         Some(Err(fault)) => Some(fault.cause),
-        _ => Some("other bytes came than were asked for".to_owned()),
+        _ => Some("a range request returned the wrong bytes".to_owned()),
     }
 }
 
@@ -177,9 +177,9 @@ fn listing(store: &Store, name: &str) -> Option<String> {
     match store.list(FOLDER) {
         Ok(listed) if listed.contains(&want) => None,
         Ok(listed) if listed.iter().any(|found| found.name == name) => {
-            Some("it is listed with another size".to_owned())
+            Some("the listing shows the wrong size for a new object".to_owned())
         }
-        Ok(_) => Some("what was written is not listed".to_owned()),
+        Ok(_) => Some("a new object is missing from the listing".to_owned()),
         Err(fault) => Some(fault.cause),
     }
 }
@@ -191,7 +191,7 @@ fn remove(store: &Store, name: &str) -> Option<String> {
     match store.read(name, LEN as u64) {
         Err(fault) if fault.kind == StoreFaultKind::NotFound => None,
         Err(fault) => Some(fault.cause),
-        Ok(_) => Some("what was removed can still be read".to_owned()),
+        Ok(_) => Some("a deleted object can still be read".to_owned()),
     }
 }
 

@@ -64,22 +64,25 @@ fn ensure_missing<T>(result: Result<T, StoreFault>) -> Result<(), Failed> {
     match result {
         Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(()),
         Err(fault) => Err(fault.into()),
-        Ok(_) => Err(Failed("a missing object is reported as present".to_owned())),
+        Ok(_) => Err(Failed("the storage reports that a missing object exists".to_owned())),
     }
 }
 
 fn metadata(store: &Store, name: &str) -> Result<(), Failed> {
     store.create(name, content())?;
     let found = store.runtime.block_on(store.objects.head(name))?;
-    ensure(found.size == LEN as u64, "the reported size is wrong")?;
+    ensure(found.size == LEN as u64, "the storage reports the wrong size for an object")?;
     // `object_store` reports a missing Last-Modified header as 1970.
-    ensure(found.last_modified.timestamp() > 0, "no modification time is reported")
+    ensure(
+        found.last_modified.timestamp() > 0,
+        "the storage reports no modification time for an object",
+    )
 }
 
 fn missing_object(store: &Store, name: &str) -> Result<(), Failed> {
     ensure_missing(store.modified(name))?;
     ensure_missing(store.read(name, LEN as u64))?;
-    ensure(store.list(name)?.is_empty(), "a missing folder is listed with objects")?;
+    ensure(store.list(name)?.is_empty(), "listing a prefix that does not exist returned objects")?;
     Ok(store.remove(name)?)
 }
 
@@ -95,7 +98,10 @@ fn listing_from_name(store: &Store, name: &str) -> Result<(), Failed> {
     // The start of a name sorts directly before it and, as in real use, is not an object itself.
     let before = name.get(..name.len() - 1).unwrap_or_default();
     let listed = store.list_behind(FOLDER, before)?;
-    ensure(listed.iter().any(|found| found.name == name), "a later object is not listed")
+    ensure(
+        listed.iter().any(|found| found.name == name),
+        "a listing that starts after a given name omits an object",
+    )
 }
 
 fn object_lock(store: &Store, name: &str) -> Result<(), Failed> {
@@ -106,7 +112,10 @@ fn object_lock(store: &Store, name: &str) -> Result<(), Failed> {
 fn overwrite(store: &Store, name: &str) -> Result<(), Failed> {
     store.create(name, b"old".to_vec())?;
     store.replace(name, content().into())?;
-    ensure(store.read(name, LEN as u64)? == content(), "the old content is returned")
+    ensure(
+        store.read(name, LEN as u64)? == content(),
+        "reading an overwritten object returned the old content",
+    )
 }
 
 fn conditional_read(store: &Store, name: &str) -> Result<(), Failed> {
@@ -136,5 +145,8 @@ fn multipart_upload(store: &Store, name: &str) -> Result<(), Failed> {
         completed
     });
     uploaded.map_err(|error| objects.fault("uploading", name, &error))?;
-    ensure(store.read(name, LEN as u64)? == content(), "the content differs from the upload")
+    ensure(
+        store.read(name, LEN as u64)? == content(),
+        "reading an object after a multipart upload returned different data",
+    )
 }
