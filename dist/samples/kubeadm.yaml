@@ -1,21 +1,21 @@
-# A control-plane node of kubeadm. The same file on each of them: endpoints and certificates come from the manifest of etcd there.
-# Under systemd the unit needs to read what only root may; dist/systemd/rekindle.service says how.
+# A kubeadm control-plane node. Use the same file on every node: endpoints and certificates are read from the local etcd manifest.
+# Under systemd, the agent needs access to files that only root can read. See dist/systemd/rekindle.service.
 #
 #   rekindle archive init s3://backup/etcd --endpoint-url https://minio.example:9000 --recipient age1... --recipient age1...
 clusters:
 - name: kubernetes
   manifest: /etc/kubernetes/manifests/etcd.yaml
   archives:
-  - place: s3://backup/etcd                    # not in the cluster that it is of
-    store:
+  - url: s3://backup/etcd                      # storage outside the cluster
+    storage:
       endpointUrl: https://minio.example:9000
-      ca: /etc/rekindle/minio-ca.crt
-      variables:
+      cacert: /etc/rekindle/minio-ca.crt
+      env:
         AWS_ACCESS_KEY_ID: backup
         AWS_SECRET_ACCESS_KEY: file:/etc/rekindle/s3-secret
-    hostFiles: {}                              # certificates, manifests, the keys with which Secrets are encrypted
+    hostFiles: {}                              # certificates, manifests and the keys for encryption at rest
   snapshots:
   - name: local
     schedule: '@every 10m'
-    to: ['/var/backups/etcd/%Y%m%dT%H%M%SZ.db']
-    keep: {hourly: 6, daily: 3}
+    destinations: ['/var/backups/etcd/%Y%m%dT%H%M%SZ.db']
+    retention: {hourly: 6, daily: 3}

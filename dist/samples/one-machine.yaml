@@ -1,17 +1,17 @@
-# One machine with an etcd of its own and a second disk.
+# A single host with a local etcd and a second disk. The private key of the second recipient is stored on another host.
 #
-#   rekindle archive init /backup/etcd --generate-keys /etc/rekindle/identity.txt --recipient age1...   # the other owner's, kept elsewhere
-#   rekindle agent --check
+#   rekindle archive init /backup/etcd --generate-keys /etc/rekindle/identity.txt --recipient age1...
+#   rekindle agent --check --strict
 clusters:
 - name: main
   endpoints: [http://127.0.0.1:2379]
   archives:
-  - place: /backup/etcd                        # not on etcd's own disk
-    identities: [/etc/rekindle/identity.txt]   # for what reads it: prune, verify, drill
+  - url: /backup/etcd                            # not on etcd's data disk
+    identityFiles: [/etc/rekindle/identity.txt]  # prune, verify and drill need a private key
     prune: {}
     verify: {}
-    drill: {}                                  # starts the etcd in PATH, if there is one
-  snapshots:                                   # plain ones, which etcd's own tools read
+    drill: {}                                    # starts the etcd in PATH, if there is one
+  snapshots:                                     # snapshot files that etcdutl can restore
   - name: minutely
     schedule: '@every 1m'
-    to: [/backup/snapshot.db]
+    destinations: [/backup/snapshot.db]

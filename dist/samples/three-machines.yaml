@@ -1,6 +1,6 @@
-# Three machines with a member each, TLS and users. The same file on each of them: what goes into the store is done by one.
-# The hosts hold public keys only, so what reads the archive (prune, verify, drill) is done on a host that is kept for that, with
-# the same file and its own `identities`, `prune`, `verify` and `drill`.
+# Three hosts with one member each, TLS and authentication. Use the same file on every host: the agents coordinate, so each
+# archive job runs only once. These hosts have no private key. Run prune, verify and drill on a separate host, with the same
+# file plus `identityFiles`, `prune`, `verify` and `drill`.
 #
 #   rekindle archive init s3://backup/etcd --endpoint-url https://minio.example:9000 --recipient age1... --recipient age1...
 clusters:
@@ -12,20 +12,20 @@ clusters:
   user: root
   password: file:/etc/rekindle/etcd-password
   archives:
-  - place: s3://backup/etcd
-    store:
+  - url: s3://backup/etcd
+    storage:
       endpointUrl: https://minio.example:9000
-      ca: /etc/rekindle/minio-ca.crt
-      variables:
+      cacert: /etc/rekindle/minio-ca.crt
+      env:
         AWS_ACCESS_KEY_ID: backup
         AWS_SECRET_ACCESS_KEY: file:/etc/rekindle/s3-secret
     hostFiles: {paths: [/etc/etcd]}
   snapshots:
-  - name: daily                                # each machine its own: a local copy is there when the store is not
+  - name: daily                                # a local copy on each host, in case the object storage is unreachable
     schedule: '0 3 * * *'
     jitter: 10m
-    to: ['/backup/etcd-%Y%m%d.db']
-    keep: {ttl: 604800}
+    destinations: ['/backup/etcd-%Y%m%d.db']
+    retention: {maxAge: 7d}
   defragment: {}
 webhooks:
 - url: file:/etc/rekindle/webhook

@@ -251,7 +251,7 @@ fn rules(keep: &Keep) -> Vec<String> {
     add("keep-weekly", count(keep.weekly));
     add("keep-monthly", count(keep.monthly));
     add("keep-last", count(keep.last));
-    add("ttl", keep.ttl.map(|it| it.to_string()));
+    add("ttl", keep.max_age_seconds().map(|it| it.to_string()));
     add("max-backups", keep.max_backups.map(|it| it.to_string()));
     flags
 }

@@ -22,7 +22,8 @@ impl Probe {
         match least {
             Some(least) if !prefix.is_empty() => Ok(Self { prefix: prefix.to_owned(), least }),
             _ => Err(format!(
-                "\"{text}\" is neither PREFIX nor PREFIX=COUNT, such as /registry/pods/=3"
+                "invalid probe \"{text}\": expected PREFIX or PREFIX=COUNT, such as \
+                 /registry/pods/=3"
             )),
         }
     }

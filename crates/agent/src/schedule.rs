@@ -39,27 +39,36 @@ impl Schedule {
         if let Some(every) = text.trim().strip_prefix("@every") {
             let every = crate::config::parse_duration(every.trim())?;
             if every < EVERY_MIN {
-                return Err(format!("\"{text}\": not more often than every second"));
+                return Err(format!(
+                    "schedule \"{text}\" is too frequent: the minimum interval is 1s"
+                ));
             }
             return match zone {
-                Some(_) => Err(format!("\"{text}\" has no time zone")),
+                Some(_) => Err(format!(
+                    "schedule \"{text}\" cannot have a time zone: remove timeZone, or use a cron \
+                     expression"
+                )),
                 None => Ok(Self(When::Every(every))),
             };
         }
         let parser =
             CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
         let cron = parser.parse(text).map_err(|fault| {
-            format!("\"{text}\" is no schedule: {fault}; write cron's five fields, or @every 1h")
+            format!(
+                "invalid schedule \"{text}\": {fault}; use a cron expression with five fields, or \
+                 an interval such as @every 1h"
+            )
         })?;
         let zone = match zone {
             None => TimeZone::UTC,
-            Some(name) => TimeZone::get(name)
-                .map_err(|_| format!("\"{name}\" is no time zone such as Europe/Berlin"))?,
+            Some(name) => TimeZone::get(name).map_err(|_| {
+                format!("unknown time zone \"{name}\": expected a name such as Europe/Berlin")
+            })?,
         };
         let schedule = Self(When::Cron { cron: Box::new(cron), zone });
         match schedule.next(Timestamp::UNIX_EPOCH) {
             Some(_) => Ok(schedule),
-            None => Err(format!("\"{text}\" never comes")),
+            None => Err(format!("schedule \"{text}\" never matches a date")),
         }
     }
 
@@ -213,13 +222,13 @@ mod tests {
     #[test]
     fn what_is_no_schedule_is_said() {
         let fault = |text, zone| Schedule::parse(text, zone).unwrap_err();
-        assert!(fault("", None).contains("is no schedule"));
-        assert!(fault("61 * * * *", None).contains("is no schedule"));
-        assert!(fault("@every soon", None).contains("is no length of time"));
-        assert!(fault("@every 10ms", None).contains("not more often"));
-        assert!(fault("0 0 30 2 *", None).contains("never comes"));
-        assert!(fault("0 0 * * *", Some("Mars/Olympus")).contains("is no time zone"));
-        assert!(fault("@every 1h", Some("Europe/Berlin")).contains("has no time zone"));
+        assert!(fault("", None).contains("invalid schedule"));
+        assert!(fault("61 * * * *", None).contains("invalid schedule"));
+        assert!(fault("@every soon", None).contains("invalid duration"));
+        assert!(fault("@every 10ms", None).contains("too frequent"));
+        assert!(fault("0 0 30 2 *", None).contains("never matches"));
+        assert!(fault("0 0 * * *", Some("Mars/Olympus")).contains("unknown time zone"));
+        assert!(fault("@every 1h", Some("Europe/Berlin")).contains("cannot have a time zone"));
     }
 
     #[test]

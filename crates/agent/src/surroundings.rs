@@ -37,8 +37,9 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
         found.push(Warning {
             name: "OneDestination",
             subject: String::new(),
-            summary: "all backups are in one place: one disk, or one bucket".to_owned(),
-            remedy: "add an archive in another place, or copy it there: rekindle archive copy",
+            summary: "all backups are stored on a single disk or in a single bucket".to_owned(),
+            remedy: "add an archive in a second location, or copy the archive with rekindle \
+                     archive copy",
         });
     }
     for archive in &cluster.archives {
@@ -47,8 +48,11 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
             found.push(Warning {
                 name: "ArchiveInCluster",
                 subject: place.clone(),
-                summary: format!("{place} {why}: what takes the cluster takes its backups"),
-                remedy: "add an archive elsewhere: another site, another account",
+                summary: format!(
+                    "archive {place} {why}, so a failure of the cluster can also destroy its \
+                     backups"
+                ),
+                remedy: "add an archive at another site or in another account",
             });
         }
         if is_on_member(cluster) && (look.other_owners)(archive) == Some(0) {
@@ -56,10 +60,12 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
                 name: "IdentitiesOnHost",
                 subject: place.clone(),
                 summary: format!(
-                    "all identities that open {place} are on this host, which is a member's: where it is lost, \
-                     nothing can be restored, and whoever takes it reads all backups"
+                    "all private keys of archive {place} are on this host, which also runs an \
+                     etcd member. If the host is lost, no backup can be restored. If it is \
+                     compromised, all backups can be read"
                 ),
-                remedy: "add an owner whose identity is elsewhere: rekindle archive rekey --add",
+                remedy: "add a recipient whose private key is stored on another host: rekindle \
+                         archive rekey --add",
             });
         }
     }
@@ -75,10 +81,10 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
             name: "AtRestKeysUnsaved",
             subject: path.to_owned(),
             summary: format!(
-                "Kubernetes encrypts Secrets with the keys in {path}, which is in no backup: without it they \
-                 are lost, whatever is restored"
+                "the keys for Kubernetes encryption at rest in {path} are not backed up. Without \
+                 them, restored Secrets cannot be decrypted"
             ),
-            remedy: "give an encrypted archive hostFiles",
+            remedy: "add hostFiles to an encrypted archive in the configuration",
         });
     }
     found
@@ -108,10 +114,10 @@ fn guarded_place(cluster: &Cluster, archive: &Archive) -> Option<&'static str> {
     let host = host_of(archive.store.endpoint_url.as_deref()?);
     let in_cluster = [".svc", ".cluster.local"].iter().any(|end| host.ends_with(end));
     if in_cluster {
-        return Some("is kept by a service of Kubernetes");
+        return Some("is stored in a Kubernetes service inside the cluster");
     }
     let is_same = |endpoint: &String| host_of(endpoint) == host;
-    cluster.endpoints.iter().any(is_same).then_some("is kept on a member's host")
+    cluster.endpoints.iter().any(is_same).then_some("is stored on the host of an etcd member")
 }
 
 /// Whether this host is a member's.

@@ -1,5 +1,6 @@
 //! What a type cannot say of a configuration: what belongs together, what makes sense, what would do harm.
 
+use super::aliases;
 use super::load::Fault;
 use super::{
     Archive, Cluster, Config, Drill, Http, Keep, LocalMember, Secret, Snapshots, date_in,
@@ -50,18 +51,18 @@ impl Check {
         }
         self.http(&config.http);
         if !config.state.is_absolute() {
-            self.fault("state", "write the whole path, from / on");
+            self.fault("stateDir", "must be an absolute path");
         }
         match config.alarms.missed_runs {
-            0 => self.fault("alarms.missedRuns", "at least 1: a job is not late before it is due"),
+            0 => self.fault("alerts.missedRuns", "must be at least 1"),
             1..=MISSED_MAX => {}
-            _ => self.fault("alarms.missedRuns", format!("no more than {MISSED_MAX}")),
+            _ => self.fault("alerts.missedRuns", format!("must be at most {MISSED_MAX}")),
         }
         if config.alarms.repeat.0 < REPEAT_MIN {
-            self.fault("alarms.repeat", "at least 1m makes sense");
+            self.fault("alerts.repeatInterval", "must be at least 1m");
         }
         if config.heartbeat.as_ref().is_some_and(|it| it.every.0 < Duration::from_secs(1)) {
-            self.fault("heartbeat.every", "at least 1s makes sense");
+            self.fault("heartbeat.interval", "must be at least 1s");
         }
         for (number, webhook) in config.webhooks.iter().enumerate() {
             self.url(&format!("webhooks[{number}].url"), &webhook.url);
@@ -70,7 +71,7 @@ impl Check {
             self.url("heartbeat.url", &heartbeat.url);
         }
         if config.clusters.is_empty() {
-            self.fault("clusters", "there is none: name one at least");
+            self.fault("clusters", "at least one cluster is required");
         }
         let mut names = BTreeSet::new();
         for (number, cluster) in config.clusters.iter().enumerate() {
@@ -87,10 +88,14 @@ impl Check {
             self.name(&format!("{at}.name"), &access.name, &mut names);
             match (&access.token, &access.certificate) {
                 (None, None) => {
-                    self.fault(&at, "nothing tells who it is: give a token, or a certificate");
+                    self.fault(
+                        &at,
+                        "no credentials are set for this user: set token or certificate",
+                    );
                 }
                 (_, Some(_)) if http.tls.as_ref().is_none_or(|tls| tls.client_ca.is_none()) => {
-                    let what = "http.tls.clientCa must say whose client certificates are believed";
+                    let what = "client certificates require http.tls.clientCa: set it to the CA that \
+                         signs them";
                     self.fault(&format!("{at}.certificate"), what);
                 }
                 _ => {}
@@ -98,7 +103,8 @@ impl Check {
             let literal = access.token.as_ref().and_then(Secret::literal);
             if literal.is_some_and(|token| token.len() < TOKEN_MIN) {
                 let what = format!(
-                    "at least {TOKEN_MIN} characters: openssl rand -hex 32 makes a good one"
+                    "the token must have at least {TOKEN_MIN} characters: generate one with \
+                     openssl rand -hex 32"
                 );
                 self.fault(&format!("{at}.token"), what);
             }
@@ -108,20 +114,21 @@ impl Check {
     fn looking(&mut self, at: &str, cluster: &Cluster) {
         let check = &cluster.check;
         if check.every.0 < Duration::from_secs(1) {
-            self.fault(&format!("{at}.every"), "at least 1s makes sense");
+            self.fault(&format!("{at}.interval"), "must be at least 1s");
         }
         if check.fails_after == 0 || check.well_after == 0 {
-            self.fault(at, "failsAfter and wellAfter are 1 at least");
+            self.fault(at, "the failure threshold and the success threshold must be at least 1");
         }
         let has_member = cluster.member.is_some() || cluster.manifest.is_some();
         if check.repair && !(check.enabled && has_member) {
-            let what =
-                "it needs the etcd of this host: give member or manifest, and leave it enabled";
-            self.fault(&format!("{at}.repair"), what);
+            let what = "automatic repair requires health checks and a local etcd member: set \
+                        member or manifest, and do not set enabled to false";
+            self.fault(&format!("{at}.autoRepair"), what);
         }
         if check.repair && cluster.archives.is_empty() {
-            let what = "agents agree in an archive on who repairs what: give one";
-            self.fault(&format!("{at}.repair"), what);
+            let what = "automatic repair requires an archive, which the agents use to coordinate: add \
+                 one to archives";
+            self.fault(&format!("{at}.autoRepair"), what);
         }
     }
 
@@ -129,7 +136,7 @@ impl Check {
         if let Some(text) = url.literal()
             && !["http://", "https://"].iter().any(|scheme| text.starts_with(scheme))
         {
-            self.fault(at, "a URL is wanted that begins with https:// or http://");
+            self.fault(at, "the URL must start with https:// or http://");
         }
     }
 
@@ -138,47 +145,48 @@ impl Check {
             |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         if name.is_empty() || name.len() > NAME_MAX || !name.bytes().all(is_plain) {
             let what = format!(
-                "\"{name}\" is no name: up to {NAME_MAX} lower-case letters, digits and hyphens"
+                "invalid name \"{name}\": use up to {NAME_MAX} lower-case letters, digits and \
+                 hyphens"
             );
             self.fault(at, what);
         } else if !names.insert(name) {
-            self.fault(at, format!("there are two that are called {name}"));
+            self.fault(at, format!("duplicate name {name}: give each entry a different name"));
         }
     }
 
     fn cluster(&mut self, at: &str, cluster: &Cluster) {
         self.reaching(at, cluster);
         if cluster.paused.as_ref().is_some_and(|why| why.trim().is_empty()) {
-            let what = "say why it is paused, or take it out: whoever is paged reads it";
+            let what = "the reason for the pause is empty: write a reason, or remove paused";
             self.fault(&format!("{at}.paused"), what);
         }
         if cluster.archives.is_empty() && cluster.snapshots.is_empty() {
-            self.fault(at, "nothing is done with it: give archives, or snapshots");
+            self.fault(at, "no backups are configured for this cluster: add archives or snapshots");
         }
         let (mut places, mut names) = (BTreeSet::new(), BTreeSet::new());
         for (number, archive) in cluster.archives.iter().enumerate() {
             let at = format!("{at}.archives[{number}]");
             self.name(&format!("{at}.name"), &archive.name, &mut names);
             if !places.insert(whole(&archive.place)) {
-                self.fault(&format!("{at}.place"), format!("{} is named twice", archive.place));
+                self.fault(
+                    &format!("{at}.url"),
+                    format!("archive {} is listed twice", archive.place),
+                );
             }
             self.archive(&at, archive);
         }
         self.capture(&format!("{at}.capture"), cluster);
-        self.looking(&format!("{at}.check"), cluster);
+        self.looking(&format!("{at}.healthCheck"), cluster);
         let unattended = cluster.unattended.iter().flat_map(|it| it.faults(cluster));
         for (field, what) in unattended {
-            self.fault(&format!("{at}.unattended{field}"), what);
+            self.fault(&format!("{at}.autoRecovery{field}"), what);
         }
         if let Some(defragment) = &cluster.defragment {
             let at = format!("{at}.defragment");
             let zone = defragment.time_zone.as_deref();
             self.schedule(&format!("{at}.schedule"), &defragment.schedule, zone);
             if defragment.free_percent > 100 {
-                self.fault(
-                    &format!("{at}.freePercent"),
-                    "no more than 100 percent of a file are free",
-                );
+                self.fault(&format!("{at}.freePercent"), "must be at most 100");
             }
         }
         let (mut names, mut files) = (BTreeSet::new(), BTreeSet::new());
@@ -187,19 +195,23 @@ impl Check {
             self.name(&format!("{at}.name"), &job.name, &mut names);
             self.snapshots(&at, job);
             for (number, to) in job.to.iter().enumerate() {
-                let at = format!("{at}.to[{number}]");
+                let at = format!("{at}.destinations[{number}]");
                 if !files.insert(to) {
-                    self.fault(&at, format!("{to} is written by two jobs"));
+                    self.fault(&at, format!("snapshot destination {to} is listed twice"));
                 }
                 if places.contains(&whole(to)) {
-                    let what = "is an archive: capture.bases says when it gets bases";
+                    let what = "is an archive, not a snapshot file: use capture.baseBackupSchedule to \
+                         schedule its backups";
                     self.fault(&at, format!("{to} {what}"));
                 }
                 let is_in = |place: &String| to.starts_with(&format!("{place}/"));
                 if let Some(place) = places.iter().find(|place| is_in(place)) {
                     self.fault(
                         &at,
-                        format!("it lies in the archive {place}: name a place beside it"),
+                        format!(
+                            "the snapshot destination is inside archive {place}: choose a \
+                             location outside the archive"
+                        ),
                     );
                 }
             }
@@ -208,23 +220,30 @@ impl Check {
 
     fn reaching(&mut self, at: &str, cluster: &Cluster) {
         if cluster.endpoints.is_empty() && cluster.manifest.is_none() {
-            self.fault(at, "nothing says where it is: give endpoints, or the manifest of a member");
+            self.fault(
+                at,
+                "no etcd endpoint is configured: set endpoints, or set manifest to etcd's static \
+                 pod manifest",
+            );
         }
         for (number, endpoint) in cluster.endpoints.iter().enumerate() {
             let at = format!("{at}.endpoints[{number}]");
             match Endpoint::parse(endpoint, false) {
                 Err(error) => self.fault(&at, error.to_string()),
                 Ok(_) if !has_port(endpoint) => {
-                    self.fault(&at, format!("\"{endpoint}\" has no port: add it, such as :2379"));
+                    self.fault(
+                        &at,
+                        format!("endpoint \"{endpoint}\" has no port: add one, such as :2379"),
+                    );
                 }
                 Ok(_) => {}
             }
         }
         if cluster.password.is_some() && cluster.user.is_none() {
-            self.fault(&format!("{at}.password"), "there is a password, but no user");
+            self.fault(&format!("{at}.password"), "password is set, but user is missing");
         }
         if cluster.cert.is_some() != cluster.key.is_some() {
-            self.fault(at, "cert and key go together: give both, or neither");
+            self.fault(at, "cert and key must be set together");
         }
         if let Some(member) = &cluster.member {
             self.member(&format!("{at}.member"), member);
@@ -233,7 +252,7 @@ impl Check {
 
     fn member(&mut self, at: &str, member: &LocalMember) {
         if member.peer_urls.is_empty() {
-            self.fault(&format!("{at}.peerUrls"), "nothing says where its peers reach it");
+            self.fault(&format!("{at}.peerUrls"), "at least one peer URL is required");
         }
         self.whole_path(&format!("{at}.dataDir"), &member.data_dir.display().to_string());
         if let Some(wal_dir) = &member.wal_dir {
@@ -241,9 +260,13 @@ impl Check {
         }
         let commands = [&member.start, &member.stop].into_iter().flatten().count();
         match (commands, &member.unit) {
-            (1, _) => self.fault(at, "start and stop go together: give both, or neither"),
+            (1, _) => self.fault(at, "start and stop must be set together"),
             (2, Some(_)) => {
-                self.fault(at, "it has a unit, or commands of its own: give one of them");
+                self.fault(
+                    at,
+                    "unit conflicts with start and stop: set either the systemd unit or the two \
+                     commands",
+                );
             }
             _ => {}
         }
@@ -251,14 +274,18 @@ impl Check {
 
     fn archive(&mut self, at: &str, archive: &Archive) {
         if let Err(error) = Place::parse(&archive.place) {
-            self.fault(&format!("{at}.place"), error.to_string());
+            self.fault(&format!("{at}.url"), error.to_string());
         }
-        self.whole_path(&format!("{at}.place"), &archive.place);
+        self.whole_path(&format!("{at}.url"), &archive.place);
         if let Some(prune) = &archive.prune {
             let zone = prune.time_zone.as_deref();
             self.schedule(&format!("{at}.prune.schedule"), &prune.schedule, zone);
+            self.max_age(&format!("{at}.prune.retention"), &prune.keep);
             if prune.keep.is_empty() {
-                self.fault(&format!("{at}.prune.keep"), "no rule is given, so nothing would go");
+                self.fault(
+                    &format!("{at}.prune.retention"),
+                    "no retention rule is set: add one, such as daily: 7",
+                );
             }
         }
         if let Some(verify) = &archive.verify {
@@ -272,12 +299,54 @@ impl Check {
             let at = format!("{at}.hostFiles");
             self.schedule(&format!("{at}.schedule"), &files.schedule, files.time_zone.as_deref());
             if files.host.as_ref().is_some_and(|host| !is_host(host)) {
-                let what = "a host has a name of letters, digits, dots, hyphens and underscores";
+                let what =
+                    "invalid host name: use only letters, digits, dots, hyphens and underscores";
                 self.fault(&format!("{at}.host"), what);
             }
             for (number, path) in files.paths.iter().enumerate() {
                 self.whole_path(&format!("{at}.paths[{number}]"), &path.display().to_string());
             }
+        }
+    }
+
+    fn destination(&mut self, at: &str, job: &Snapshots, to: &str) {
+        if to.ends_with('/') || to.is_empty() {
+            let what = "has no file name: add one, such as etcd-%Y%m%dT%H%M%SZ.db";
+            self.fault(at, format!("\"{to}\" {what}"));
+        }
+        self.whole_path(at, to);
+        let [one, other] = MOMENTS.map(|moment| fill_pattern(to, moment));
+        let is_found = |name: &String| date_in(to, name).is_some();
+        let keeps = is_dated(to) && !job.keep.is_empty();
+        if keeps && other.as_ref().is_ok_and(|name| !is_found(name)) {
+            let what = format!(
+                "retention rules require a full date in the file name, but \"{to}\" has none: \
+                     include the year, month and day, such as %Y%m%d"
+            );
+            self.fault(at, what);
+        }
+        let remedy = "% starts a date field such as %Y; write %% for a literal percent sign";
+        match one {
+            Err(what) => {
+                self.fault(at, format!("invalid date pattern in \"{to}\": {what}; {remedy}"));
+            }
+            Ok(one) if is_dated(to) && other.is_ok_and(|other| other == one) => {
+                self.fault(
+                    at,
+                    format!("the date pattern in \"{to}\" always produces the same name; {remedy}"),
+                );
+            }
+            Ok(_) => {}
+        }
+    }
+
+    fn max_age(&mut self, at: &str, keep: &Keep) {
+        let Some(age) = keep.max_age else { return };
+        if let Some(what) = aliases::conflict("maxAge").filter(|_| keep.ttl.is_some()) {
+            self.fault(at, what);
+        }
+        if age.0 < Duration::from_secs(1) {
+            self.fault(&format!("{at}.maxAge"), "must be at least 1s");
         }
     }
 
@@ -293,22 +362,24 @@ impl Check {
     fn capture(&mut self, at: &str, cluster: &Cluster) {
         let capture = &cluster.capture;
         let zone = capture.time_zone.as_deref();
-        if let Some(bases) = self.schedule(&format!("{at}.bases"), &capture.bases, zone)
+        if let Some(bases) =
+            self.schedule(&format!("{at}.baseBackupSchedule"), &capture.bases, zone)
             && cluster.is_followed()
             && bases.shortest() < BASES_MIN
         {
             let what = format!(
-                "\"{}\": not more often than every minute, for etcd copies its whole database for each; what \
-                 comes between is in the log",
+                "schedule \"{}\" is too frequent: base backups must be at least 1m apart, because \
+                 each one copies etcd's entire database. Continuous backup records the changes \
+                 between them",
                 capture.bases
             );
-            self.fault(&format!("{at}.bases"), what);
+            self.fault(&format!("{at}.baseBackupSchedule"), what);
         }
         if capture.flush_interval.0.as_secs() < 1 {
-            self.fault(&format!("{at}.flushInterval"), "at least 1s makes sense");
+            self.fault(&format!("{at}.flushInterval"), "must be at least 1s");
         }
         if capture.journal.0.get() < 16 << 20 {
-            self.fault(&format!("{at}.journal"), "at least 16MiB makes sense");
+            self.fault(&format!("{at}.journal"), "must be at least 16MiB");
         }
     }
 
@@ -317,46 +388,20 @@ impl Check {
         if let Some(schedule) = self.schedule(&format!("{at}.schedule"), &job.schedule, zone)
             && job.jitter.0 >= schedule.shortest()
         {
-            let what = "as long as from one run to the next, or longer: runs would be left out";
+            let what =
+                "must be shorter than the interval between two runs, or runs would be skipped";
             self.fault(&format!("{at}.jitter"), what);
         }
         if job.to.is_empty() {
-            self.fault(&format!("{at}.to"), "nothing says where to");
+            self.fault(&format!("{at}.destinations"), "at least one destination is required");
         }
         for (number, to) in job.to.iter().enumerate() {
-            let at = format!("{at}.to[{number}]");
-            if to.ends_with('/') || to.is_empty() {
-                let what = "names no file: add one, such as etcd-%Y%m%dT%H%M%SZ.db";
-                self.fault(&at, format!("\"{to}\" {what}"));
-            }
-            self.whole_path(&at, to);
-            let [one, other] = MOMENTS.map(|moment| fill_pattern(to, moment));
-            let is_found = |name: &String| date_in(to, name).is_some();
-            let keeps = is_dated(to) && !job.keep.is_empty();
-            if keeps && other.as_ref().is_ok_and(|name| !is_found(name)) {
-                let what = format!(
-                    "names that \"{to}\" gives do not say of which day they are, so keep would find none: use a \
-                     year, a month and a day, such as %Y%m%d"
-                );
-                self.fault(&at, what);
-            }
-            let remedy = "a % begins a pattern such as %Y; write %% for a percent sign itself";
-            match one {
-                Err(what) => {
-                    self.fault(&at, format!("date pattern in \"{to}\": {what}; {remedy}"));
-                }
-                Ok(one) if is_dated(to) && other.is_ok_and(|other| other == one) => {
-                    self.fault(
-                        &at,
-                        format!("the pattern in \"{to}\" is always the same; {remedy}"),
-                    );
-                }
-                Ok(_) => {}
-            }
+            self.destination(&format!("{at}.destinations[{number}]"), job, to);
         }
         if job.keep != Keep::default() && !job.to.iter().any(|to| is_dated(to)) {
-            let what = "no name in to has a date: each run replaces the one before";
-            self.fault(&format!("{at}.keep"), what);
+            let what = "retention rules have no effect, because no destination has a date pattern and \
+                 each run overwrites the previous snapshot";
+            self.fault(&format!("{at}.retention"), what);
         }
         if let Err(what) = job.parsed_recipients() {
             self.fault(&format!("{at}.recipients"), what);
@@ -367,15 +412,19 @@ impl Check {
                 "conflicts with recipients: remove one of them",
             );
         }
+        self.max_age(&format!("{at}.retention"), &job.keep);
         if job.keep.log.is_some() {
-            self.fault(&format!("{at}.keep.log"), "snapshots have no log");
+            self.fault(
+                &format!("{at}.retention.pitrWindow"),
+                "applies only to archives: snapshots have no change log",
+            );
         }
     }
 
     /// An agent has no directory of its own that a path could begin in.
     fn whole_path(&mut self, at: &str, place: &str) {
         if !place.contains("://") && !place.starts_with('/') {
-            self.fault(at, format!("\"{place}\": write the whole path, from / on, or a URL"));
+            self.fault(at, format!("\"{place}\" must be an absolute path or a URL"));
         }
     }
 

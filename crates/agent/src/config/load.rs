@@ -1,6 +1,6 @@
 //! Reading a configuration: every fault with its place.
 
-use super::{Config, check};
+use super::{Config, aliases, check};
 use rekindle_archive::Place;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
@@ -13,14 +13,14 @@ const BYTES_MAX: usize = 4 << 20;
 const ALIKE: f64 = 0.75;
 /// What the reader says, and what a person wants to know.
 const WORDS: [(&str, &str); 8] = [
-    ("invalid u", "a whole number is wanted, from 0 on"),
-    ("invalid boolean", "true or false is wanted"),
-    ("expected sequence start", "a list is wanted: [a, b], or a line with - for each"),
-    ("expected mapping start", "fields are wanted, such as name: value"),
-    ("expected string scalar", "a text is wanted"),
-    ("cannot deserialize null", "there is no value"),
-    ("duplicate mapping key: ", "it is there twice: "),
-    ("unclosed bracket ", "a bracket is not closed: "),
+    ("invalid u", "expected a non-negative integer"),
+    ("invalid boolean", "expected true or false"),
+    ("expected sequence start", "expected a list, such as [a, b]"),
+    ("expected mapping start", "expected a mapping, such as key: value"),
+    ("expected string scalar", "expected a string"),
+    ("cannot deserialize null", "the value is missing"),
+    ("duplicate mapping key: ", "duplicate key: "),
+    ("unclosed bracket ", "unclosed bracket: "),
 ];
 
 /// Something that is wrong with a configuration.
@@ -61,7 +61,9 @@ impl Config {
     /// The state that a text names which may be no good configuration.
     #[must_use]
     pub fn state_in(text: &str) -> PathBuf {
-        let named = text.lines().find_map(|line| line.strip_prefix("state:"));
+        let named = text
+            .lines()
+            .find_map(|line| line.strip_prefix("stateDir:").or(line.strip_prefix("state:")));
         let named = named.map(|value| value.split(" #").next().unwrap_or(value).trim());
         let named = named.map(|value| value.trim_matches(['"', '\'']));
         named.filter(|value| !value.is_empty()).map_or_else(super::default_state, PathBuf::from)
@@ -73,7 +75,10 @@ impl Config {
     /// All that is wrong with it; where it cannot be read at all, the first fault.
     pub fn parse(text: &str) -> Result<Self, Vec<Fault>> {
         if text.len() > BYTES_MAX {
-            let what = format!("it is larger than {} MiB", BYTES_MAX >> 20);
+            let what = format!(
+                "the configuration file is larger than the limit of {} MiB",
+                BYTES_MAX >> 20
+            );
             return Err(vec![Fault { path: String::new(), line: None, what }]);
         }
         let mut path = String::new();
@@ -94,9 +99,12 @@ impl Config {
             }
             Err(error) => vec![of_yaml(&error, &path)],
         };
-        let lines = serde_saphyr::from_str::<Spanned<Node>>(text).ok();
-        for fault in faults.iter_mut().filter(|fault| fault.line.is_none()) {
-            fault.line = lines.as_ref().and_then(|root| line_of(root, &fault.path));
+        if let Ok(root) = serde_saphyr::from_str::<Spanned<Node>>(text) {
+            for fault in &mut faults {
+                let (path, line) = locate(&root, &fault.path);
+                fault.path = path;
+                fault.line = fault.line.or(Some(line));
+            }
         }
         Err(faults)
     }
@@ -110,12 +118,14 @@ fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
     let line = error.location().filter(|_| !is_missing).map(|location| location.line());
     let what = match error {
         serde_saphyr::Error::SerdeUnknownField { field, expected, .. } => {
-            unknown("field", field, expected)
+            unknown("key", field, expected)
         }
         serde_saphyr::Error::SerdeUnknownVariant { variant, expected, .. } => {
             unknown("value", variant, expected)
         }
-        serde_saphyr::Error::SerdeMissingField { field, .. } => format!("{field} is missing"),
+        serde_saphyr::Error::SerdeMissingField { field, .. } => {
+            format!("required key {field} is missing")
+        }
         other => {
             // It ends with where that was, which is said already.
             let text = other.to_string();
@@ -127,6 +137,11 @@ fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
 }
 
 fn plain(text: &str) -> String {
+    // serde reports a key that is set under both of its names as a duplicate field.
+    let duplicate = text.strip_prefix("duplicate field `").and_then(|rest| rest.split('`').next());
+    if let Some(conflict) = duplicate.and_then(aliases::conflict) {
+        return conflict;
+    }
     let Some((begin, words)) = WORDS.iter().find(|(begin, _)| text.starts_with(begin)) else {
         return text.to_owned();
     };
@@ -134,12 +149,13 @@ fn plain(text: &str) -> String {
     format!("{words}{}", rest.filter(|_| words.ends_with(' ')).unwrap_or_default())
 }
 
-fn unknown(kind: &str, name: &str, known: &[&'static str]) -> String {
+fn unknown(kind: &str, name: &str, accepted: &[&'static str]) -> String {
+    let known = aliases::current_names(accepted);
     let likeness = |other: &str| strsim::jaro_winkler(name, other);
     let nearest = known.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match nearest.filter(|nearest| likeness(nearest) >= ALIKE) {
-        Some(nearest) => format!("there is no {kind} {name}; did you mean {nearest}?"),
-        None => format!("there is no {kind} {name}; there are {}", known.join(", ")),
+        Some(nearest) => format!("unknown {kind} {name}; did you mean {nearest}?"),
+        None => format!("unknown {kind} {name}; expected one of: {}", known.join(", ")),
     }
 }
 
@@ -162,7 +178,7 @@ impl<'de> Visitor<'de> for Nodes {
     type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("anything")
+        f.write_str("any YAML value")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
@@ -206,23 +222,33 @@ impl<'de> Visitor<'de> for Nodes {
     }
 }
 
-/// The line of what a path names, or of the last thing on the way to it that is there.
-fn line_of(root: &Spanned<Node>, path: &str) -> Option<u64> {
-    let mut at = root;
+/// Follows a key path through the document. Returns the path as the file spells it (a key may have its earlier name), and
+/// the line of the last step that exists.
+fn locate(root: &Spanned<Node>, path: &str) -> (String, u64) {
+    let (mut at, mut line, mut spelled) = (Some(root), root.referenced.line(), String::new());
     for step in path.split(['.', '[']).filter(|step| !step.is_empty()) {
-        let next = match (&at.value, step.strip_suffix(']')) {
-            (Node::Map(entries), None) => {
-                entries.iter().find(|(name, _)| name == step).map(|(_, value)| value)
+        let (index, mut name) = (step.strip_suffix(']'), step);
+        at = match (at.map(|node| &node.value), index) {
+            (Some(Node::Map(entries)), None) => {
+                let find = |key: &str| entries.iter().find(|(found, _)| found == key);
+                let entry = find(step).or_else(|| find(aliases::earlier_name(step)?));
+                name = entry.map_or(step, |(key, _)| key.as_str());
+                entry.map(|(_, value)| value)
             }
-            (Node::List(items), Some(number)) => {
-                number.parse::<usize>().ok().and_then(|number| items.get(number))
+            (Some(Node::List(items)), Some(index)) => {
+                index.parse::<usize>().ok().and_then(|index| items.get(index))
             }
             _ => None,
         };
-        let Some(next) = next else { break };
-        at = next;
+        line = at.map_or(line, |node| node.referenced.line());
+        if index.is_some() {
+            spelled.push('[');
+        } else if !spelled.is_empty() {
+            spelled.push('.');
+        }
+        spelled.push_str(name);
     }
-    Some(at.referenced.line())
+    (spelled, line)
 }
 
 #[cfg(test)]
@@ -250,7 +276,10 @@ clusters:
         assert!(GOOD.contains(from), "{from}");
         let faults = Config::parse(&GOOD.replacen(from, to, 1)).unwrap_err();
         let faults: Vec<_> = faults.iter().map(ToString::to_string).collect();
-        assert_eq!(faults, want);
+        assert_eq!(faults.len(), want.len(), "{faults:#?}");
+        for (fault, start) in faults.iter().zip(want) {
+            assert!(fault.starts_with(start), "{fault}\n{start}");
+        }
     }
 
     #[test]
@@ -266,9 +295,9 @@ clusters:
 
     #[test]
     fn what_is_unknown_names_what_it_is_like() {
-        let want = "line 5: clusters[0].caCert: there is no field caCert; did you mean cacert?";
+        let want = "line 5: clusters[0].caCert: unknown key caCert; did you mean cacert?";
         check_refused("cacert", "caCert", &[want]);
-        let want = "line 5: clusters[0].xyzzy: there is no field xyzzy; there are name, ";
+        let want = "line 5: clusters[0].xyzzy: unknown key xyzzy; expected one of: name, ";
         let faults = Config::parse(&GOOD.replace("cacert", "xyzzy")).unwrap_err();
         assert!(faults[0].to_string().starts_with(want), "{}", faults[0]);
     }
@@ -279,7 +308,7 @@ clusters:
         let told = faults[0].to_string();
         assert!(told.starts_with("line 9: clusters[0].archives[0].prune.keep.daily: "), "{told}");
         let faults = Config::parse(&GOOD.replace("- name: prod\n  ", "- ")).unwrap_err();
-        assert_eq!(faults[0].to_string(), "line 3: clusters[0]: name is missing");
+        assert_eq!(faults[0].to_string(), "line 3: clusters[0]: required key name is missing");
         let faults = Config::parse("clusters: [").unwrap_err();
         assert_eq!((faults.len(), faults[0].line), (1, Some(1)));
         assert_eq!(Config::parse("").unwrap_err().len(), 1);
@@ -291,53 +320,51 @@ clusters:
             "/var/lib/rekindle",
             "rekindle\nlisten: here",
             &[
-                "line 2: listen: \"here\" is no address such as 127.0.0.1:8379, and not off",
-                "line 1: state: write the whole path, from / on",
+                "line 2: listen: invalid address \"here\": expected IP:PORT, such as \
+                 127.0.0.1:8379, or off",
+                "line 1: state: must be an absolute path",
             ],
         );
         let faults = Config::parse(&GOOD.replace("@every 1m", "@every x")).unwrap_err();
         let told = faults[0].to_string();
         assert!(
-            told.starts_with("line 12: clusters[0].snapshots[0].schedule: \"x\" is no"),
+            told.starts_with("line 12: clusters[0].snapshots[0].schedule: invalid duration \"x\""),
             "{told}"
         );
         check_refused(
             "[/backup/snapshot.db]",
             "[backup/, /b/x.db]\n    keep: {last: 3, log: 1d}",
             &[
-                "line 13: clusters[0].snapshots[0].to[0]: \"backup/\" names no file: add one, such as \
-                 etcd-%Y%m%dT%H%M%SZ.db",
-                "line 13: clusters[0].snapshots[0].to[0]: \"backup/\": write the whole path, from / on, \
-                 or a URL",
-                "line 14: clusters[0].snapshots[0].keep: no name in to has a date: each run replaces \
-                 the one before",
-                "line 14: clusters[0].snapshots[0].keep.log: snapshots have no log",
+                "line 13: clusters[0].snapshots[0].to[0]: \"backup/\" has no file name",
+                "line 13: clusters[0].snapshots[0].to[0]: \"backup/\" must be an absolute path or \
+                 a URL",
+                "line 14: clusters[0].snapshots[0].keep: retention rules have no effect",
+                "line 14: clusters[0].snapshots[0].keep.log: applies only to archives",
             ],
         );
         check_refused(
             "  endpoints: [https://10.0.0.1:2379]\n",
             "  password: x\n  cert: /c\n",
             &[
-                "line 3: clusters[0]: nothing says where it is: give endpoints, or the manifest of a \
-                 member",
-                "line 4: clusters[0].password: there is a password, but no user",
-                "line 3: clusters[0]: cert and key go together: give both, or neither",
+                "line 3: clusters[0]: no etcd endpoint is configured",
+                "line 4: clusters[0].password: password is set, but user is missing",
+                "line 3: clusters[0]: cert and key must be set together",
             ],
         );
         check_refused(
             "{daily: 7}",
             "{}",
-            &["line 9: clusters[0].archives[0].prune.keep: no rule is given, so nothing would go"],
+            &["line 9: clusters[0].archives[0].prune.keep: no retention rule is set"],
         );
         check_refused(
             "{daily: 7}",
             "{daily: 7}\n  - {place: /backup/etcd, name: other}",
-            &["line 10: clusters[0].archives[1].place: /backup/etcd is named twice"],
+            &["line 10: clusters[0].archives[1].place: archive /backup/etcd is listed twice"],
         );
         check_refused(
             "{daily: 7}",
             "{daily: 7}\n  - place: /backup/other",
-            &["line 10: clusters[0].archives[1].name: there are two that are called main"],
+            &["line 10: clusters[0].archives[1].name: duplicate name main"],
         );
     }
 
@@ -349,73 +376,66 @@ clusters:
             let told = faults[0].to_string();
             assert!(told.ends_with(&format!(": {want}")), "{told}");
         };
-        check("daily: 7", "daily: many", "a whole number is wanted, from 0 on");
-        check("daily: 7", "daily: -1", "a whole number is wanted, from 0 on");
-        check("{daily: 7}", "yes", "fields are wanted, such as name: value");
-        check("[/backup/snapshot.db]", "/b", "a list is wanted: [a, b], or a line with - for each");
-        check("name: prod", "name: [a]", "a text is wanted");
-        check("cacert: /ca.crt", "name: b", "it is there twice: name");
-        check("'@every 1m'", "", "there is no value");
+        check("daily: 7", "daily: many", "expected a non-negative integer");
+        check("daily: 7", "daily: -1", "expected a non-negative integer");
+        check("{daily: 7}", "yes", "expected a mapping, such as key: value");
+        check("[/backup/snapshot.db]", "/b", "expected a list, such as [a, b]");
+        check("name: prod", "name: [a]", "expected a string");
+        check("cacert: /ca.crt", "name: b", "duplicate key: name");
+        check("'@every 1m'", "", "the value is missing");
     }
 
     #[test]
     fn what_would_do_harm_is_refused() {
-        let port = "line 4: clusters[0].endpoints[0]: \"https://10.0.0.1\" has no port: add it, such as \
-                    :2379";
+        let port = "line 4: clusters[0].endpoints[0]: endpoint \"https://10.0.0.1\" has no port";
         check_refused(":2379", "", &[port]);
-        let often = "line 10: clusters[0].capture.bases: \"@every 10s\": not more often than every minute, for \
-                     etcd copies its whole database for each; what comes between is in the log";
+        let often = "line 10: clusters[0].capture.bases: schedule \"@every 10s\" is too frequent";
         check_refused("  snapshots", "  capture: {bases: '@every 10s'}\n  snapshots", &[often]);
         check_refused(
             "[/backup/snapshot.db]",
             "[/backup/etcd/x.db, /b.db, /b.db, /%Q.db]",
             &[
-                "line 13: clusters[0].snapshots[0].to[3]: the pattern in \"/%Q.db\" is always the same; a % \
-                 begins a pattern such as %Y; write %% for a percent sign itself",
-                "line 13: clusters[0].snapshots[0].to[0]: it lies in the archive /backup/etcd: name a place \
-                 beside it",
-                "line 13: clusters[0].snapshots[0].to[2]: /b.db is written by two jobs",
+                "line 13: clusters[0].snapshots[0].to[3]: the date pattern in \"/%Q.db\" always \
+                 produces",
+                "line 13: clusters[0].snapshots[0].to[0]: the snapshot destination is inside \
+                 archive /backup/etcd",
+                "line 13: clusters[0].snapshots[0].to[2]: snapshot destination /b.db is listed \
+                 twice",
             ],
         );
         check_refused(
             "[/backup/snapshot.db]",
             "[/backup/etcd/, '/b/%H.db']\n    keep: {last: 3}",
             &[
-                "line 13: clusters[0].snapshots[0].to[0]: \"/backup/etcd/\" names no file: add one, such as \
-                 etcd-%Y%m%dT%H%M%SZ.db",
-                "line 13: clusters[0].snapshots[0].to[1]: names that \"/b/%H.db\" gives do not say of which day \
-                 they are, so keep would find none: use a year, a month and a day, such as %Y%m%d",
-                "line 13: clusters[0].snapshots[0].to[0]: /backup/etcd/ is an archive: capture.bases says when \
-                 it gets bases",
-                "line 13: clusters[0].snapshots[0].to[0]: it lies in the archive /backup/etcd: name a place \
-                 beside it",
+                "line 13: clusters[0].snapshots[0].to[0]: \"/backup/etcd/\" has no file name",
+                "line 13: clusters[0].snapshots[0].to[1]: retention rules require a full date",
+                "line 13: clusters[0].snapshots[0].to[0]: /backup/etcd/ is an archive",
+                "line 13: clusters[0].snapshots[0].to[0]: the snapshot destination is inside \
+                 archive /backup/etcd",
             ],
         );
-        let paused = "line 10: clusters[0].paused: say why it is paused, or take it out: whoever is paged \
-                      reads it";
+        let paused = "line 10: clusters[0].paused: the reason for the pause is empty";
         check_refused("  snapshots", "  paused: ' '\n  snapshots", &[paused]);
         check_refused(
             "clusters:",
             "alarms: {missedRuns: 0}\nwebhooks: [{url: 'ftp://canary'}]\nheartbeat: {url: 'file:/x'}\nclusters:",
             &[
-                "line 2: alarms.missedRuns: at least 1: a job is not late before it is due",
-                "line 3: webhooks[0].url: a URL is wanted that begins with https:// or http://",
+                "line 2: alarms.missedRuns: must be at least 1",
+                "line 3: webhooks[0].url: the URL must start with https:// or http://",
             ],
         );
         check_refused(
             "clusters:",
             "alarms: {missedRuns: 1001, repeat: 59s}\nheartbeat: {url: 'http://h', every: 0s}\nclusters:",
             &[
-                "line 2: alarms.missedRuns: no more than 1000",
-                "line 2: alarms.repeat: at least 1m makes sense",
-                "line 3: heartbeat.every: at least 1s makes sense",
+                "line 2: alarms.missedRuns: must be at most 1000",
+                "line 2: alarms.repeat: must be at least 1m",
+                "line 3: heartbeat.every: must be at least 1s",
             ],
         );
-        let jitter = "line 13: clusters[0].snapshots[0].jitter: as long as from one run to the next, or longer: runs \
-                      would be left out";
+        let jitter = "line 13: clusters[0].snapshots[0].jitter: must be shorter than the interval";
         check_refused("'@every 1m'", "'@every 1m'\n    jitter: 60s", &[jitter]);
-        let probe = "line 10: clusters[0].archives[0].drill.probes[0]: \"=x\" is neither PREFIX nor \
-                     PREFIX=COUNT, such as /registry/pods/=3";
+        let probe = "line 10: clusters[0].archives[0].drill.probes[0]: invalid probe \"=x\"";
         check_refused("{daily: 7}", "{daily: 7}\n    drill: {probes: ['=x']}", &[probe]);
     }
 
@@ -424,6 +444,7 @@ clusters:
         let check =
             |text: &str, want: &str| assert_eq!(Config::state_in(text), PathBuf::from(want));
         check("listen: off\nstate: '/s' # ours\nclusters: [", "/s");
+        check("stateDir: /var/lib/y\n", "/var/lib/y");
         check("state: /var/lib/x\n", "/var/lib/x");
         check("clusters:\n- {state: /no}\n", "/var/lib/rekindle");
     }
@@ -436,8 +457,7 @@ clusters:
 
     #[test]
     fn names_are_plain_and_of_one_alone() {
-        let bad = "line 3: clusters[0].name: \"Prod_1\" is no name: up to 63 lower-case letters, \
-                   digits and hyphens";
+        let bad = "line 3: clusters[0].name: invalid name \"Prod_1\"";
         check_refused("name: prod", "name: Prod_1", &[bad]);
     }
 

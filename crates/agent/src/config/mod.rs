@@ -3,6 +3,7 @@
 //! One YAML file. What it says is checked as a whole before anything is done, and every fault is named with
 //! its place. `docs/configuration.md` is made from what is written here.
 
+mod aliases;
 mod check;
 mod load;
 mod reference;
@@ -29,98 +30,109 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What an agent guards, and how.
+/// The top level of the agent's configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Config {
-    /// Where this host remembers what it has to: journals, records, a copy of this file, and the keys of archives that it
-    /// has seen. Not on etcd's own disk.
-    #[serde(default = "default_state")]
+    /// Directory for the agent's local state: journals, job history, a copy of this file, and the
+    /// fingerprints of known archives. Keep it off etcd's data disk.
+    #[serde(rename = "stateDir", alias = "state", default = "default_state")]
     pub state: PathBuf,
-    /// Address of the dashboard, the API and metrics; without a host it is this machine only, and `off` is none.
+    /// Listen address of the dashboard, the API and the metrics. An address without a host
+    /// (`:8379`) means 127.0.0.1. `off` disables the listener.
     #[serde(default = "default_listen")]
     pub listen: String,
-    /// Who may use the dashboard and the API.
+    /// TLS and access control for the dashboard and the API.
     #[serde(default)]
     pub http: Http,
-    /// The clusters.
+    /// The etcd clusters to back up and monitor.
     pub clusters: Vec<Cluster>,
-    /// When somebody is to be told.
-    #[serde(default)]
+    /// Thresholds for alerts.
+    #[serde(rename = "alerts", alias = "alarms", default)]
     pub alarms: Alarms,
-    /// Who is told, by HTTP.
+    /// HTTP endpoints that receive alert notifications.
     #[serde(default)]
     pub webhooks: Vec<Webhook>,
-    /// What is asked while all is well: whoever is not asked any more raises the alarm.
+    /// A URL that the agent requests regularly, so that an external monitor can detect a stopped
+    /// agent (dead man's switch).
     pub heartbeat: Option<Heartbeat>,
-    /// How long records of what was done are kept; of each job the last that was done is, whatever its age.
-    #[serde(default = "days::<31>")]
+    /// How long the job history is kept. The last successful run of each job is always kept.
+    #[serde(rename = "jobHistoryRetention", alias = "keepRecords", default = "days::<31>")]
     pub keep_records: Period,
 }
 
-/// A cluster.
+/// An etcd cluster and its backups.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Cluster {
-    /// What it is called, in metrics and records: lower-case letters, digits and hyphens.
+    /// Name of the cluster in metrics and in the job history. Use lower-case letters, digits and
+    /// hyphens.
     pub name: String,
-    /// Where it is asked, such as `https://10.0.0.1:2379`; other members are found by themselves. Without any it
-    /// is the `manifest` that says it.
+    /// Client URLs of the cluster, such as `https://10.0.0.1:2379`. Other members are discovered
+    /// automatically. If empty, the endpoints are read from `manifest`.
     #[serde(default)]
     pub endpoints: Vec<String>,
-    /// Static pod manifest of an etcd of this host, for endpoints and certificates that are not given.
+    /// Path of the local etcd's static pod manifest. It supplies the endpoints and certificates
+    /// that are not set here.
     pub manifest: Option<PathBuf>,
-    /// Bundle of the authorities that may have signed the servers' certificates.
+    /// CA bundle that verifies etcd's server certificates.
     pub cacert: Option<PathBuf>,
-    /// Client certificate.
+    /// Client certificate file for etcd.
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// Private key file of the client certificate.
     pub key: Option<PathBuf>,
-    /// User, where the cluster asks for one.
+    /// etcd user name, if authentication is enabled.
     pub user: Option<String>,
-    /// The user's password.
+    /// Password of the etcd user.
     pub password: Option<Secret>,
-    /// Nothing of it is done by schedule while this says why.
+    /// Pauses all scheduled jobs of this cluster. The value is the reason, which alerts and the
+    /// dashboard show.
     pub paused: Option<String>,
-    /// The etcd member of this host, where commands are to stop, replace or recover it; a `manifest` says it, too.
+    /// The etcd member on this host, for commands that stop, replace or recover it. Not needed if
+    /// `manifest` is set.
     pub member: Option<LocalMember>,
-    /// How its members are looked at.
-    #[serde(default)]
+    /// Health checks of the cluster's members.
+    #[serde(rename = "healthCheck", alias = "check", default)]
     pub check: Check,
-    /// Its archives. The first one also keeps agents from doing a job twice.
+    /// Archives that receive the cluster's backups. Agents also use the first archive to
+    /// coordinate, so that each job runs only once.
     #[serde(default)]
     pub archives: Vec<Archive>,
-    /// How it is followed into them.
+    /// Continuous backup into the archives.
     #[serde(default)]
     pub capture: Capture,
-    /// Single snapshots. etcd's own tools read them, after `age -d` if they are encrypted.
+    /// Scheduled snapshot files. etcdutl can restore them (after `age -d` if they are encrypted).
     #[serde(default)]
     pub snapshots: Vec<Snapshots>,
-    /// Bring the cluster back unasked once its quorum is lost; without this a human does.
+    /// Automatic recovery of the cluster after quorum loss. If omitted, recovery is manual.
+    #[serde(rename = "autoRecovery", alias = "unattended")]
     pub unattended: Option<Unattended>,
-    /// Members whose files are mostly empty are defragmented, one after the other, the leader last, while all are well.
+    /// Scheduled defragmentation of members whose database has much free space. It runs only while
+    /// all members are healthy, one member at a time, with the leader last.
     pub defragment: Option<Defragment>,
 }
 
-/// Looking at members.
+/// Health checks of a cluster's members.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "HealthCheck")]
 pub struct Check {
-    /// Look at them.
+    /// Whether health checks run.
     #[serde(default = "yes")]
     pub enabled: bool,
-    /// So often.
-    #[serde(default = "seconds::<30>")]
+    /// Interval between health checks.
+    #[serde(rename = "interval", alias = "every", default = "seconds::<30>")]
     pub every: Period,
-    /// What is wrong is believed once it was seen so often in a row.
-    #[serde(default = "thrice")]
+    /// Number of consecutive failed checks before a problem is reported.
+    #[serde(rename = "failureThreshold", alias = "failsAfter", default = "thrice")]
     pub fails_after: u32,
-    /// And it is over once it was not seen so often in a row.
-    #[serde(default = "twice")]
+    /// Number of consecutive successful checks before a problem counts as resolved.
+    #[serde(rename = "successThreshold", alias = "wellAfter", default = "twice")]
     pub well_after: u32,
-    /// Start the etcd of this host's `member` again where it has crashed, and replace it where its data are gone or damaged,
-    /// unasked, while the others serve: one at a time, and none twice in an hour.
-    #[serde(default)]
+    /// Automatically restart the local etcd member after a crash, and replace it if its data is
+    /// missing or corrupt. Repairs run only while the other members are healthy, one at a time, and
+    /// at most once an hour for each member.
+    #[serde(rename = "autoRepair", alias = "repair", default)]
     pub repair: bool,
 }
 
@@ -131,117 +143,131 @@ impl Default for Check {
     }
 }
 
-/// The etcd member of a host.
+/// The etcd member that runs on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LocalMember {
-    /// Its name, as etcd has it.
+    /// Member name, as in etcd's `--name`.
     pub name: String,
-    /// Where its peers reach it.
+    /// Peer URLs of the member.
     pub peer_urls: Vec<String>,
-    /// Its data directory.
+    /// Data directory of the member.
     pub data_dir: PathBuf,
-    /// Its log, where that has a directory of its own.
+    /// WAL directory of the member, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Unit of systemd that runs it.
+    /// The systemd unit that runs the member.
     pub unit: Option<String>,
-    /// Command of your own that starts it, for a shell: what it is to be is in `ETCD_INITIAL_CLUSTER` and the like.
+    /// Shell command that starts the member. It receives the member's settings in
+    /// `ETCD_INITIAL_CLUSTER` and related environment variables.
     pub start: Option<String>,
-    /// Command of your own that stops it, and keeps whatever starts it anew from that.
+    /// Shell command that stops the member and prevents its supervisor from restarting it.
     pub stop: Option<String>,
 }
 
-/// An archive, and what is done with it.
+/// An archive and its maintenance jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Archive {
-    /// What it is called, in metrics and records, where there are several.
+    /// Name of the archive in metrics and in the job history. Required if the cluster has several
+    /// archives.
     #[serde(default = "main_name")]
     pub name: String,
-    /// A directory or a URL such as `s3://BUCKET/PREFIX`, made with `rekindle archive init`.
+    /// Location of the archive: an absolute path, or a URL such as `s3://BUCKET/PREFIX`. Create the
+    /// archive with `rekindle init` or `rekindle archive init`.
+    #[serde(rename = "url", alias = "place")]
     pub place: String,
-    /// How its store is reached.
-    #[serde(default)]
+    /// Connection settings for the archive's object storage.
+    #[serde(rename = "storage", alias = "store", default)]
     pub store: Store,
-    /// Identity files of an owner: what verifies or prunes an encrypted archive needs one. Keep one elsewhere.
-    #[serde(default)]
+    /// Private key files (age identities). Pruning, verification and drills of an encrypted archive
+    /// require one. Keep a copy on another host.
+    #[serde(rename = "identityFiles", alias = "identities", default)]
     pub identities: Vec<PathBuf>,
-    /// Signing key file, where the archive takes only what is signed.
+    /// Signing key file. Required if the archive accepts only signed backups.
     pub signing_key: Option<PathBuf>,
-    /// What the archive's keys must be, as `rekindle archive init` has printed it; else what they were the first time.
+    /// Expected fingerprint of the archive's public keys, as printed when the archive was created.
+    /// If omitted, the agent trusts the fingerprint that it sees first.
     #[schemars(with = "Option<String>")]
     #[serde(default, deserialize_with = "fingerprint")]
     pub fingerprint: Option<Fingerprint>,
-    /// Old restore points go; without this all stay for ever.
+    /// Scheduled deletion of old restore points. If omitted, all restore points are kept.
     pub prune: Option<Prune>,
-    /// What is stored is read and compared.
+    /// Scheduled verification of the stored backups.
     pub verify: Option<Verify>,
-    /// The newest point, and another by chance, are restored into a throwaway etcd.
+    /// Scheduled test restores. Each drill restores the latest restore point and a random one into
+    /// a temporary etcd.
     pub drill: Option<Drill>,
-    /// Certificates, manifests and configuration of each agent's host, when they change; the archive must be encrypted.
+    /// Backs up the certificates, manifests and configuration files of each agent's host when they
+    /// change. Requires an encrypted archive.
     pub host_files: Option<HostFiles>,
 }
 
-/// How an object store is reached.
+/// Connection settings for object storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Storage")]
 pub struct Store {
-    /// Where it is, if not at its provider's, such as `https://minio:9000`.
+    /// Endpoint URL, such as `https://minio:9000`. If omitted, the provider's public endpoint is
+    /// used.
     pub endpoint_url: Option<String>,
     /// Region of the bucket.
     pub region: Option<String>,
-    /// Ask for BUCKET.HOST instead of HOST/BUCKET.
+    /// Use virtual-hosted-style URLs (BUCKET.HOST) instead of path-style URLs (HOST/BUCKET).
     #[serde(default)]
     pub virtual_host_style: bool,
-    /// Bundle of authorities that may have signed its certificate, too.
+    /// Additional CA bundle that verifies the storage server's certificate.
+    #[serde(rename = "cacert", alias = "ca")]
     pub ca: Option<PathBuf>,
-    /// Take any certificate for its own: whoever is on the way there can read plain snapshots, and take them away. Name its
-    /// authority in `ca` instead.
+    /// Do not verify the storage server's certificate. This is insecure: an attacker on the network
+    /// can read and intercept unencrypted snapshots. Set `cacert` instead.
     #[serde(default)]
     pub skip_tls_verify: bool,
-    /// Most bytes a second to and from it.
+    /// Bandwidth limit for uploads and downloads, in bytes per second.
     pub bandwidth: Option<Bytes>,
-    /// Lock what is created for so long: nobody can remove it before.
+    /// Object Lock period for new objects. A locked object cannot be deleted until the period ends.
     pub object_lock: Option<Period>,
-    /// Whether who has the right to may lift such a lock, or nobody can.
+    /// Object Lock mode, which decides whether privileged users can remove a lock.
     #[serde(default)]
     pub object_lock_mode: LockMode,
-    /// Variables of its provider, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Any of a provider's takes the
-    /// place of all of that provider's in the environment.
-    #[serde(default)]
+    /// Environment variables for the storage provider, such as `AWS_ACCESS_KEY_ID` and
+    /// `AWS_SECRET_ACCESS_KEY`. If any variable of a provider is set here, all of that provider's
+    /// variables in the process environment are ignored.
+    #[serde(rename = "env", alias = "variables", default)]
     pub variables: BTreeMap<String, Secret>,
 }
 
-/// How objects are locked.
+/// The S3 Object Lock mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LockMode {
-    /// Who has the right to may lift it.
+    /// Users with the required permission can remove a lock.
     Governance,
-    /// Nobody can.
+    /// No user can remove a lock.
     #[default]
     Compliance,
 }
 
-/// Following a cluster.
+/// Continuous backup of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Capture {
-    /// Follow it; without archives there is nothing to follow it into.
+    /// Whether continuous backup runs. It requires at least one archive.
     #[serde(default = "yes")]
     pub enabled: bool,
-    /// Write what has come so often: what came since is what a disaster costs.
+    /// Interval between writes of new changes to the archives. Changes since the last write are
+    /// lost in a disaster (RPO).
     #[serde(default = "seconds::<5>")]
     pub flush_interval: Period,
-    /// When bases are made: a restore reads one, and what came since.
-    #[serde(default = "hourly")]
+    /// Schedule of base backups. A restore reads one base backup and the change log after it.
+    #[serde(rename = "baseBackupSchedule", alias = "bases", default = "hourly")]
     pub bases: String,
-    /// Zone of that cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// Ask members for their HashKV so often; 0 for never.
-    #[serde(default = "seconds::<3600>")]
+    /// Interval between HashKV requests to the members. The hashes are stored for verification. `0`
+    /// disables the requests.
+    #[serde(rename = "hashCheckInterval", alias = "witnessInterval", default = "seconds::<3600>")]
     pub witness_interval: Period,
-    /// Most bytes of the journal on this host.
+    /// Maximum size of the journal, the local buffer of recent changes.
     #[serde(default = "journal")]
     pub journal: Bytes,
 }
@@ -259,27 +285,30 @@ impl Default for Capture {
     }
 }
 
-/// Snapshots on a schedule.
+/// A job that saves snapshot files on a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Snapshots {
-    /// What the job is called, in metrics and records.
+    /// Name of the job in metrics and in the job history.
     pub name: String,
-    /// When.
+    /// Schedule of the snapshots.
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// It begins up to so much later, each job at another time.
+    /// Maximum delay before each run. The delay differs between jobs, to spread the load.
     #[serde(default = "seconds::<0>")]
     pub jitter: Period,
-    /// Files or URLs, each written by itself, in this order. Date patterns such as `%Y%m%dT%H%M%SZ` are filled in, in UTC.
+    /// Files or URLs to write, in this order. Each destination is written independently. Date
+    /// patterns such as `%Y%m%dT%H%M%SZ` are expanded in UTC.
+    #[serde(rename = "destinations", alias = "to")]
     pub to: Vec<String>,
-    /// How the stores of URLs are reached.
-    #[serde(default)]
+    /// Connection settings for destinations in object storage.
+    #[serde(rename = "storage", alias = "store", default)]
     pub store: Store,
-    /// Which of the dated ones stay; without rules all do. The last one from before the cluster went back is kept in spite of
-    /// the rules: for a week, and then until a later snapshot reaches its revision.
-    #[serde(default)]
+    /// Retention rules for snapshots with a date in their name. Without rules, all snapshots are
+    /// kept. If the cluster is restored to an earlier revision, the last snapshot from before the
+    /// restore is kept for a week, and after that until a newer snapshot reaches its revision.
+    #[serde(rename = "retention", alias = "keep", default)]
     pub keep: Keep,
     /// Public age keys (`age1...`) to encrypt these snapshots to. Keep a private key outside the cluster: a restore needs one.
     #[serde(default)]
@@ -302,33 +331,38 @@ impl Snapshots {
     }
 }
 
-/// Which backups stay: those that any rule keeps, less those that `ttl` and `maxBackups` take away. The newest always
-/// stays.
+/// Retention rules. A backup is kept if any rule selects it, unless `maxAge` or `maxBackups`
+/// removes it. The newest backup is always kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Retention")]
 pub struct Keep {
-    /// Of an archive: the log of so long, and the base on which it stands.
+    /// Window for point-in-time recovery: keep this much of the change log, and the base backup
+    /// that it starts from. Applies only to archives.
+    #[serde(rename = "pitrWindow", alias = "log")]
     pub log: Option<Period>,
-    /// All that are so young.
+    /// Keep all backups that are newer than this duration.
     pub within: Option<Period>,
-    /// The newest of each of so many hours.
+    /// Number of hours for which the newest backup of the hour is kept.
     #[serde(default)]
     pub hourly: usize,
-    /// Of so many days, in UTC.
+    /// Number of days (in UTC) for which the newest backup of the day is kept.
     #[serde(default)]
     pub daily: usize,
-    /// Of so many weeks.
+    /// Number of weeks for which the newest backup of the week is kept.
     #[serde(default)]
     pub weekly: usize,
-    /// Of so many months.
+    /// Number of months for which the newest backup of the month is kept.
     #[serde(default)]
     pub monthly: usize,
-    /// So many of the newest.
+    /// Number of newest backups to keep.
     #[serde(default)]
     pub last: usize,
-    /// None that is older, in seconds.
+    /// Maximum age of a backup. Older backups are deleted, even if another rule selects them.
+    pub max_age: Option<Period>,
+    /// Maximum age of a backup, in seconds. Use `maxAge` instead.
     pub ttl: Option<u64>,
-    /// No more than so many.
+    /// Maximum number of backups to keep, even if other rules select more.
     pub max_backups: Option<usize>,
 }
 
@@ -345,6 +379,12 @@ impl Keep {
         *self == Self::default()
     }
 
+    /// The age limit in seconds, from `maxAge` or `ttl`.
+    #[must_use]
+    pub fn max_age_seconds(&self) -> Option<u64> {
+        self.max_age.map(|age| age.0.as_secs()).or(self.ttl)
+    }
+
     /// As archives know it.
     #[must_use]
     pub fn policy(&self) -> Policy {
@@ -357,103 +397,108 @@ impl Keep {
             daily: self.daily,
             weekly: self.weekly,
             monthly: self.monthly,
-            ttl: self.ttl.map(|seconds| ms(Duration::from_secs(seconds))),
+            ttl: self.max_age_seconds().map(|seconds| ms(Duration::from_secs(seconds))),
             max_bases: self.max_backups,
         }
     }
 }
 
-/// Pruning an archive. It waits while verifications find that the archive has lost something, for 30 days at most.
+/// Scheduled pruning of an archive. If verification finds missing or corrupt data, pruning is
+/// suspended for up to 30 days.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Prune {
-    /// When.
+    /// Schedule of pruning.
     #[serde(default = "nightly")]
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// What is kept. The default is `{log: 7d, daily: 7, weekly: 4, monthly: 6}`. Any rule given here replaces the whole
-    /// default: without `log`, no change log is kept for point-in-time recovery.
-    #[serde(default = "Keep::usual")]
+    /// Retention rules. The default is `{pitrWindow: 7d, daily: 7, weekly: 4, monthly: 6}`. Any
+    /// rule given here replaces the entire default: without `pitrWindow`, no change log is kept for
+    /// point-in-time recovery.
+    #[serde(rename = "retention", alias = "keep", default = "Keep::usual")]
     pub keep: Keep,
 }
 
-/// Verifying an archive.
+/// Scheduled verification of an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Verify {
-    /// When.
+    /// Schedule of verification.
     #[serde(default = "weekly")]
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// How thoroughly.
+    /// Verification level.
     #[serde(default)]
     pub level: VerifyLevel,
 }
 
-/// Drills.
+/// Scheduled test restores (drills) from an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Drill {
-    /// When.
+    /// Schedule of drills.
     #[serde(default = "early")]
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// The etcd to start, of the cluster's version; without it that in `PATH`. Where there is none, none is started: what was
-    /// restored is checked, its HashKV is compared, and its record says so.
+    /// Path of the etcd binary to start on the restored data. It must match the cluster's version.
+    /// The default is `etcd` in `PATH`. If no etcd is found, the drill only checks the restored
+    /// data and its HashKV, and notes this in the job history.
     pub etcd: Option<PathBuf>,
-    /// Prefixes of which there must be keys, or at least so many: `PREFIX` or `PREFIX=COUNT`. They need an etcd.
+    /// Key prefixes that must exist after the restore: `PREFIX` for at least one key, or
+    /// `PREFIX=COUNT` for at least COUNT keys. Probes require an etcd binary.
     #[serde(default)]
     pub probes: Vec<String>,
-    /// It is a failure when one takes longer.
+    /// Maximum duration of a drill. A drill that takes longer fails.
+    #[serde(rename = "maxDuration", alias = "within")]
     pub within: Option<Period>,
 }
 
-/// Defragmenting members.
+/// Scheduled defragmentation of a cluster's members.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Defragment {
-    /// When is looked whether it is worth it.
+    /// Schedule on which the agent checks whether a member needs defragmentation.
     #[serde(default = "deep_night")]
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// Only where so many bytes of a file are free.
+    /// Minimum free space in a member's database file. Both this and `freePercent` must be reached.
     #[serde(default = "hundred_mib")]
     pub free_bytes: Bytes,
-    /// And only where that is so much of it, in percent.
+    /// Minimum free space in a member's database file, as a percentage of the file size.
     #[serde(default = "nearly_half")]
     pub free_percent: u64,
 }
 
-/// Files of the host.
+/// Backup of the host's configuration files and certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct HostFiles {
-    /// When is looked whether they have changed.
+    /// Schedule on which the agent checks the files for changes.
     #[serde(default = "quarterly")]
     pub schedule: String,
-    /// Zone of the cron.
+    /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// What this host is called in the archive; without it by its own name.
+    /// Name of this host in the archive. The default is the hostname.
     pub host: Option<String>,
-    /// Whole paths of files and directories; without any what kubeadm, the kubelet and etcd have, as far as it is there, and the
-    /// keys with which Kubernetes encrypts at rest.
+    /// Absolute paths of the files and directories to back up. The default is the existing files of
+    /// kubeadm, the kubelet and etcd, plus the keys for Kubernetes encryption at rest.
     #[serde(default)]
     pub paths: Vec<PathBuf>,
 }
 
-/// How thoroughly an archive is verified.
+/// The depth of an archive verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum VerifyLevel {
-    /// Every object that a restore point needs is there.
+    /// Check that every object that a restore point needs exists.
     Listed,
-    /// Every byte is read and compared with its digests.
+    /// Read every object and compare its checksums.
     Read,
-    /// Each keyspace is put together, and its HashKV compared.
+    /// Also rebuild each keyspace and compare its HashKV with the recorded hash.
     #[default]
     Proven,
 }
@@ -470,21 +515,23 @@ impl VerifyLevel {
     }
 }
 
-/// When an alarm is raised.
+/// Thresholds for alerts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Alerts")]
 pub struct Alarms {
-    /// An archive has not what the cluster had so long ago.
-    #[serde(default = "seconds::<300>")]
+    /// Alert if an archive lags behind the cluster by more than this duration.
+    #[serde(rename = "maxLag", alias = "behind", default = "seconds::<300>")]
     pub behind: Period,
-    /// A job has not succeeded for so many times its period.
+    /// Alert if a job has not succeeded for this number of scheduled runs.
     #[serde(default = "twice")]
     pub missed_runs: u32,
-    /// A certificate among the files of a host expires within this time; it is urgent within a quarter of that.
-    #[serde(default = "days::<28>")]
+    /// Alert if a certificate in the host files expires within this duration. The alert becomes
+    /// critical in the last quarter of that time.
+    #[serde(rename = "certExpiryWarning", alias = "expiry", default = "days::<28>")]
     pub expiry: Period,
-    /// An alarm that goes on is told again so often.
-    #[serde(default = "days::<1>")]
+    /// Interval between repeated notifications for an alert that is still firing.
+    #[serde(rename = "repeatInterval", alias = "repeat", default = "days::<1>")]
     pub repeat: Period,
 }
 
@@ -499,41 +546,42 @@ impl Default for Alarms {
     }
 }
 
-/// Somebody who is told of alarms.
+/// An HTTP endpoint that receives alert notifications.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Webhook {
-    /// Where: it is told by POST.
+    /// URL that receives each notification as a POST request.
     pub url: Secret,
-    /// How it wants to be told.
+    /// Format of the request body.
     #[serde(default)]
     pub format: WebhookFormat,
-    /// Headers, such as `Authorization`.
+    /// Additional HTTP headers, such as `Authorization`.
     #[serde(default)]
     pub headers: BTreeMap<String, Secret>,
 }
 
-/// How alarms are told.
+/// The body format of an alert notification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum WebhookFormat {
-    /// One object: `status` (firing or resolved), `name`, `severity`, `cluster`, `subject`, `summary`, `remedy`, `since`.
+    /// One JSON object with the fields `status` (firing or resolved), `name`, `severity`,
+    /// `cluster`, `subject`, `summary`, `remedy` and `since`.
     #[default]
     Json,
-    /// A list of alerts, as Alertmanager's `/api/v2/alerts` takes it.
+    /// A list of alerts for Alertmanager's `/api/v2/alerts`.
     Alertmanager,
-    /// `text` with a line, as Slack, Mattermost and others take it.
+    /// A JSON object with a one-line `text` field, for Slack, Mattermost and compatible services.
     Text,
 }
 
-/// A sign of life.
+/// A regular request to an external monitor (dead man's switch).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Heartbeat {
-    /// Where: it is asked by GET while no critical alarm goes on.
+    /// URL that the agent requests with GET while no critical alert is firing.
     pub url: Secret,
-    /// So often.
-    #[serde(default = "seconds::<60>")]
+    /// Interval between heartbeat requests.
+    #[serde(rename = "interval", alias = "every", default = "seconds::<60>")]
     pub every: Period,
 }
 
@@ -610,7 +658,9 @@ fn fingerprint<'de, D: serde::Deserializer<'de>>(
 ) -> Result<Option<Fingerprint>, D::Error> {
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
     let parsed = Fingerprint::parse(&text).map(Some);
-    parsed.ok_or_else(|| serde::de::Error::custom("a fingerprint has 64 hexadecimal digits"))
+    parsed.ok_or_else(|| {
+        serde::de::Error::custom("invalid fingerprint: expected 64 hexadecimal digits")
+    })
 }
 
 /// Reads a variable of the environment.
@@ -630,7 +680,10 @@ impl Config {
             None => self.listen.clone(),
         };
         text.parse().map(Some).map_err(|_| {
-            format!("\"{}\" is no address such as 127.0.0.1:8379, and not off", self.listen)
+            format!(
+                "invalid address \"{}\": expected IP:PORT, such as 127.0.0.1:8379, or off",
+                self.listen
+            )
         })
     }
 
@@ -699,7 +752,8 @@ impl Cluster {
     pub fn credentials(&self, env: Env<'_>) -> Result<Option<Credentials>, String> {
         let Some(user) = &self.user else { return Ok(None) };
         let password = self.password.as_ref().map(|secret| secret.reveal(env)).transpose();
-        let password = password.map_err(|fault| format!("password of {user}: {fault}"))?;
+        let password = password
+            .map_err(|fault| format!("cannot get the password of etcd user {user}: {fault}"))?;
         Credentials::from_flags(user, password.as_deref())
             .map(Some)
             .map_err(|error| error.to_string())
@@ -811,7 +865,7 @@ mod tests {
         assert!(!options.variables.contains_key("AWS_SESSION_TOKEN"));
         assert_eq!(options.variables["AZURE_X"], "x");
         let missing = store.options(BTreeMap::new()).unwrap_err();
-        assert_eq!(missing, "AWS_ACCESS_KEY_ID: the environment has no variable KEY");
+        assert_eq!(missing, "AWS_ACCESS_KEY_ID: environment variable KEY is not set");
         let of_snapshots = cluster.store_of("s3://other/a/2026.db").unwrap();
         assert_eq!(of_snapshots.region.as_deref(), Some("there"));
         assert!(cluster.store_of("s3://others/a").is_none());

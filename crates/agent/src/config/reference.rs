@@ -1,33 +1,48 @@
 //! What a configuration can say, as JSON schema and as a page for people, made from the types.
 
 use super::Config;
-use schemars::Schema;
+use super::aliases::{self, ALIASES, Alias};
 use serde_json::{Map, Value};
 use std::fmt::Write;
 
 const INTRODUCTION: &str = "\
-# The configuration of `rekindle agent`
+# Agent configuration reference
 
-Made from the types in `crates/agent/src/config` by `rekindle agent --reference`. `rekindle agent --config FILE --check`
-finds what is wrong with a file; `rekindle agent --schema` prints the JSON schema, for editors.
+`rekindle agent --reference` generates this page. `rekindle init` writes a configuration file to start from, and
+`rekindle agent --config FILE --check --strict` checks it. `rekindle agent --schema` prints the JSON schema for editors.
 
-A time is written `500ms`, `5s`, `1m30s`, `36h` or `7d`; bytes `512KiB`, `50MiB` or a number; a secret as it is, as
-`${NAME}` of the environment, or as `file:PATH`. A schedule is a cron expression of five fields (six with seconds), in UTC
-where no zone is given, `@daily` and the like, or `@every 1m`.
+| Value | Format |
+|---|---|
+| duration | `500ms`, `5s`, `1m30s`, `36h` or `7d` |
+| size | `512KiB`, `50MiB`, `2GiB` or a number of bytes |
+| secret | The value itself, `${NAME}` for an environment variable, or `file:PATH` for the first line of a file |
+| schedule | A cron expression with five fields (six with seconds), a shortcut such as `@daily`, or an interval such as `@every 1m`. Cron expressions use UTC unless `timeZone` is set. |
 ";
 
-/// The JSON schema of a configuration.
+const EARLIER_NAMES: &str = "
+## Earlier key names
+
+These earlier names are still accepted. Setting a key under both names is an error. `ttl` is a number of seconds, while
+`maxAge` is a duration. The role `readSecrets` can also be written `seeSecrets`.
+
+| Section | Earlier name | Current name |
+|---|---|---|
+";
+
+/// The JSON schema of the configuration file, including the earlier key names.
 #[must_use]
-pub fn schema() -> Schema {
-    schemars::schema_for!(Config)
+pub fn schema() -> Value {
+    let mut schema = schemars::schema_for!(Config).to_value();
+    aliases::add_to_schema(&mut schema);
+    schema
 }
 
 /// `docs/configuration.md`.
 #[must_use]
 pub fn reference() -> String {
-    let schema = schema().to_value();
+    let schema = schema();
     let mut page = INTRODUCTION.to_owned();
-    section(&mut page, "The file", &schema);
+    section(&mut page, "Top level", &schema);
     let none = Map::new();
     let definitions = schema.get("$defs").and_then(Value::as_object).unwrap_or(&none);
     for (name, definition) in definitions {
@@ -36,7 +51,16 @@ pub fn reference() -> String {
             None => choices(&mut page, name, definition),
         }
     }
+    page.push_str(EARLIER_NAMES);
+    for Alias { section, current, earlier } in ALIASES {
+        let section = if *section == "Config" { "Top level" } else { section };
+        let _ = writeln!(page, "| {section} | `{earlier}` | `{current}` |");
+    }
     page
+}
+
+fn is_current(entry: &Value) -> bool {
+    entry.get("deprecated").is_none()
 }
 
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
@@ -56,13 +80,14 @@ fn section(page: &mut String, name: &str, schema: &Value) {
     let about = description(schema);
     let _ = write!(
         page,
-        "\n## {name}\n\n{about}\n\n| field | what it is | kind | default |\n|---|---|---|---|\n"
+        "\n## {name}\n\n{about}\n\n| Key | Description | Type | Default |\n|---|---|---|---|\n"
     );
     let none = Map::new();
     let fields = schema.get("properties").and_then(Value::as_object).unwrap_or(&none);
-    for (field, what) in fields {
-        let must = items(schema, "required").iter().any(|name| name.as_str() == Some(field));
-        let default = if must { "must be given".to_owned() } else { default(what) };
+    for (field, what) in fields.iter().filter(|(_, what)| is_current(what)) {
+        let requires = |part: &Value| items(part, "required").iter().any(|name| name == field);
+        let must = requires(schema) || items(schema, "oneOf").iter().any(requires);
+        let default = if must { "required".to_owned() } else { default(what) };
         let (about, kind) = (description(what), kind(what));
         let _ = writeln!(page, "| `{field}` | {about} | {kind} | {default} |");
     }
@@ -74,14 +99,14 @@ fn default(what: &Value) -> String {
         Some(Value::Object(map)) if map.is_empty() => "none".to_owned(),
         Some(Value::String(text)) => format!("`{text}`"),
         Some(Value::Null) | None if text(what, "$ref").is_empty() => "none".to_owned(),
-        Some(Value::Object(_) | Value::Null) | None => "as its fields say".to_owned(),
+        Some(Value::Object(_) | Value::Null) | None => "see its keys".to_owned(),
         Some(other) => format!("`{other}`"),
     }
 }
 
 fn choices(page: &mut String, name: &str, schema: &Value) {
     let _ = write!(page, "\n## {name}\n\n{}\n\n", description(schema));
-    for choice in items(schema, "oneOf") {
+    for choice in items(schema, "oneOf").iter().filter(|choice| is_current(choice)) {
         let _ = writeln!(page, "- `{}`: {}", text(choice, "const"), description(choice));
     }
 }
@@ -100,11 +125,13 @@ fn kind(what: &Value) -> String {
     };
     let of = |name: &str| kind(what.get(name).unwrap_or(&Value::Null));
     match (named, text(what, "format")) {
-        ("array", _) => format!("list: {}", of("items")),
-        ("object", _) => format!("names, each with a {}", of("additionalProperties")),
-        ("boolean", _) => "true or false".to_owned(),
-        ("integer", _) => "number".to_owned(),
-        ("string", "") => "text".to_owned(),
+        ("array", _) => format!("list of {}", of("items")),
+        ("object", _) => format!("map of names to {} values", of("additionalProperties")),
+        ("boolean", _) => "boolean".to_owned(),
+        ("integer", _) => "integer".to_owned(),
+        ("string", "") => "string".to_owned(),
+        (_, "time") => "duration".to_owned(),
+        (_, "bytes") => "size".to_owned(),
         (_, format) => format.to_owned(),
     }
 }

@@ -27,17 +27,20 @@ impl Cluster {
     fn archive_retention(&self, archive: &Archive) -> EffectiveRetention {
         let subject = format!("archive {}", archive.name);
         let Some(keep) = archive.prune.as_ref().map(|prune| &prune.keep) else {
-            let summary = "everything; this agent does not prune it".to_owned();
+            let summary =
+                "all backups are kept, because this agent does not prune the archive".to_owned();
             return EffectiveRetention { subject, summary, warning: None };
         };
         let log = keep.log.filter(|log| !log.0.is_zero());
         let window = log.map_or("none".to_owned(), |log| log.to_string());
-        let summary = format!("change log: {window}; base backups: {}", describe(keep));
+        let summary =
+            format!("point-in-time recovery window: {window}; base backups: {}", describe(keep));
         let warning = match log {
             // Another host may capture into the archive that this one only prunes.
             None if keep.log.is_none() || self.is_followed() => Some(
-                "prune.keep keeps no change log, so each prune deletes the restore points between base backups. \
-                 Add \"log: 7d\" to prune.keep for the default window of point-in-time recovery"
+                "the retention rules keep no change log, so each prune deletes the restore points \
+                 between base backups. Add \"pitrWindow: 7d\" to the rules for the default window \
+                 of point-in-time recovery"
                     .to_owned(),
             ),
             None => None,
@@ -49,20 +52,22 @@ impl Cluster {
 
 /// A limit removes even the base backups that the kept change log starts from.
 fn limit_warning(keep: &Keep, log: Period) -> Option<String> {
-    let limit = match (keep.ttl, keep.max_backups) {
-        (Some(ttl), _) if ttl < log.0.as_secs() => "ttl",
+    let limit = match (keep.max_age_seconds(), keep.max_backups) {
+        (Some(age), _) if age < log.0.as_secs() && keep.ttl.is_some() => "ttl",
+        (Some(age), _) if age < log.0.as_secs() => "maxAge",
         (_, Some(_)) => "maxBackups",
         _ => return None,
     };
     Some(format!(
-        "prune.keep.{limit} takes precedence over prune.keep.log, so point-in-time recovery may reach back less than {log}"
+        "the retention rule {limit} takes precedence over pitrWindow, so point-in-time recovery \
+         may reach back less than {log}"
     ))
 }
 
 fn snapshot_retention(job: &Snapshots) -> EffectiveRetention {
     let summary = match job.to.iter().any(|to| is_dated(to)) {
         true => describe(&job.keep),
-        false => "the newest; each run replaces it".to_owned(),
+        false => "only the newest snapshot, because each run overwrites the file".to_owned(),
     };
     EffectiveRetention { subject: format!("snapshots {}", job.name), summary, warning: None }
 }
@@ -77,16 +82,16 @@ fn describe(keep: &Keep) -> String {
         (keep.monthly, "monthly"),
     ];
     let counts = counts.iter().filter(|(count, _)| *count > 0);
-    let mut parts: Vec<_> = keep.within.iter().map(|age| format!("all within {age}")).collect();
+    let mut parts: Vec<_> =
+        keep.within.iter().map(|age| format!("all from the last {age}")).collect();
     parts.extend(counts.map(|(count, unit)| format!("{count} {unit}")));
-    if parts.is_empty() && (keep.log.is_some() || keep.ttl.is_none() && keep.max_backups.is_none())
-    {
+    let max_age = keep.max_age_seconds();
+    if parts.is_empty() && (keep.log.is_some() || max_age.is_none() && keep.max_backups.is_none()) {
         let rest = if keep.log.is_some() { "only those that the change log needs" } else { "all" };
         parts.push(rest.to_owned());
     }
-    parts.extend(
-        keep.ttl.map(|ttl| format!("none older than {}", Period(Duration::from_secs(ttl)))),
-    );
+    parts
+        .extend(max_age.map(|ttl| format!("none older than {}", Period(Duration::from_secs(ttl)))));
     parts.extend(keep.max_backups.map(|count| format!("at most {count}")));
     parts.join(", ")
 }

@@ -5,59 +5,64 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The dashboard and the API. Whoever is on this machine may look, unless `access` says who may; from elsewhere it takes
-/// `tls` and `access`. Metrics need neither.
+/// TLS and access control for the dashboard and the API. If `access` is empty, every local user has
+/// read access. Remote access requires both `tls` and `access`. The metrics endpoint requires
+/// neither.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Http {
-    /// The certificate that is served with; metrics have it, too.
+    /// Server certificate for the dashboard, the API and the metrics.
     pub tls: Option<ServerTls>,
-    /// Names and addresses by which browsers reach it, besides `localhost` and the one of `listen`.
-    #[serde(default)]
+    /// Additional host names and addresses that browsers may use to reach the agent. `localhost`
+    /// and the `listen` address are always allowed.
+    #[serde(rename = "allowedHosts", alias = "hosts", default)]
     pub hosts: Vec<String>,
-    /// Who may do what. Where there is somebody, nobody else may do anything; and only they look inside of backups.
+    /// Users and their roles. If the list is not empty, anonymous access is denied. Only listed
+    /// users can browse the contents of backups.
     #[serde(default)]
     pub access: Vec<Access>,
 }
 
-/// Serving with TLS.
+/// TLS settings of the agent's HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ServerTls {
-    /// The certificate, and those between it and its authority.
+    /// Server certificate file, including any intermediate certificates.
     pub cert: PathBuf,
-    /// Its private key.
+    /// Private key file of the server certificate.
     pub key: PathBuf,
-    /// Bundle of the authorities of client certificates.
+    /// CA bundle that verifies client certificates.
     pub client_ca: Option<PathBuf>,
 }
 
-/// Somebody who may use the dashboard and the API.
+/// A user of the dashboard and the API.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Access {
-    /// What he is called in the log.
+    /// User name, as shown in the agent log.
     pub name: String,
-    /// The token that he shows, of 16 characters at least: `Authorization: Bearer TOKEN`, or typed into the dashboard.
+    /// Access token of at least 16 characters. The user sends it as `Authorization: Bearer TOKEN`
+    /// or enters it in the dashboard.
     pub token: Option<Secret>,
-    /// Or the common name of his client certificate.
+    /// Common name (CN) of the user's client certificate, as an alternative to a token.
     pub certificate: Option<String>,
-    /// What he may do.
+    /// Roles granted to the user.
     #[serde(default = "view")]
     pub roles: Vec<Role>,
 }
 
-/// What somebody may do.
+/// A permission for the dashboard and the API.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum Role {
-    /// Look at all but secrets.
+    /// View everything except secret values.
     View,
-    /// See the values of Kubernetes Secrets and the like; it goes with `view`.
+    /// Read the values of Kubernetes Secrets and other sensitive keys. Includes `view`.
+    #[serde(rename = "readSecrets", alias = "seeSecrets")]
     SeeSecrets,
-    /// Have backups, verifications and drills made now; it goes with `view`.
+    /// Start backups, verifications and drills on demand. Includes `view`.
     Operate,
 }
 
@@ -70,7 +75,7 @@ impl Role {
     pub fn name(self) -> &'static str {
         match self {
             Self::View => "view",
-            Self::SeeSecrets => "seeSecrets",
+            Self::SeeSecrets => "readSecrets",
             Self::Operate => "operate",
         }
     }

@@ -8,41 +8,47 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bringing the whole cluster back unasked, once its quorum is lost. Each host of a member has this, and all have the same
-/// `hosts`: nothing is done before they agree on it. `docs/recovery-protocol.md` says what is decided.
+/// Automatic recovery of the entire cluster after quorum loss. Every member's host needs this
+/// section with the same `hosts` list: recovery starts only if the lists agree. See
+/// `docs/recovery-protocol.md` for the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "AutoRecovery")]
 pub struct Unattended {
-    /// Name of the archive in whose store the hosts agree on what is done.
+    /// Name of the archive whose storage the hosts use to coordinate.
     #[serde(default = "main_name")]
     pub archive: String,
-    /// File with the key that signs what this host says there. `rekindle unattended --make-key FILE` makes one.
+    /// Key file that signs this host's coordination messages. Create it with `rekindle unattended
+    /// --generate-key FILE`.
     pub signing_key: PathBuf,
-    /// Every host on which an etcd of the cluster may be.
+    /// All hosts that can run a member of the cluster.
     pub hosts: Vec<UnattendedHost>,
-    /// So long nobody may have led until that is believed: ten election timeouts at least.
-    #[serde(default = "seconds::<30>")]
+    /// How long the cluster must have no leader before recovery starts. Use at least ten times
+    /// etcd's election timeout.
+    #[serde(rename = "leaderlessTimeout", alias = "after", default = "seconds::<30>")]
     pub after: Period,
-    /// So soon after a boot of this host nothing begins.
-    #[serde(default = "seconds::<600>")]
+    /// Time after a boot of this host during which no recovery starts.
+    #[serde(rename = "bootGracePeriod", alias = "afterBoot", default = "seconds::<600>")]
     pub after_boot: Period,
-    /// So long hosts wait for each other.
-    #[serde(default = "seconds::<600>")]
+    /// Maximum time that the hosts wait for each other.
+    #[serde(rename = "coordinationTimeout", alias = "within", default = "seconds::<600>")]
     pub within: Period,
-    /// An etcd of the cluster's version: it applies to a copy what the log of a last disk has committed and its database has
-    /// not. Without it that in `PATH`.
+    /// Path of an etcd binary of the cluster's version. Recovery runs it on a copy of the surviving
+    /// data, to apply committed WAL entries that the database does not contain yet. The default is
+    /// `etcd` in `PATH`.
     pub etcd: Option<PathBuf>,
 }
 
-/// A host that takes part.
+/// A host that takes part in automatic recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "AutoRecoveryHost")]
 pub struct UnattendedHost {
-    /// Its member's name, as etcd has it.
+    /// Name of the host's member, as in etcd's `--name`.
     pub name: String,
-    /// Where its peers reach it.
+    /// Peer URLs of the host's member.
     pub peer_urls: Vec<String>,
-    /// The public part of its `signingKey`.
+    /// Public key that matches the host's `signingKey`.
     pub key: String,
 }
 
@@ -52,23 +58,27 @@ impl Unattended {
         let mut faults = Vec::new();
         let mut fault = |field: &str, what: String| faults.push((field.to_owned(), what));
         if cluster.member.is_none() && cluster.manifest.is_none() {
-            fault("", "it needs the etcd of this host: give member or manifest".to_owned());
+            fault(
+                "",
+                "automatic recovery requires a local etcd member: set member or manifest"
+                    .to_owned(),
+            );
         }
         if !cluster.archives.iter().any(|archive| archive.name == self.archive) {
-            fault(".archive", format!("there is no archive called {}", self.archive));
+            fault(".archive", format!("the cluster has no archive named {}", self.archive));
         }
         let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for (number, host) in self.hosts.iter().enumerate() {
             if !names.insert(&host.name) || host.name.is_empty() || host.name.contains('/') {
                 fault(
                     &format!(".hosts[{number}].name"),
-                    "each host has a name of its own".to_owned(),
+                    "each host needs a unique, non-empty name without slashes".to_owned(),
                 );
             }
             if host.peer_urls.is_empty() {
                 fault(
                     &format!(".hosts[{number}].peerUrls"),
-                    "nothing says where its peers reach it".to_owned(),
+                    "at least one peer URL is required".to_owned(),
                 );
             }
             if let Err(why) = host.key.parse::<Signer>() {
@@ -76,16 +86,16 @@ impl Unattended {
             } else if !keys.insert(&host.key) {
                 fault(
                     &format!(".hosts[{number}].key"),
-                    "each host has a key of its own".to_owned(),
+                    "duplicate key: each host needs its own signing key".to_owned(),
                 );
             }
         }
         let own = cluster.member.as_ref().map(|member| &member.name);
         if let Some(own) = own.filter(|own| !names.contains(own)) {
-            fault(".hosts", format!("{own}, which is this host's member, is none of them"));
+            fault(".hosts", format!("the local member {own} is missing from this list"));
         }
         if self.after.0 < Duration::from_secs(1) {
-            fault(".after", "at least 1s makes sense".to_owned());
+            fault(".leaderlessTimeout", "must be at least 1s".to_owned());
         }
         faults
     }
@@ -123,10 +133,10 @@ clusters:
             let faults = Config::parse(&text.replace(from, to)).unwrap_err();
             assert!(faults[0].to_string().contains(want), "{faults:?}");
         };
-        check(&keys[1], &keys[0], "each host has a key of its own");
+        check(&keys[1], &keys[0], "each host needs its own signing key");
         check(&keys[1], "0", ".hosts[1].key");
-        check("- {name: m1", "- {name: m0", "each host has a name of its own");
-        check("- {name: m0", "- {name: m2", "m0, which is this host's member, is none of them");
-        check("signingKey", "archive: other\n    signingKey", "there is no archive called other");
+        check("- {name: m1", "- {name: m0", "each host needs a unique");
+        check("- {name: m0", "- {name: m2", "the local member m0 is missing");
+        check("signingKey", "archive: other\n    signingKey", "has no archive named other");
     }
 }

@@ -15,7 +15,8 @@ use std::time::Duration;
 /// # Errors
 /// What it should look like.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is no length of time such as 500ms, 5s, 1m30s or 7d");
+    let wrong =
+        || format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s or 7d");
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -62,9 +63,10 @@ pub fn parse_bytes(text: &str) -> Result<NonZeroU64, String> {
     let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, *bytes)));
     let (number, unit) = unit.unwrap_or((text, 1));
     let bytes = number.trim().parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    bytes
-        .and_then(NonZeroU64::new)
-        .ok_or_else(|| "give a number of bytes such as 1048576, 512KiB or 50MiB".to_owned())
+    bytes.and_then(NonZeroU64::new).ok_or_else(|| {
+        "invalid size: expected a positive number of bytes, such as 1048576, 512KiB or 50MiB"
+            .to_owned()
+    })
 }
 
 /// A length of time, such as `5s` or `7d`.
@@ -155,12 +157,15 @@ impl Secret {
     /// The variable or the file is not there; without any of what is in them.
     pub fn reveal(&self, env: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
         if let Some(name) = self.0.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
-            return env(name).ok_or_else(|| format!("the environment has no variable {name}"));
+            return env(name).ok_or_else(|| format!("environment variable {name} is not set"));
         }
         let Some(path) = self.0.strip_prefix("file:") else { return Ok(self.0.clone()) };
         let text =
             std::fs::read_to_string(path).map_err(|error| format!("reading {path}: {error}"))?;
-        Ok(text.lines().next().unwrap_or_default().to_owned())
+        match text.trim_start_matches('\u{feff}').lines().next() {
+            Some(line) if !line.is_empty() => Ok(line.to_owned()),
+            _ => Err(format!("secret file {path} is empty: write the value on its first line")),
+        }
     }
 }
 
@@ -240,12 +245,18 @@ mod tests {
         assert_eq!(secret("${TOKEN}").reveal(&env).as_deref(), Ok("canary"));
         assert_eq!(secret("$x").reveal(&env).as_deref(), Ok("$x"));
         let missing = secret("${OTHER}").reveal(&env).unwrap_err();
-        assert_eq!(missing, "the environment has no variable OTHER");
+        assert_eq!(missing, "environment variable OTHER is not set");
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("token");
         std::fs::write(&path, "canary\n").unwrap();
         let file = secret(&format!("file:{}", path.display()));
         assert_eq!(file.reveal(&env).as_deref(), Ok("canary"));
+        std::fs::write(&path, "\u{feff}canary\r\n").unwrap();
+        assert_eq!(file.reveal(&env).as_deref(), Ok("canary"));
+        for empty in ["", "\n", "\u{feff}"] {
+            std::fs::write(&path, empty).unwrap();
+            assert!(file.reveal(&env).unwrap_err().contains("is empty"));
+        }
         std::fs::remove_file(&path).unwrap();
         assert!(file.reveal(&env).unwrap_err().contains("No such file"));
         assert_eq!(format!("{:?}", secret("canary")), "Secret(…)");

@@ -32,7 +32,7 @@ struct Served {
 /// Somebody for each role, whose token is its name and what makes it long enough.
 const ACCESS: &str = "access:
 - {name: view, token: view-0123456789abcdef}
-- {name: see-secrets, token: seeSecrets-0123456789abcdef, roles: [seeSecrets]}
+- {name: see-secrets, token: readSecrets-0123456789abcdef, roles: [seeSecrets]}
 - {name: operate, token: operate-0123456789abcdef, roles: [operate]}
 ";
 

@@ -34,26 +34,32 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long somebody at a page waits for what is inside of a backup.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
-/// Guard clusters day and night, as a configuration says.
+/// Run continuous backup, scheduled jobs and health checks as a service
 ///
-/// Follows them into their archives, makes bases and snapshots, prunes and verifies, each on its schedule, keeps a record of
-/// each run, serves metrics, and raises alarms. What it does are rekindle's own commands: its log and its records have
-/// them as a person would type them. SIGHUP has it read its configuration anew.
+/// The agent backs up each configured cluster continuously. It takes base backups and snapshots,
+/// prunes and verifies archives, and runs drills on their schedules. It keeps a job history, serves
+/// metrics and a dashboard, and sends alerts. Each job is an ordinary rekindle command, which the
+/// log and the job history show in full. SIGHUP reloads the configuration.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = "The configuration is that of --config, or /etc/rekindle/config.yaml.")]
+#[command(
+    after_help = "The configuration file is /etc/rekindle/config.yaml, unless --config names \
+                  another. Create it with rekindle init.\n\nExamples:\n  rekindle agent --check \
+                  --strict\n  rekindle agent --config /etc/rekindle/config.yaml\n  rekindle agent \
+                  backup-now --wait"
+)]
 pub(crate) struct AgentArgs {
     #[command(subcommand)]
     pub command: Option<AgentCommand>,
-    /// Say what is wrong with the configuration, and stop.
+    /// Check the configuration, etcd and the storage, print the schedule, and exit
     #[arg(long)]
     pub check: bool,
-    /// Print the JSON schema of configurations, and stop.
+    /// Print the JSON schema of the configuration file and exit
     #[arg(long)]
     pub schema: bool,
-    /// Print all fields of configurations and all metrics, and stop.
+    /// Print the reference of all configuration keys, alerts and metrics, and exit
     #[arg(long)]
     pub reference: bool,
-    /// How lines of the log look.
+    /// Format of the agent log
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     pub log_format: LogFormat,
 }
@@ -61,10 +67,10 @@ pub(crate) struct AgentArgs {
 /// See [`AgentArgs::log_format`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// A line for people.
+    /// One line of text for each event
     #[default]
     Text,
-    /// An object each.
+    /// One JSON object for each event
     Json,
 }
 
@@ -75,29 +81,32 @@ pub(crate) enum AgentCommand {
     BackupNow(BackupNowArgs),
 }
 
-/// Stop schedules for a while: what runs ends, and following goes on.
+/// Pause scheduled jobs; running jobs finish and continuous backup continues
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PauseArgs {
-    /// So long; without it until rekindle agent resume.
-    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    /// Duration of the pause, such as 2h [default: until rekindle agent resume]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
     pub time: Option<Duration>,
-    /// Why: it is shown wherever the agent's state is.
+    /// Reason for the pause, shown in the dashboard and in alerts
     #[arg(long)]
     pub reason: String,
 }
 
-/// Let schedules go on.
+/// Resume scheduled jobs after a pause
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ResumeArgs {}
 
-/// Have the agent of this host make a backup now: a base in each archive, or where there is none snapshots.
+/// Request an immediate backup from the agent on this host
+///
+/// The agent takes a base backup in each archive. If the cluster has no archive, the agent runs the
+/// snapshot jobs.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BackupNowArgs {
-    /// Wait until it is done; the exit code says how it ended.
+    /// Wait for the backup to finish, and report its result in the exit code
     #[arg(long)]
     pub wait: bool,
-    /// Wait no longer than that.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+    /// Maximum time to wait with --wait
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,
 }
 
@@ -115,7 +124,7 @@ pub(crate) fn run(
         return print(&reference());
     }
     let path = std::path::absolute(config.unwrap_or(Path::new(CONFIG)));
-    let path = path.map_err(|error| Failure::io("looking at", Path::new(CONFIG), &error))?;
+    let path = path.map_err(|error| Failure::io("resolving", Path::new(CONFIG), &error))?;
     match &args.command {
         _ if args.check => print(&check::check(&path, &configured::read(&path)?)?),
         Some(AgentCommand::Pause(args)) => pause(&of_agent(&path)?, cluster, args),
@@ -139,7 +148,7 @@ fn of_agent(path: &Path) -> Result<Config, Failure> {
         let kept = guard::kept(&Config::state_in(&text));
         let before = configured::read(&kept).ok().filter(is_guarded).ok_or(failure)?;
         eprintln!(
-            "warning: {} is not good; the agent works with what it has read before",
+            "warning: {} is invalid; the running agent still uses its previous configuration",
             path.display()
         );
         Ok(before)
@@ -154,29 +163,30 @@ fn state_of(config: &Config, cluster: Option<&str>) -> Result<PathBuf, Failure> 
 }
 
 fn no_cluster(name: &str) -> Failure {
-    Failure::usage(format!("the configuration has no cluster {name}"))
+    Failure::usage(format!("cluster {name} is not in the configuration"))
 }
 
 fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(), Failure> {
     let state = state_of(config, cluster)?;
     if args.reason.trim().is_empty() {
-        return Err(
-            Failure::usage("the reason is empty").remedy("say why: whoever is paged reads it")
-        );
+        return Err(Failure::usage("the reason for the pause is empty")
+            .remedy("describe the reason with --reason; the on-call engineer sees it in alerts"));
     }
     if args.time.is_some_and(|time| time.is_zero()) {
-        return Err(Failure::usage("a pause of no time is none").remedy("give --for, such as 2h"));
+        return Err(Failure::usage("the duration of the pause is zero")
+            .remedy("pass a positive duration, such as --for 2h"));
     }
     let until = args.time.map(|time| {
         let time = SignedDuration::try_from(time).unwrap_or(SignedDuration::MAX);
         Timestamp::now().checked_add(time).unwrap_or(Timestamp::MAX)
     });
     let pause = Pause { reason: args.reason.clone(), until };
-    guard::pause(&state, &pause).map_err(|error| Failure::io("writing into", &state, &error))?;
-    print(&format!("paused: {pause}\n"))?;
+    guard::pause(&state, &pause).map_err(|error| Failure::io("writing to", &state, &error))?;
+    print(&format!("Paused scheduled jobs: {pause}\n"))?;
     if !is_guarded(config) {
         eprintln!(
-            "warning: no agent works with {} now; the next one that does is paused",
+            "warning: no agent is running with state directory {}; the pause takes effect when an \
+             agent starts",
             config.state.display()
         );
     }
@@ -186,20 +196,23 @@ fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(),
 fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
     let state = state_of(config, cluster)?;
     let resumed =
-        guard::resume(&state).map_err(|error| Failure::io("writing into", &state, &error))?;
+        guard::resume(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     let named = |it: &&config::Cluster| cluster.is_none_or(|name| it.name == name);
     for cluster in config.clusters.iter().filter(named) {
         if let Some((why, remedy)) = paused(config, cluster) {
-            eprintln!("warning: {} stays paused: {why}; what to do: {remedy}", cluster.name);
+            eprintln!(
+                "warning: cluster {} is still paused: {why}; to resume it: {remedy}",
+                cluster.name
+            );
         }
     }
-    print(if resumed { "schedules go on\n" } else { "nothing was paused\n" })
+    print(if resumed { "Resumed scheduled jobs.\n" } else { "There was no pause to end.\n" })
 }
 
 /// Why nothing is done by schedule with a cluster, and what ends that.
 fn paused(config: &Config, cluster: &config::Cluster) -> Option<(String, String)> {
     if let Some(why) = &cluster.paused {
-        return Some((why.clone(), "take paused out of the configuration".to_owned()));
+        return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
     }
     let now = Timestamp::now();
     let own = Pause::read(&config.state_of(cluster), now);
@@ -212,27 +225,34 @@ fn paused(config: &Config, cluster: &config::Cluster) -> Option<(String, String)
 fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> Result<(), Failure> {
     let Some(cluster) = config.cluster(cluster) else {
         return Err(cluster.map_or_else(
-            || Failure::usage("there are several clusters").remedy("name one: --config-cluster"),
+            || {
+                Failure::usage("the configuration has several clusters")
+                    .remedy("select a cluster with --config-cluster NAME")
+            },
             no_cluster,
         ));
     };
     let state = config.state_of(cluster);
     check_guarded(config)?;
     let request = Request { asked: Timestamp::now(), job: None };
-    let answer =
-        request.ask(&state).map_err(|error| Failure::io("writing into", &state, &error))?;
+    let answer = request.ask(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     if !args.wait {
-        return print("asked for\n");
+        return print("Requested a backup from the agent.\n");
     }
     let stop = terminal::stop_flag()?;
     let until = Instant::now() + args.timeout;
     while !answer.exists() {
         if stop.load(std::sync::atomic::Ordering::Relaxed) {
-            return Err(Failure::new(Code::Interrupted, "interrupted; the backup goes on"));
+            return Err(Failure::new(
+                Code::Interrupted,
+                "interrupted while waiting; the agent continues the backup",
+            ));
         }
         if Instant::now() >= until {
-            let what = "the backup is not done yet".to_owned();
-            return Err(Failure::new(Code::Transient, what).remedy("look at rekindle records"));
+            let what =
+                "timed out waiting for the backup; the agent has not finished it yet".to_owned();
+            return Err(Failure::new(Code::Transient, what)
+                .remedy("check the result later with rekindle records"));
         }
         check_guarded(config)?;
         std::thread::sleep(LOOK_EVERY);
@@ -248,9 +268,11 @@ fn check_guarded(config: &Config) -> Result<(), Failure> {
     if is_guarded(config) {
         return Ok(());
     }
-    let what = format!("no agent works with {}", config.state.display());
-    Err(Failure::new(Code::NotFound, what)
-        .remedy("start it: systemctl start rekindle; or save by hand: rekindle save"))
+    let what = format!("no agent is running with state directory {}", config.state.display());
+    Err(Failure::new(Code::NotFound, what).remedy(
+        "start the agent with systemctl start rekindle, or take a backup directly with rekindle \
+         save",
+    ))
 }
 
 fn is_guarded(config: &Config) -> bool {
@@ -267,7 +289,8 @@ fn told(records: &[Record]) -> Result<(), Failure> {
     match (bad, records.is_empty()) {
         (None, false) => Ok(()),
         (None, true) => {
-            let what = "nothing is to be made: the cluster has neither archives nor snapshots";
+            let what = "no backup was taken: the cluster has no archives or snapshot jobs in the \
+                 configuration";
             Err(Failure::new(Code::Failed, what))
         }
         (Some(record), _) => {
@@ -285,10 +308,11 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
     keep_to_ourselves();
     let stop = terminal::stop_flag_but_hangup()?;
     let reload = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(SIGHUP, Arc::clone(&reload))
-        .map_err(|error| Failure::new(Code::Failed, format!("catching signals: {error}")))?;
+    signal_hook::flag::register(SIGHUP, Arc::clone(&reload)).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot install the SIGHUP handler: {error}"))
+    })?;
     let program = std::env::current_exe()
-        .map_err(|error| Failure::io("looking for", Path::new("this program"), &error))?;
+        .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;
     let listen = config.listen().map_err(Failure::usage)?;
     let log: Log = Arc::new(move |line| say(format, &line));
     let path = file.clone();
@@ -309,18 +333,18 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
         let settings = http::Settings { listen, tls, config, state, host, log, run, others: None };
         serve(settings, guard.shared())?;
     }
-    log(note("guarding".to_owned()));
+    log(note("agent started".to_owned()));
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     let signals = Signals { stop: &stop, reload: &reload };
     guard.run(signals, |alarms| {
         let status = match alarms.len() {
-            0 => "all is well".to_owned(),
-            1 => "an alarm goes on".to_owned(),
-            count => format!("{count} alarms go on"),
+            0 => "running, no alerts".to_owned(),
+            1 => "running, 1 alert is firing".to_owned(),
+            count => format!("running, {count} alerts are firing"),
         };
         let _ = sd_notify::notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
     });
-    log(note("ended".to_owned()));
+    log(note("agent stopped".to_owned()));
     Ok(())
 }
 
@@ -344,8 +368,11 @@ fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
     let (listen, log) = (settings.listen, Arc::clone(&settings.log));
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     let address = http::start(settings, shared).map_err(|error| {
-        Failure::new(Code::Failed, format!("serving at {listen}: {error}"))
-            .remedy("name another address with listen in the configuration, or off; and look at http.tls there")
+        Failure::new(Code::Failed, format!("cannot start the HTTP server on {listen}: {error}"))
+            .remedy(
+                "set listen in the configuration to another address or to off, and check the \
+                 files in http.tls",
+            )
     })?;
     log(note(format!("the dashboard is at {scheme}://{address}/")));
     log(note(format!("metrics are at {scheme}://{address}/metrics")));
@@ -396,9 +423,10 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let what = error.to_string();
         match error {
-            Error::AtWork { .. } => {
-                Self::refused(what).remedy("one agent of a host guards all its clusters")
-            }
+            Error::AtWork { .. } => Self::refused(what).remedy(
+                "run only one agent for each state directory; one agent can back up several \
+                 clusters",
+            ),
             Error::State { path, cause, .. } => {
                 let failure = Self::io("", Path::new(&path), &cause);
                 Self { what, ..failure }
@@ -434,6 +462,9 @@ mod tests {
     #[test]
     fn the_reference_is_what_the_types_say() {
         let kept = include_str!("../../../../docs/configuration.md");
-        assert!(kept == super::reference(), "write it anew: rekindle agent --reference");
+        assert!(
+            kept == super::reference(),
+            "regenerate docs/configuration.md with rekindle agent --reference"
+        );
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
 pub(super) fn new_store(place: &Place, args: &StoreArgs) -> Result<Store, Failure> {
     if let Place::Directory(path) = place {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.map_err(|error| Failure::io("making", path, &error))?;
+        made.map_err(|error| Failure::io("creating", path, &error))?;
     }
     args.open(place)
 }
@@ -55,13 +55,16 @@ fn must_be_new(store: &Store) -> Result<(), Failure> {
 fn warn_of_others(path: &Path) {
     let mode = std::fs::metadata(path).map_or(0, |found| found.permissions().mode());
     if mode & 0o077 != 0 {
-        eprintln!("warning: others may look into {}: chmod 700 it", path.display());
+        eprintln!(
+            "warning: other users can access {0}; restrict it with chmod 700 {0}",
+            path.display()
+        );
     }
 }
 
 /// What is said of an archive with one owner only.
-pub(super) const ONE_OWNER: &str = "warning: the archive has one owner only: if that identity is lost, \
-    every backup in it is lost for ever. Add another owner: rekindle archive rekey --add";
+pub(super) const ONE_OWNER: &str = "warning: the archive has only one recipient. If that private key is lost, no backup in the \
+     archive can be restored. Add a second recipient with rekindle archive rekey --add";
 
 /// Nothing is left unsaid about who will be able to read.
 fn check_said(args: &ProtectArgs) -> Result<(), Failure> {
@@ -71,11 +74,11 @@ fn check_said(args: &ProtectArgs) -> Result<(), Failure> {
     if args.unencrypted || sealed {
         return Ok(());
     }
-    let what = "nothing says how the archive is to be protected";
+    let what = "no encryption option was given for the new archive";
     Err(Failure::usage(what).remedy(
-        "to encrypt it, name its owners with --recipient PUBLIC-KEY (of age), or have keys made with \
-         --generate-keys FILE; or pass --unencrypted, and keep others from reading the place, for it \
-         will hold the cluster's secrets",
+        "pass --generate-keys FILE to create a private key, or --recipient PUBLIC-KEY to use an \
+         existing age key. To create an unencrypted archive, pass --unencrypted and restrict \
+         access to it, because it will contain the cluster's secrets",
     ))
 }
 
@@ -106,7 +109,7 @@ impl NewKeys {
             let (file, identity) = generate_identity(path)?;
             owners.push(identity.public());
             keys.identities.push(identity);
-            keys.files.push(("identity", file));
+            keys.files.push(("private key", file));
         }
         for owner in owners {
             if !keys.owners.contains(&owner) {
@@ -155,10 +158,14 @@ impl NewKeys {
             self.files.iter().map(|(_, it)| it.path.display().to_string()).collect();
         let files = files.join(", ");
         failure
-            .and(&format!("the archive may be there all the same: its new keys are kept in {files}"))
+            .and(&format!(
+                "the archive may have been created despite the error, so its new keys are kept in \
+                 {files}"
+            ))
             .remedy(format!(
-                "look with rekindle archive list {place} once the store answers: if it is an archive, keep \
-                 {files} and use it; if it is none, remove {files} and run this again"
+                "run rekindle archive list {place} when the storage is reachable. If the archive \
+                 exists, keep {files} and use the archive. Otherwise remove {files} and run this \
+                 command again"
             ))
     }
 
@@ -167,9 +174,10 @@ impl NewKeys {
         for identity in &self.identities {
             let opened = archive.clone().with_identities(std::slice::from_ref(identity));
             opened.map_err(|error| {
-                let what = format!("a new key does not open the archive: {error}");
+                let what =
+                    format!("a newly generated private key cannot decrypt the archive: {error}");
                 Failure::new(Code::Failed, what)
-                    .remedy("remove the archive, and make it anew at another place")
+                    .remedy("remove the archive and create it again in another location")
             })?;
         }
         Ok(())
@@ -178,13 +186,14 @@ impl NewKeys {
     fn text(&self, archive: &Archive) -> String {
         let place = archive.store().place().to_owned();
         let mut rows = vec![("archive", place.clone()), ("id", archive.id().to_string())];
-        rows.push(("store", "probed: it does all that an archive needs".to_owned()));
-        rows.push(("protected", protection_text(archive, &self.owners)));
+        rows.push(("storage", "passed all compatibility checks".to_owned()));
+        rows.push(("encryption", protection_text(archive, &self.owners)));
         if archive.is_sealed() || !archive.signers().is_empty() {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nof its public keys: write it down; rekindle save --fingerprint compares it",
+                    "{}\nNote this fingerprint of the public keys; rekindle save --fingerprint \
+                     checks it.",
                     archive.fingerprint()
                 ),
             ));
@@ -194,15 +203,15 @@ impl NewKeys {
         }
         if !self.identities.is_empty() {
             rows.push((
-                "keep",
-                "an identity opens everything, and without one nothing can ever be restored: tested, \
-                 each opens the archive.\nNow copy at least one off this machine, to where neither a \
-                 fire nor a burglar here gets at it,\nand leave none here that is not needed: saving \
-                 needs none"
+                "important",
+                "Each new private key was tested and decrypts the entire archive. Without one, no \
+                 backup can be restored.\nCopy at least one private key to a safe location away \
+                 from this host.\nThen remove the keys that this host does not need: taking a \
+                 backup requires no private key."
                     .to_owned(),
             ));
         }
-        rows.push(("next", format!("rekindle save {place}")));
+        rows.push(("next step", format!("rekindle save {place}")));
         output::lines(&rows)
     }
 }
@@ -210,12 +219,12 @@ impl NewKeys {
 /// Who reads what is written now, and whose signatures it must have.
 pub(super) fn protection_text(archive: &Archive, owners: &[Recipient]) -> String {
     let mut lines = vec![match archive.is_sealed() {
-        true => "encrypted; to be read by".to_owned(),
-        false => "not at all: it is not encrypted".to_owned(),
+        true => "encrypted to these recipients:".to_owned(),
+        false => "not encrypted".to_owned(),
     }];
     lines.extend(owners.iter().map(ToString::to_string));
     if !archive.signers().is_empty() {
-        lines.push("signed by".to_owned());
+        lines.push("backups must be signed by one of these keys:".to_owned());
         lines.extend(archive.signers().iter().map(ToString::to_string));
     }
     lines.join("\n")

@@ -43,13 +43,13 @@ fn verdict(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
     }
     let mut failed = findings.iter().filter(|finding| finding.fault.is_some());
     let needs = match failed.all(|finding| finding.wanted.is_for_snapshots()) {
-        true => "can hold an archive, but does not do what plain snapshots need",
-        false => "does not do what an archive needs",
+        true => "can store an archive, but failed storage checks that snapshot files require",
+        false => "failed storage checks that an archive requires",
     };
     let what = format!("{} {needs}:{}", store.place(), faults.concat());
     Err(Failure::refused(what).remedy(
-        "use a newer version of the store, another store or a directory; the rights to read, write, \
-         list and delete are all needed",
+        "grant read, write, list and delete permissions. If the checks still fail, upgrade the \
+         storage server, or use other object storage or a directory",
     ))
 }
 
@@ -59,7 +59,7 @@ fn to_output(store: &Store, probe: &Probe) -> Output {
         false => format!("{}: not good", store.place()),
     };
     let mut out = Output { simple, ..Output::default() };
-    let says = |fault: &Option<String>| fault.clone().unwrap_or_else(|| "yes".to_owned());
+    let says = |fault: &Option<String>| fault.clone().unwrap_or_else(|| "passed".to_owned());
     let findings = &probe.findings;
     out.add("place", "Place", store.place());
     out.add("good", "Good", probe.is_good());
@@ -74,6 +74,6 @@ fn to_output(store: &Store, probe: &Probe) -> Output {
     let row =
         |finding: &ProbeFinding| vec![finding.wanted.words().to_owned(), says(&finding.fault)];
     let rows: Vec<_> = findings.iter().map(row).collect();
-    out.text = output::table(&["WANTED", "FOUND"], &rows);
+    out.text = output::table(&["CHECK", "RESULT"], &rows);
     out
 }

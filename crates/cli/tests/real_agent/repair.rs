@@ -40,7 +40,7 @@ fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
     hosts.etcdctl(&["put", "/a", "1"]);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
-    agent.wait_for("guarding");
+    agent.wait_for("agent started");
     hosts.host(0).signal(Signal::KILL);
     agent.wait_for("rekindle on-host start");
     agent.wait_for("repair: done");
@@ -62,7 +62,7 @@ fn without_leave_it_is_only_said_what_to_do() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, false));
-    agent.wait_for("guarding");
+    agent.wait_for("agent started");
     hosts.host(0).lose();
     let said = agent.wait_for("MemberUnwell m0 Down");
     assert!(said.contains("ALARM"), "{said}");
@@ -84,7 +84,7 @@ fn agents_that_cannot_agree_replace_nobody() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
-    agent.wait_for("guarding");
+    agent.wait_for("agent started");
     fs::rename(place.path("archive"), place.path("away")).unwrap();
     hosts.host(0).lose();
     agent.wait_for("other agents cannot be asked");
@@ -98,7 +98,7 @@ fn one_that_hangs_is_not_replaced_unasked() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
-    agent.wait_for("guarding");
+    agent.wait_for("agent started");
     hosts.host(0).signal(Signal::STOP);
     let said = agent.wait_for("RecoveryWanted");
     assert!(said.contains("its data may be good"), "{said}");

@@ -252,8 +252,13 @@ fn whoever_is_killed_goes_on() {
   - {name: often, schedule: '@every 1s', to: [HERE/snapshots/%Y%m%dT%H%M%SZ.db]}
 ",
     );
-    let waits =
-        ["guarding", "following from", "saving from", "verify-main: done", "snapshot-often: done"];
+    let waits = [
+        "agent started",
+        "following from",
+        "saving from",
+        "verify-main: done",
+        "snapshot-often: done",
+    ];
     for (round, wait) in waits.into_iter().cycle().take(8).enumerate() {
         let mut agent = Guarding::start(&config);
         cluster.etcdctl(["put", "round", &round.to_string()]);

@@ -109,7 +109,7 @@ fn a_changed_configuration_is_taken_when_it_is_good() {
     agent.stop();
     // Another agent cannot work with the same state.
     let mut one = Guarding::start(&config);
-    one.wait_for("guarding");
+    one.wait_for("agent started");
     let mut other = Guarding::start(&config);
     other.wait_for("another agent works with");
 }
