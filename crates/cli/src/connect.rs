@@ -87,7 +87,7 @@ fn config(
     let env: Env<'_> = if configured.is_some() { &|_| None } else { env };
     if args.discovery_srv.is_some() || variable(env, "DISCOVERY_SRV").is_some() {
         return Err(Failure::usage("--discovery-srv is not supported")
-            .remedy("give the endpoints themselves: --endpoints"));
+            .remedy("list the members' client URLs with --endpoints"));
     }
     let of_configured = configured.map(|cluster| cluster.endpoints.join(","));
     let of_configured = of_configured.filter(|endpoints| !endpoints.is_empty());
@@ -139,7 +139,8 @@ fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
 fn no_url(manifest: &Manifest) -> Failure {
     let path = manifest.path.display();
     Failure::refused(format!("cannot determine etcd's client URL from manifest {path}")).remedy(
-        "give --endpoints, or endpoints in the configuration; if etcd uses TLS, also --cacert, --cert and --key",
+        "set --endpoints, or endpoints in the configuration; if etcd uses TLS, also set --cacert, \
+         --cert and --key",
     )
 }
 
@@ -147,7 +148,7 @@ fn credentials(args: &ConnectArgs, env: Env<'_>) -> Result<Option<Credentials>, 
     let Some(user) = args.user.clone().or_else(|| variable(env, "USER")) else { return Ok(None) };
     let mut password = args.password.clone().or_else(|| variable(env, "PASSWORD"));
     if password.is_none() && !user.contains(':') && std::io::stdin().is_terminal() {
-        let asked = rpassword::prompt_password(format!("Password of {user}: "));
+        let asked = rpassword::prompt_password(format!("Password for {user}: "));
         let failed = |error| Failure::new(Code::Failed, format!("reading the password: {error}"));
         password = Some(asked.map_err(failed)?);
     }
@@ -160,7 +161,7 @@ fn timeouts(args: &ConnectArgs, env: Env<'_>) -> Result<Timeouts, Failure> {
         Some(given) => Ok(given),
         None => variable(env, name).map_or(Ok(default), |text| {
             parse_duration(&text)
-                .map_err(|fault| Failure::usage(format!("ETCDCTL_{name}: {fault}")))
+                .map_err(|fault| Failure::usage(format!("invalid ETCDCTL_{name}: {fault}")))
         }),
     };
     Ok(Timeouts {
@@ -200,29 +201,29 @@ fn code(error: &Error) -> Code {
 fn remedy(error: &Error) -> Option<String> {
     let text = match error {
         Error::Endpoint { .. } | Error::NoEndpoints => {
-            "give --endpoints as etcdctl takes them, such as https://10.0.0.1:2379"
+            "set --endpoints in the same format as for etcdctl, for example https://10.0.0.1:2379"
         }
-        Error::NoPassword { .. } => "give --user NAME:PASSWORD, or ETCDCTL_PASSWORD",
-        Error::HalfIdentity { .. } => "give both --cert and --key, or neither",
-        Error::KeyMismatch { .. } => "give the --key that belongs to --cert",
+        Error::NoPassword { .. } => "use --user NAME:PASSWORD, or set ETCDCTL_PASSWORD",
+        Error::HalfIdentity { .. } => "set both --cert and --key, or neither",
+        Error::KeyMismatch { .. } => "set --key to the private key of the certificate in --cert",
         Error::File { role, .. } => {
             let flag = flag(*role);
             return Some(format!(
-                "check {flag}: it must name a PEM file that this user may read (kubeadm keeps them \
-                 in /etc/kubernetes/pki/etcd, readable by root)"
+                "check that {flag} names a PEM file that the current user can read (with kubeadm, \
+                 the files are in /etc/kubernetes/pki/etcd and only root can read them)"
             ));
         }
         Error::Unreachable { fault, .. } => dial_remedy(fault),
         Error::Tls { fault, .. } => return tls_remedy(fault).map(str::to_owned),
         Error::Etcd { fault, .. } => return etcd_remedy(*fault).map(str::to_owned),
         Error::Stalled { .. } => {
-            "look at that member's disk and network; --stall-timeout allows more, and with several \
-             --endpoints another member is tried"
+            "check the member's disk and network, increase --stall-timeout, or list several \
+             --endpoints so that another member can be tried"
         }
         Error::Deadline { .. } => {
-            "look whether the cluster has a leader (etcdctl endpoint status); --command-timeout \
-             allows more, and without a leader rekindle save --without-quorum takes what one member \
-             has"
+            "check that the cluster has a leader (etcdctl endpoint status), or increase \
+             --command-timeout; if there is no leader, rekindle save --allow-no-quorum saves the \
+             data of one member"
         }
         Error::AllFailed { failures } => return failures.iter().find_map(remedy),
         _ => return None,
@@ -242,36 +243,41 @@ fn dial_remedy(fault: &DialFault) -> &'static str {
     match fault {
         DialFault::UnknownHost { .. } => "check the host name in --endpoints",
         DialFault::Refused => {
-            "check address and port in --endpoints, and that etcd is running there"
+            "check the address and port in --endpoints, and that etcd is running on that host"
         }
         DialFault::TimedOut(_) => {
-            "check the address in --endpoints, firewalls, and that etcd is running there"
+            "check the address in --endpoints, the firewall rules, and that etcd is running on \
+             that host"
         }
-        _ => "check --endpoints and the network",
+        _ => "check --endpoints and the network connection",
     }
 }
 
 fn tls_remedy(fault: &TlsFault) -> Option<&'static str> {
     Some(match fault {
         TlsFault::UnknownAuthority { .. } => {
-            "give the authority that has signed the server's certificate: --cacert (kubeadm: \
+            "set --cacert to the CA certificate that signed the server's certificate (kubeadm: \
              /etc/kubernetes/pki/etcd/ca.crt)"
         }
         TlsFault::Expired { .. } => {
-            "renew the server's certificate (kubeadm certs renew etcd-server), or mend a wrong clock"
+            "renew the server's certificate (kubeadm certs renew etcd-server), or correct this \
+             host's clock if it is wrong"
         }
-        TlsFault::NotYetValid { .. } => "mend the clock of this host or of the server",
+        TlsFault::NotYetValid { .. } => "correct the clock on this host or on the server",
         TlsFault::WrongName { .. } => {
-            "use an address in --endpoints that the certificate names, or issue one with this address"
+            "use a host name or IP address from the server's certificate in --endpoints, or \
+             reissue the certificate to include this address"
         }
         TlsFault::ClientCertificateWanted => {
-            "give --cert and --key (kubeadm: /etc/kubernetes/pki/etcd/healthcheck-client.crt and .key)"
+            "set --cert and --key to a client certificate and its key (kubeadm: \
+             /etc/kubernetes/pki/etcd/healthcheck-client.crt and .key)"
         }
         TlsFault::ClientCertificateRefused { .. } => {
-            "give --cert and --key that the server's authority has signed and that have not expired"
+            "set --cert and --key to a client certificate that has not expired and is signed by a \
+             CA that the server trusts"
         }
-        TlsFault::PeerIsPlain => "write http:// in --endpoints: the server does not speak TLS",
-        TlsFault::PeerIsTls => "write https:// in --endpoints: the server speaks TLS",
+        TlsFault::PeerIsPlain => "use http:// in --endpoints, because the server does not use TLS",
+        TlsFault::PeerIsTls => "use https:// in --endpoints, because the server requires TLS",
         _ => return None,
     })
 }
@@ -280,14 +286,16 @@ fn etcd_remedy(fault: EtcdFault) -> Option<&'static str> {
     Some(match fault {
         EtcdFault::AuthFailed => "check --user and --password",
         EtcdFault::PermissionDenied => {
-            "a snapshot needs a user with the role root: etcdctl user grant-role NAME root"
+            "use an etcd user with the root role, which snapshots require: etcdctl user \
+             grant-role NAME root"
         }
         EtcdFault::UserEmpty => {
-            "authentication is on: give --user, or a client certificate of a user"
+            "set --user, or use the client certificate of an etcd user, because authentication is \
+             enabled"
         }
         EtcdFault::NoLeader | EtcdFault::TimedOut => {
-            "the cluster has no leader: look at its members (etcdctl endpoint status); \
-             rekindle save --without-quorum takes what one member has"
+            "check the members with etcdctl endpoint status, because the cluster has no leader; \
+             to save the data of one member anyway, run rekindle save --allow-no-quorum"
         }
         _ => return None,
     })

@@ -20,22 +20,24 @@ const WELL_WITHIN: Duration = Duration::from_secs(120);
 /// How often is looked.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Defragment members whose database files are mostly empty.
+/// Defragment members whose database files contain much free space
 ///
-/// A member answers nobody meanwhile. So one comes after the other, the leader last, each only while all members answer, agree
-/// and keep up; the first that is not well again afterwards ends it. All members that the cluster lists are meant.
+/// A member cannot serve requests while it is defragmented, so members are processed one at a time,
+/// and the leader last. Each step starts only if all members are reachable, consistent and up to
+/// date. The command stops if a member does not become healthy again. It covers all members in the
+/// cluster's member list.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DefragmentArgs {
-    /// Only where so many bytes of a file are free.
+    /// Minimum free space in a member's database file for the member to be defragmented
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "100MiB")]
     pub free_bytes: NonZeroU64,
-    /// And only where that is so much of it, in percent.
+    /// Minimum free space as a percentage of the database file; --free-bytes must also be reached
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
-    /// Print the plan and stop.
+    /// Print the plan without defragmenting
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -56,7 +58,7 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
     }
     if !args.yes {
         eprint!("{}", told(&client, &statuses, &plan.order, &[]).text);
-        confirm("Each answers nobody while it is defragmented.")?;
+        confirm("Each member will be unavailable while it is defragmented.")?;
     }
     let mut done = Vec::new();
     for number in plan.order {
@@ -69,16 +71,21 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
         let began = Instant::now();
         calls.wait(member.defragment()).map_err(|failure| match failure.code {
             Code::Interrupted => {
-                let what = format!("interrupted; {} goes on by itself", member.endpoint());
-                Failure::new(Code::Interrupted, what)
-                    .remedy("etcdctl endpoint status shows when it answers again; no other member was begun")
+                let what = format!(
+                    "interrupted; {} continues its defragmentation in the background",
+                    member.endpoint()
+                );
+                Failure::new(Code::Interrupted, what).remedy(
+                    "run etcdctl endpoint status to see when the member responds again; no \
+                     further member was started",
+                )
             }
             _ => failure,
         })?;
         let took = began.elapsed();
         let status = wait_until_well(&calls, &client, member)?;
         eprintln!(
-            "{} has {} after {:.1} s",
+            "defragmented {}: database size is {}, took {:.1} s",
             member.endpoint(),
             output::bytes(status.db_size),
             took.as_secs_f64()
@@ -95,11 +102,11 @@ async fn every_member(given: Client) -> Result<Client, Failure> {
     let list = client.member_list().await?;
     client.one_endpoint_each(&list).await.map_err(|missing| {
         let missing = missing.iter().map(|member| {
-            format!("member {} does not answer at {}", member.name, member.client_urls.join(", "))
+            format!("member {} is unreachable at {}", member.name, member.client_urls.join(", "))
         });
         refused(missing.collect::<Vec<_>>().join("; ")).remedy(
-            "start the members that are down; if their advertised URLs do not work from this host, give one \
-             endpoint for each member in --endpoints or in the configuration",
+            "start the members that are down; if their advertised URLs are unreachable from this \
+             host, list one endpoint for each member in --endpoints or in the configuration",
         )
     })
 }
@@ -112,8 +119,8 @@ fn look(
 }
 
 fn refused(why: String) -> Failure {
-    Failure::refused(format!("nothing is defragmented now: {why}"))
-        .remedy("a cluster is defragmented while all its members are well; mend that first")
+    Failure::refused(format!("cannot defragment the cluster: {why}"))
+        .remedy("fix this problem first; defragmentation requires all members to be healthy")
 }
 
 /// It answers, has caught up, and so have all.
@@ -125,11 +132,11 @@ fn wait_until_well(calls: &Calls, client: &Client, member: &Member) -> Result<St
             Ok(_) => break,
             Err(why) if Instant::now() >= until => {
                 let what = format!(
-                    "the cluster is not well since {} was defragmented: {why}",
+                    "the cluster is unhealthy after the defragmentation of {}: {why}",
                     member.endpoint()
                 );
                 return Err(Failure::new(Code::Failed, what)
-                    .remedy("no other member was touched; look at that member's log"));
+                    .remedy("check the log of this member; no further member was defragmented"));
             }
             Err(_) => std::thread::sleep(LOOK_EVERY),
         }
@@ -154,8 +161,8 @@ fn told(client: &Client, before: &[&Status], order: &[usize], done: &[Done]) -> 
         let after = done.iter().find(|(it, ..)| *it == number).map(|(_, after, _)| after.db_size);
         let fate = match (after, order.contains(&number)) {
             (Some(after), _) => output::bytes(after),
-            (None, true) => "is to be".to_owned(),
-            (None, false) => "not worth it".to_owned(),
+            (None, true) => "planned".to_owned(),
+            (None, false) => "not needed".to_owned(),
         };
         all.push(json!({
             "endpoint": member.endpoint().to_string(), "dbSize": status.db_size,

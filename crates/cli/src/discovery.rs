@@ -27,7 +27,9 @@ pub(crate) async fn or_remembered(given: Client) -> Client {
     }
     let client = given.discover(&list, IDENTIFY_TIMEOUT).await;
     if client.members().len() > given.members().len() {
-        eprintln!("warning: no configured endpoint answers; using other members of the cluster");
+        eprintln!(
+            "warning: no configured endpoint is reachable; using other members of the cluster"
+        );
     }
     client
 }

@@ -8,7 +8,9 @@ use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
 
 pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
     let revision = |flag: &str, number: i64| {
-        Revision::new(number).ok_or_else(|| Failure::usage(format!("{flag} {number} is negative")))
+        Revision::new(number).ok_or_else(|| {
+            Failure::usage(format!("invalid {flag} {number}: the revision must not be negative"))
+        })
     };
     let request = HashRequest {
         revision: Some(revision("--rev", args.rev)?).filter(|revision| revision.get() > 0),
@@ -32,7 +34,7 @@ pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
         eprintln!("warning: {}: {cut}", source.path.display());
     }
     let hash = source.hash_kv(&request).map_err(|failure| match failure.code {
-        Code::NotFound => failure.remedy("rekindle status shows which revisions there are"),
+        Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),
         _ => failure,
     })?;
     let compact = hash.compact_revision.map_or(-1, Revision::get);

@@ -15,27 +15,30 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// Remove old snapshots that rekindle save has written under a name with a date.
+/// Delete old snapshot files that rekindle save wrote with a date in the name
 ///
-/// Looked at is nothing but files, or objects of a store, whose whole name the pattern could have given. One stays that any
-/// --keep rule keeps; --ttl and --max-backups take away whatever keeps it; the newest one always stays. Periods
-/// are in UTC. What saves that were killed have left beside them goes after a day.
+/// Only files or objects whose full name matches PATTERN are considered. A snapshot is kept if any
+/// --keep-* rule selects it; --ttl and --max-backups override those rules. The newest snapshot is
+/// always kept. Hours, days, weeks and months are in UTC. Partial files from interrupted saves are
+/// deleted after one day.
 ///
-/// If the cluster went back (etcd was emptied, restored or replaced), the last snapshot from before is kept in spite of all
-/// rules: for a week, and then until a later snapshot reaches its revision. Encrypted snapshots need no private key.
+/// If the cluster was rolled back (etcd was emptied, restored or replaced), the last snapshot
+/// before the rollback is kept regardless of the rules: for a week, and then until a later snapshot
+/// reaches its revision. Encrypted snapshots need no private key.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PruneSnapshotsArgs {
-    /// The name as rekindle save has it, such as /backup/etcd-%Y%m%dT%H%M%SZ.db; a path or a URL.
+    /// Path or URL pattern as given to rekindle save, for example /backup/etcd-%Y%m%dT%H%M%SZ.db
     pub pattern: String,
     #[command(flatten)]
     pub rules: Rules,
-    /// Apply the rules without reading the snapshots, even if that removes the last one from before the cluster went back.
+    /// Apply the rules without reading the snapshots, even if that deletes the last snapshot before
+    /// a cluster rollback
     #[arg(long)]
     pub allow_history_loss: bool,
-    /// Print the plan and stop.
+    /// Print the plan without deleting anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask before snapshots are removed.
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -84,20 +87,29 @@ fn abandoned(path: &Path) -> Option<(File, u64)> {
 
 fn check_usage(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     if !rekindle_agent::jobs::is_dated(&args.pattern) {
-        return Err(Failure::usage(format!("{} has no date in it", args.pattern))
-            .remedy("name them as rekindle save does, such as /backup/etcd-%Y%m%dT%H%M%SZ.db"));
+        return Err(Failure::usage(format!(
+            "pattern {} contains no date placeholder",
+            args.pattern
+        ))
+        .remedy(
+            "use the same pattern as for rekindle save, for example \
+                 /backup/etcd-%Y%m%dT%H%M%SZ.db",
+        ));
     }
     let filled = fill_pattern(&args.pattern, Timestamp::now()).ok();
     if filled.is_none_or(|name| date_in(&args.pattern, &name).is_none()) {
-        let what = format!("names that {} gives do not say of which day they are", args.pattern);
-        return Err(Failure::usage(what).remedy("use a year, a month and a day, such as %Y%m%d"));
+        let what = format!("pattern {} does not contain a complete date", args.pattern);
+        return Err(Failure::usage(what)
+            .remedy("include the year, month and day in the pattern, for example %Y%m%d"));
     }
     if args.rules == Rules::default() {
-        return Err(Failure::usage("no rule says what stays")
-            .remedy("see --keep-daily, --ttl and the like"));
+        return Err(Failure::usage("no retention rule was specified")
+            .remedy("add at least one rule, such as --keep-daily or --ttl"));
     }
     if args.rules.keep_log.is_some() {
-        return Err(Failure::usage("--keep-log: snapshots have no log"));
+        return Err(Failure::usage(
+            "--pitr-window applies only to archives, because snapshots have no change log",
+        ));
     }
     Ok(())
 }
@@ -128,7 +140,7 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     let count = going.len() + left.len();
     if count > 0 && !args.yes {
         eprint!("{}", out.text);
-        terminal::confirm(&format!("{} files are removed.", grouped(count)))?;
+        terminal::confirm(&format!("{} files will be deleted.", grouped(count)))?;
     }
     if let Storage::Objects(store) = &storage {
         // Where nothing can be created, nothing tells.
@@ -156,7 +168,7 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     match held.first() {
         None => Ok(()),
         Some(first) => {
-            let what = format!("{} files could not be removed; {first}", grouped(held.len()));
+            let what = format!("cannot delete {} files; first error: {first}", grouped(held.len()));
             Err(Failure::new(Code::Failed, what))
         }
     }
@@ -165,11 +177,12 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
 /// Reports that nothing was removed because a snapshot could not be read.
 fn unchecked(failure: Failure) -> Failure {
     let what = format!(
-        "cannot check whether the cluster went back, so nothing was removed: {}",
+        "cannot check whether the cluster was rolled back, so no snapshot was deleted: {}",
         failure.what
     );
-    Failure::new(failure.code, what)
-        .remedy("make the snapshots readable, or add --allow-history-loss to prune by name only")
+    Failure::new(failure.code, what).remedy(
+        "fix read access to the snapshots, or add --allow-history-loss to prune by file name only",
+    )
 }
 
 fn plan(found: &[Dated], reasons: &[Reason], left: &[Left]) -> Output {
@@ -190,13 +203,13 @@ fn plan(found: &[Dated], reasons: &[Reason], left: &[Left]) -> Output {
     let snapshots: Vec<Value> = found.iter().zip(reasons).map(told).collect();
     out.json.insert("snapshots".to_owned(), snapshots.into());
     let row = |(found, reason): (&Dated, &Reason)| {
-        let fate = if reason.stays() { "stays" } else { "goes" };
+        let fate = if reason.stays() { "keep" } else { "delete" };
         vec![shown(found.at), found.name.clone(), fate.to_owned(), reason.to_string()]
     };
     let rows: Vec<_> = found.iter().zip(reasons).map(row).collect();
-    out.text = output::table(&["TIME", "SNAPSHOT", "FATE", "WHY"], &rows);
+    out.text = output::table(&["TIME", "SNAPSHOT", "ACTION", "REASON"], &rows);
     let goes = format!("{} snapshots, {}", grouped(going), output::bytes(bytes));
-    out.text += &output::lines(&[("goes", goes)]);
+    out.text += &output::lines(&[("to delete", goes)]);
     let bytes: u64 = left.iter().map(|it| it.bytes).sum();
     out.add("leftFiles", "Left files", left.len());
     out.add("leftBytes", "Left bytes", bytes);
@@ -204,7 +217,7 @@ fn plan(found: &[Dated], reasons: &[Reason], left: &[Left]) -> Output {
     out.json.insert("left".to_owned(), names.into());
     if !left.is_empty() {
         let goes = format!("{} files, {}", grouped(left.len()), output::bytes(bytes));
-        out.text += &output::lines(&[("goes, of saves that were cut off", goes)]);
+        out.text += &output::lines(&[("partial files to delete", goes)]);
     }
     out
 }

@@ -19,23 +19,24 @@ use std::time::Duration;
 /// Longest reason in a table.
 const REASON_CHARS: usize = 100;
 
-/// Show what agents have done by schedule, and how it ended.
+/// Show the agent's scheduled job runs and their results
 ///
-/// Each run of each job leaves a record, on the host of the agent and in the archives of the cluster.
+/// Each job run is recorded on the agent's host and in the cluster's archives.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecordsArgs {
-    /// An archive; without one what the agents of --config have left: in its archives, and on this host.
+    /// Archive to read the job runs from [default: the archives in --config, and this host's state
+    /// directory]
     pub archive: Option<String>,
-    /// Only of the last so long.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+    /// Show only job runs within this duration before now
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     pub since: Duration,
-    /// Only of this cluster, as the configuration calls it.
+    /// Show only job runs of the cluster with this name in the configuration
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// Only of this job.
+    /// Show only runs of this job
     #[arg(long, value_name = "NAME")]
     pub job: Option<String>,
-    /// Only what did not succeed.
+    /// Show only job runs that did not succeed
     #[arg(long)]
     pub failed: bool,
     #[command(flatten)]
@@ -56,7 +57,10 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
     let jobs: BTreeSet<_> = found.iter().map(|record| record.job.clone()).collect();
     if let Some(job) = args.job.as_ref().filter(|job| !jobs.contains(*job)) {
         let jobs = jobs.into_iter().collect::<Vec<_>>().join(", ");
-        eprintln!("warning: no run of {job} has left a record in this time; there are: {jobs}");
+        eprintln!(
+            "warning: no runs of job {job} were recorded in this period; jobs with recorded runs: \
+             {jobs}"
+        );
     }
     found.retain(|record| {
         args.job.as_ref().is_none_or(|job| *job == record.job)
@@ -75,8 +79,17 @@ fn named(place: &str, args: &RecordsArgs) -> Result<Store, Failure> {
     match archive {
         Some(archive) => Ok(archive.store().clone()),
         None => own().transpose()?.ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("{named} is no archive, and has no records"))
-                .remedy("name an archive into which an agent saves, or the agent's --config")
+            Failure::new(
+                Code::NotFound,
+                format!(
+                    "no job history found: {named} is neither an archive nor an agent's state \
+                     directory"
+                ),
+            )
+            .remedy(
+                "specify an archive that an agent writes to, or the agent's configuration \
+                     with --config",
+            )
         }),
     }
 }
@@ -89,14 +102,13 @@ fn configured_records(
     since: Timestamp,
 ) -> Result<Vec<Record>, Failure> {
     let Some(cluster) = configured::cluster() else {
-        return Err(
-            Failure::usage("nothing says whose records").remedy("name an archive, or --config")
-        );
+        return Err(Failure::usage("no source of job history was specified")
+            .remedy("specify an archive, or the agent's configuration with --config"));
     };
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
     let of_archive = |archive: &Archive| match find(&archive.place, &args.store)? {
         Some(archive) => read(archive.store()),
-        None => Err(Failure::new(Code::NotFound, format!("{} is no archive", archive.place))),
+        None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
     };
     let warned = |found: Result<Vec<Record>, Failure>| {
         found.inspect_err(|failure| eprintln!("warning: {}", failure.what)).ok()
@@ -106,8 +118,13 @@ fn configured_records(
     let own = state.map(|state| Store::directory(&state).map_err(Failure::from));
     let own = own.and_then(|own| warned(own.and_then(|own| read(&own))));
     if theirs.is_none() && own.is_none() {
-        return Err(Failure::new(Code::NotFound, "there are no records that can be read").remedy(
-            "run it on the host of an agent as its user, or where an archive can be reached",
+        return Err(Failure::new(
+            Code::NotFound,
+            "cannot read the job history from any archive or from this host",
+        )
+        .remedy(
+            "run the command on the agent's host as the agent's user, or on a host that can \
+                 reach one of the archives",
         ));
     }
     let all = theirs.into_iter().chain(own).flatten();
@@ -150,9 +167,9 @@ fn shown(found: &[Record]) -> Output {
         ]
     };
     let rows: Vec<_> = found.iter().map(row).collect();
-    let header = ["DUE", "CLUSTER", "JOB", "RESULT", "TOOK", "BYTES", "HOST", "WHAT"];
+    let header = ["SCHEDULED", "CLUSTER", "JOB", "RESULT", "DURATION", "SIZE", "HOST", "DETAILS"];
     out.text = output::table(&header, &rows);
-    let count = format!("{}, of which {} did not succeed", grouped(found.len()), grouped(failed));
+    let count = format!("{} in total, {} unsuccessful", grouped(found.len()), grouped(failed));
     out.text += &output::lines(&[("runs", count)]);
     out
 }

@@ -25,11 +25,11 @@ impl Spool {
     pub(crate) fn new(directory: Option<&Path>, name: &str) -> Result<Self, Failure> {
         let named = directory.map(Path::to_owned).or_else(crate::configured::spool);
         let directory = named.or_else(default).ok_or_else(|| {
-            Failure::usage("there is no place for the snapshot on its way")
-                .remedy("name one: --spool")
+            Failure::usage("no staging directory (spool) is available for the snapshot")
+                .remedy("set a staging directory with --spool")
         })?;
         let directory = std::path::absolute(&directory)
-            .map_err(|error| Failure::io("looking at", &directory, &error))?;
+            .map_err(|error| Failure::io("resolving", &directory, &error))?;
         Ok(Self { file: directory.join(name) })
     }
 
@@ -43,8 +43,8 @@ impl Spool {
         let there = self.directory().ancestors().find(|path| path.exists());
         if there.is_some_and(|there| share_a_disk(there, Path::new(ETCDS_LOG))) {
             eprintln!(
-                "warning: the spool {} is on the disk of {ETCDS_LOG}: a snapshot that is written there slows \
-                 etcd down; name another disk with --spool",
+                "warning: the spool directory {} is on the same disk as etcd's WAL ({ETCDS_LOG}), \
+                 so writing a snapshot there slows etcd down; use --spool to choose another disk",
                 self.directory().display()
             );
         }
@@ -64,12 +64,13 @@ impl Spool {
             return Ok(());
         }
         let what = format!(
-            "{} has {} free, and the snapshot may need {}",
+            "not enough free space in {}: {} is free, and the snapshot may need {}",
             there.display(),
             output::bytes(free),
             output::bytes(need)
         );
-        Err(Failure::refused(what).remedy("make room, or name another place: --spool"))
+        Err(Failure::refused(what)
+            .remedy("free some space, or use --spool to choose another staging directory"))
     }
 }
 
@@ -96,7 +97,7 @@ mod tests {
     fn a_spool_on_the_disk_of_etcds_log() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("wal");
-        assert!(!share_a_disk(directory.path(), &log), "there is none");
+        assert!(!share_a_disk(directory.path(), &log), "the WAL directory does not exist yet");
         std::fs::create_dir(&log).unwrap();
         assert!(share_a_disk(directory.path(), &log));
         assert!(!share_a_disk(Path::new("/proc"), &log));

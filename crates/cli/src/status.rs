@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 const LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
 
 /// What the checker can say at best.
-pub(crate) const SOUND: &str = "sound: no damage in pages and records";
+pub(crate) const SOUND: &str = "OK: no corruption found in pages or key versions";
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let path = args.store.source(args.source.as_deref())?;
@@ -45,7 +45,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
 /// The result of the hash check, if it was requested. A missing hash is a failure. A base backup has digests of its own.
 fn verify(source: &Source, wanted: bool) -> Option<Result<Sha256Digest, Failure>> {
     if wanted && source.require_hash().is_err() {
-        let what = "the SHA-256 cannot be verified, because the file has none: it is a db file, or a truncated snapshot";
+        let what = "cannot verify the SHA-256 checksum, because the file has none: it is a db file or a \
+             truncated snapshot";
         return Some(Err(Failure::new(Code::BadData, what)));
     }
     let is_snapshot = matches!(source.kind, Kind::Snapshot(_));
@@ -95,7 +96,10 @@ impl Report<'_> {
             return Ok(());
         }
         let first = self.findings().into_iter().next().unwrap_or_default();
-        let what = format!("damaged: {} findings, the first: {first}", grouped(count));
+        let what = format!(
+            "the database is corrupt ({} problems found); first problem: {first}",
+            grouped(count)
+        );
         let failure = Failure::new(Code::BadData, what).at(&self.source.path);
         let costs_nothing = self.status.report.content_damage == 0
             && self.status.record_damage_total == 0
@@ -104,14 +108,15 @@ impl Report<'_> {
             && !matches!(self.digest, Some(Err(_)));
         Err(if costs_nothing {
             failure.remedy(
-                "all keys and values could be read; a restore writes them into a sound file",
+                "restore from this backup to get a valid database; all its keys and values are \
+                 readable",
             )
         } else if count == 1 && self.digest.is_some() && self.source.require_hash().is_err() {
             Failure::new(Code::BadData, first).at(&self.source.path).remedy(
                 "fetch the snapshot again; to check only the structure of a db file, omit --verify-hash",
             )
         } else {
-            failure.remedy("take another backup; do not rely on this one")
+            failure.remedy("take a new backup, and do not rely on this one")
         })
     }
 
@@ -144,7 +149,7 @@ impl Report<'_> {
         out.add("free", "Bytes free", usage.map(Usage::free_bytes));
         out.add("kubernetesKeys", "Kubernetes keys", status.kubernetes.live_keys);
         out.add("kubernetesBytes", "Kubernetes bytes", status.kubernetes.bytes);
-        out.add("source", "Source", self.describe());
+        out.add("source", "Source", self.source_field());
         if let Some(entry) = &self.source.entry {
             out.add("entry", "Entry", entry.clone());
         }
@@ -213,11 +218,11 @@ impl Report<'_> {
         ];
         let mut rows = vec![
             ("source", self.source_line()),
-            ("checker", self.checker_lines()),
+            ("integrity", self.checker_lines()),
             ("size", self.size_line(size)),
             (
-                "records",
-                format!("{} ({} deletes)", grouped(status.records), grouped(status.tombstones)),
+                "key versions",
+                format!("{} ({} deletions)", grouped(status.records), grouped(status.tombstones)),
             ),
         ];
         if status.kubernetes.records > 0 {
@@ -227,7 +232,7 @@ impl Report<'_> {
             rows.extend(fact_lines(facts));
         }
         if let Kind::DataDir(log) = &self.source.kind {
-            rows.push(("raft log", self.log_line(log)));
+            rows.push(("WAL", self.log_line(log)));
         }
         let buckets: Vec<_> = status
             .buckets
@@ -239,46 +244,47 @@ impl Report<'_> {
             .collect();
         output::table(&header, &[row])
             + &output::lines(&rows)
-            + &output::table(&["BUCKET", "PAIRS", "BYTES"], &buckets)
+            + &output::table(&["BUCKET", "ENTRIES", "SIZE"], &buckets)
     }
 
     fn size_line(&self, size: &str) -> String {
         if let Kind::Base(base) = &self.source.kind {
             let bytes = output::bytes(base.size_at_most().1);
             let at_most = if !base.is_as_saved() { "at most " } else { "" };
-            return format!("{at_most}{bytes} of records");
+            return format!("{at_most}{bytes} of key versions");
         }
         let usage = &self.status.report.usage;
         format!(
-            "{size}: {} in use, {} free, pages of {} bytes",
+            "{size}: {} in use, {} free, page size {} bytes",
             output::bytes(usage.in_use_bytes()),
             output::bytes(usage.free_bytes()),
             usage.page_size
         )
     }
 
-    fn describe(&self) -> String {
+    /// The `source` value in output for programs, which must not change.
+    fn source_field(&self) -> String {
         match self.cut {
             Some(_) => "snapshot or db file that was cut".to_owned(),
-            None => self.source.describe(),
+            None => self.source.status_field(),
         }
     }
 
     fn source_line(&self) -> String {
         if self.cut.is_some() {
-            return self.describe();
+            return "truncated snapshot or db file".to_owned();
         }
         let digest = match (&self.source.kind, self.digest) {
-            (Kind::Snapshot(_), None) => ", SHA-256 there but not compared (--verify-hash)",
-            (Kind::Snapshot(_), Some(Ok(_))) => ", SHA-256 good",
-            (Kind::Snapshot(_), Some(Err(_))) => ", SHA-256 BAD",
+            (Kind::Snapshot(_), None) => ", SHA-256 present but not verified (use --verify-hash)",
+            (Kind::Snapshot(_), Some(Ok(_))) => ", SHA-256 verified",
+            (Kind::Snapshot(_), Some(Err(_))) => ", SHA-256 MISMATCH",
             (Kind::Database, _) => {
-                "\nwarning: nothing proves that it is whole and unchanged; \
-                 if it was copied while etcd was running it is no backup"
+                "\nwarning: the integrity of this file cannot be verified; it is not a valid \
+                 backup if it was copied while etcd was running"
             }
             (Kind::DataDir(_) | Kind::Base(_), _) => "",
         };
-        format!("{}{digest}", self.describe())
+        format!("{}{digest}", self.source.describe())
     }
 
     fn checker_lines(&self) -> String {
@@ -286,20 +292,23 @@ impl Report<'_> {
         if findings.is_empty() {
             // The checker sees how values lie in pages, not their bytes.
             let unproven = match (&self.source.kind, self.digest) {
-                (Kind::Snapshot(_), None) => "\nonly --verify-hash proves the bytes of values",
+                (Kind::Snapshot(_), None) => {
+                    "\nthe contents of values are verified only with --verify-hash"
+                }
                 _ => "",
             };
             if self.is_base() {
-                return "sound: no damage in records, and every byte was compared with its digests"
+                return "OK: no corruption found in key versions, and all data matches its checksums"
                     .to_owned();
             }
             return format!("{SOUND}{unproven}");
         }
         let shown = 10;
-        let mut lines = vec![format!("DAMAGED: {} findings", grouped(findings.len()))];
+        let mut lines = vec![format!("CORRUPT: {} problems found", grouped(findings.len()))];
         lines.extend(findings.iter().take(shown).cloned());
         if findings.len() > shown {
-            lines.push(format!("and {} more: -w json has them", findings.len() - shown));
+            lines
+                .push(format!("and {} more; use -w json to list them all", findings.len() - shown));
         }
         lines.join("\n")
     }
@@ -313,7 +322,7 @@ impl Report<'_> {
         let share = &self.status.kubernetes;
         let records = self.status.records.max(1);
         format!(
-            "{} keys, {} records ({} %), {}",
+            "{} keys, {} key versions ({} %), {}",
             grouped(share.live_keys.unwrap_or_default()),
             grouped(share.records),
             share.records * 100 / records,
@@ -323,25 +332,26 @@ impl Report<'_> {
 
     fn log_line(&self, log: &Log) -> String {
         if log.segments == 0 {
-            return "not in this directory: give --wal-dir".to_owned();
+            return "not found in this directory; set --wal-dir".to_owned();
         }
         let state = &log.state;
         let mut line = format!(
-            "{} segments, term {}, committed up to {}",
+            "{} files, term {}, committed up to index {}",
             log.segments, state.hard_state.term, state.hard_state.commit
         );
         match self.beyond(log) {
-            0 => line += "; the db has all of it",
+            0 => line += "; all entries are applied to the database",
             beyond => {
                 line += &format!(
-                    "\nwarning: {} entries are not in the db, and writes that were confirmed may be among them; etcd would \
-                     apply them when it starts, a restore from here would lose them",
+                    "\nwarning: {} WAL entries are not in the database and may include \
+                     acknowledged writes; etcd would apply them at startup, but a restore from \
+                     this directory would lose them",
                     grouped(beyond)
                 );
             }
         }
         if let Some(damage) = &log.damage {
-            line += &format!("\nwarning: reading ended at {damage}");
+            line += &format!("\nwarning: cannot read the rest of the WAL: {damage}");
         }
         line
     }
@@ -400,10 +410,10 @@ pub(crate) fn boots_line(facts: &Facts) -> String {
         let lines = LINES.iter().filter(|line| facts.marks.boots_on(**line) == wanted);
         lines.map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
-    let mut line = format!("{}; comes up on {}", facts.marks.written_by(), on(Boots::Yes));
+    let mut line = format!("written by {}; starts on {}", facts.marks.written_by(), on(Boots::Yes));
     let refused = on(Boots::No);
     if !refused.is_empty() {
-        line += &format!("; refused by {refused}");
+        line += &format!("; does not start on {refused}");
     }
     line
 }
@@ -411,8 +421,10 @@ pub(crate) fn boots_line(facts: &Facts) -> String {
 fn fact_lines(facts: &Facts) -> Vec<(&'static str, String)> {
     let compaction = match (facts.compaction.revision(), facts.compaction.finished) {
         (None, _) => "never".to_owned(),
-        (Some(compact), finished) if finished == Some(compact) => format!("up to {compact}"),
-        (Some(compact), _) => format!("up to {compact}, not finished"),
+        (Some(compact), finished) if finished == Some(compact) => {
+            format!("up to revision {compact}")
+        }
+        (Some(compact), _) => format!("up to revision {compact} (unfinished)"),
     };
     let mut rows = vec![("etcd", boots_line(facts)), ("compacted", compaction)];
     if let Some(index) = facts.consistent_index {
@@ -428,18 +440,18 @@ fn fact_lines(facts: &Facts) -> Vec<(&'static str, String)> {
         rows.push(("members", members.join("\n")));
     }
     if facts.auth.enabled {
-        rows.push(("auth", "on".to_owned()));
+        rows.push(("auth", "enabled".to_owned()));
     }
     let alarms: Vec<_> = facts
         .alarms
         .iter()
-        .map(|alarm| format!("{} of member {}", alarm_name(alarm.kind), alarm.member))
+        .map(|alarm| format!("{} on member {}", alarm_name(alarm.kind), alarm.member))
         .collect();
     if !alarms.is_empty() {
         rows.push(("alarms", alarms.join("\n")));
     }
     if let Some(downgrade) = facts.downgrade.as_ref().filter(|downgrade| downgrade.enabled) {
-        rows.push(("downgrade", format!("under way, to {}", downgrade.target)));
+        rows.push(("downgrade", format!("in progress, to etcd {}", downgrade.target)));
     }
     rows
 }

@@ -48,30 +48,33 @@ impl StoreArgs {
         let Some(provider) = self.provider()? else {
             if self.store_container.is_some() || self.store_prefix.is_some() {
                 return Err(Failure::usage(
-                    "--store-container and --store-prefix say where, but not \
-                    at whose store",
+                    "--store-container and --store-prefix require --storage-provider",
                 )
                 .remedy("add --storage-provider"));
             }
             return named.map(str::to_owned).ok_or_else(|| {
-                Failure::usage("no place is named").remedy("name a path or a URL such as s3://…")
+                Failure::usage("no backup location was specified")
+                    .remedy("specify a path, or a URL such as s3://BUCKET/PREFIX")
             });
         };
         if self.role != Role::Only {
-            let what = "--storage-provider names one place, and here are two";
-            return Err(Failure::usage(what).remedy("name both as paths or URLs such as s3://…"));
+            let what = "--storage-provider cannot be used with a command that takes two locations";
+            return Err(Failure::usage(what)
+                .remedy("specify both locations as paths, or as URLs such as s3://BUCKET/PREFIX"));
         }
         let container = self.store_container.clone().or_else(|| env("STORAGE_CONTAINER"));
         let container = container.ok_or_else(|| {
             Failure::usage(format!(
-                "--storage-provider {} does not say which container",
+                "--storage-provider {} requires a container (bucket) name",
                 provider.name
             ))
             .remedy("add --store-container, or set STORAGE_CONTAINER")
         })?;
         if let Some(named) = named.filter(|named| named.contains("://") || named.starts_with('/')) {
-            let what = format!("{named} and --storage-provider name two places");
-            return Err(Failure::usage(what).remedy("leave one of them out"));
+            let what =
+                format!("the location is specified twice: as {named} and with --storage-provider");
+            return Err(Failure::usage(what)
+                .remedy("use either the full path or URL, or --storage-provider"));
         }
         named.map(Place::check_not_mistyped).transpose()?;
         let parts = [self.store_prefix.as_deref(), named].into_iter().flatten();
@@ -97,16 +100,18 @@ impl StoreArgs {
         known.map(Some).ok_or_else(|| {
             let known: Vec<_> = PROVIDERS.iter().map(|known| known.name).collect();
             Failure::usage(format!("--storage-provider {named} is not supported"))
-                .remedy(format!("one of {} is", known.join(", ")))
+                .remedy(format!("use one of these providers: {}", known.join(", ")))
         })
     }
 
     /// The store at a place.
     pub(crate) fn open(&self, place: &Place) -> Result<Store, Failure> {
         if let (Place::Directory(path), Some(_), Role::Only) = (place, self.bandwidth, self.role) {
-            let what =
-                format!("--bandwidth is for object stores, and {} is a path", path.display());
-            return Err(Failure::usage(what).remedy("leave it out"));
+            let what = format!(
+                "--bandwidth applies only to object storage, but {} is a local path",
+                path.display()
+            );
+            return Err(Failure::usage(what).remedy("remove --bandwidth"));
         }
         let mut variables = variables();
         credentials::keep_of(place, &mut variables);
@@ -117,7 +122,10 @@ impl StoreArgs {
         let options = match self.configured(place) {
             Some(store) => {
                 let options = of_configuration(store, variables).map_err(|failure| {
-                    let what = format!("the configuration's store of {place}: {}", failure.what);
+                    let what = format!(
+                        "invalid storage settings for {place} in the configuration: {}",
+                        failure.what
+                    );
                     Failure { what, ..failure }
                 })?;
                 self.over(options)?
@@ -284,7 +292,7 @@ fn with_scheme(endpoint: &str, plain: bool) -> String {
 /// Reads for how long something is locked.
 pub(crate) fn parse_lock(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
-        Duration::ZERO => Err("a lock lasts longer than that".to_owned()),
+        Duration::ZERO => Err("the object lock duration must be greater than zero".to_owned()),
         period => Ok(period),
     }
 }
@@ -312,12 +320,19 @@ mod tests {
         let args = StoreArgs { region: Some("r".to_owned()), ..StoreArgs::default() };
         let other = args.other(&OtherStoreArgs::default());
         let both = |args: &StoreArgs, of| args.options(variables(of)).unwrap();
-        assert_eq!(both(&other, &mine).variables, variables(&mine), "the same, unless it is said");
+        assert_eq!(
+            both(&other, &mine).variables,
+            variables(&mine),
+            "variables are shared unless overridden"
+        );
         assert_eq!(both(&other, &mine).region.as_deref(), Some("r"));
         let theirs = [&mine[..], &[("REKINDLE_OTHER_AWS_ACCESS_KEY_ID", "b")]].concat();
         let options = both(&other, &theirs);
         assert_eq!(options.variables["AWS_ACCESS_KEY_ID"], "b");
-        assert!(!options.variables.contains_key("AWS_SESSION_TOKEN"), "that is of another one");
+        assert!(
+            !options.variables.contains_key("AWS_SESSION_TOKEN"),
+            "the token belongs to the first location"
+        );
         assert_eq!(options.variables["AZURE_X"], "x");
         assert_eq!(both(&args, &theirs).variables["AWS_ACCESS_KEY_ID"], "a");
     }

@@ -15,32 +15,35 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Erase a key, with all its versions, from every restore point of an archive.
+/// Erase a key and all its versions from every restore point in an archive
 ///
-/// For secrets that were changed and data that must not be kept. It cannot be undone. Restores bring
-/// back everything else; they, list and verify say that records were erased. The old data go with the
-/// first archive prune after 24 hours. What a cluster still has comes back with its next save: delete
-/// it there first, and compact, for etcd has old versions until then. Copies of the archive and exported
-/// snapshots have it still.
+/// Use this command for rotated secrets and for data that must not be kept. Erasure cannot be
+/// undone. All other keys can still be restored; restore, list and verify report that data was
+/// erased. The old objects are deleted by the first `archive prune` that runs at least 24 hours
+/// later.
+///
+/// Delete the key in the cluster and compact etcd's history first, or the next backup will contain
+/// the key again. Copies of the archive and exported snapshots are not changed.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ForgetArgs {
-    /// The archive.
+    /// Path or URL of the archive
     pub archive: String,
-    /// The key.
+    /// Key to erase
     pub key: String,
-    /// Erase all keys that begin so.
+    /// Erase all keys that have KEY as a prefix
     #[arg(long)]
     pub prefix: bool,
-    /// Erase only versions up to this revision.
+    /// Erase only the key versions up to this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     pub to_revision: Option<i64>,
-    /// Print the plan and stop.
+    /// Print the plan without erasing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
-    /// Signing key file, where the archive takes only what is signed [default: REKINDLE_SIGNING_KEY]
+    /// Signing key file, required if the archive accepts only signed objects [default:
+    /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE", help_heading = "Keys")]
     pub signing_key: Option<PathBuf>,
     #[command(flatten)]
@@ -53,8 +56,8 @@ pub(crate) struct ForgetArgs {
 
 pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
     if args.key.is_empty() {
-        return Err(Failure::usage("no key is empty")
-            .remedy("to be rid of everything, remove the archive itself"));
+        return Err(Failure::usage("the key must not be empty")
+            .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
     }
     let archive = unlock(open(&args.archive, &args.store)?, &args.keys)?;
     let signing = WriteKeys { signing_key: args.signing_key.clone(), fingerprint: None };
@@ -68,28 +71,36 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
     let position = || done.load(Ordering::Relaxed);
     let plan = terminal::watching("searching", None, position, || plan_forget(&archive, &request))?;
     if plan.is_empty() && !args.prefix && args.key.ends_with('/') {
-        eprintln!("warning: {} itself is meant; --prefix takes all keys below it", args.key);
+        eprintln!(
+            "warning: only the exact key {} was searched for; add --prefix to erase all keys with \
+             this prefix",
+            args.key
+        );
     }
     if args.dry_run || plan.is_empty() {
         return output_of_plan(&plan).print(args.output.format());
     }
     if !args.yes {
         eprint!("{}", output_of_plan(&plan).text);
-        terminal::confirm("These records are erased; nothing brings them back.")?;
+        terminal::confirm("These key versions will be erased permanently.")?;
     }
     let points: Vec<_> = plan.points().map(point_json).collect();
     let carry_out = || plan.carry_out(&archive, &request);
     let forgot = terminal::watching("erasing", None, position, carry_out).map_err(|error| {
-        Failure::from(error)
-            .and("each restore point is as it was, or without the records; run it again")
+        Failure::from(error).and(
+            "each restore point is either unchanged or fully erased of the key; run the \
+                  command again to finish",
+        )
     })?;
     output_of_done(&forgot, points).print(args.output.format())?;
     match forgot.held.len() {
         0 => Ok(()),
         count => {
-            let what = format!("the store does not let {count} restore points go");
+            let what =
+                format!("cannot delete {count} old restore points: the storage backend refused");
             Err(Failure::new(Code::Failed, what).remedy(
-                "a lock or a right holds them, with the records: forget again when it has ended",
+                "run the command again after the object lock expires or delete permission is \
+                 granted; until then, these restore points still contain the key",
             ))
         }
     }
@@ -118,7 +129,7 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
     out.add("unreadableBytes", "Unreadable bytes", unreadable_bytes);
     out.json.insert("restorePoints".to_owned(), plan.points().map(point_json).collect());
     if plan.is_empty() {
-        out.text = "nothing of it is in the archive\n".to_owned();
+        out.text = "The archive contains no matching keys.\n".to_owned();
         return out;
     }
     let row = |point: &ForgetPoint| {
@@ -127,21 +138,25 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
         vec![time, revision, facts.cluster.to_string(), grouped(point.records), grouped(point.keys)]
     };
     let rows: Vec<_> = plan.points().map(row).collect();
-    let head = ["TIME", "REVISION", "CLUSTER", "RECORDS ERASED", "KEYS GONE"];
+    let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
     out.text = output::table(&head, &rows);
-    let written =
-        format!("{} packs and segments have any of it, {}", grouped(objects), output::bytes(bytes));
+    let written = format!(
+        "{} packs and segments ({}) contain matching keys",
+        grouped(objects),
+        output::bytes(bytes)
+    );
     let mut lines = vec![("data", written)];
     if let Some(log) = log_line(plan) {
-        lines.push(("log", log));
+        lines.push(("change log", log));
     }
     if unreadable > 0 {
         let (count, bytes) = (grouped(unreadable), output::bytes(unreadable_bytes));
         let line = format!(
-            "{count} objects that no base needs, {bytes}: these go, too, with all that the log has there; where a copy has \
-             them whole, do that first: rekindle archive repair --from COPY"
+            "{count} corrupt objects ({bytes}) that no base backup needs will also be deleted, \
+             with their part of the change log; if a copy of the archive is intact, first run: \
+             rekindle archive repair --from COPY"
         );
-        lines.push(("damaged", line));
+        lines.push(("corrupt", line));
     }
     out.text += &output::lines(&lines);
     out
@@ -153,7 +168,8 @@ fn log_line(plan: &ForgetPlan) -> Option<String> {
     let first = plan.segments().map(|it| it.first).min()?;
     let last = plan.segments().map(|it| it.last).max()?;
     Some(format!(
-        "{} of its segments, between revisions {first} and {last}, are written anew without it",
+        "{} segments between revisions {first} and {last} will be rewritten without the erased \
+         keys",
         grouped(count)
     ))
 }
@@ -174,20 +190,25 @@ fn output_of_done(forgot: &Forgot, points: Vec<Value>) -> Output {
         (
             "erased",
             format!(
-                "from {} restore points and {} segments of the log",
+                "from {} restore points and {} change log segments",
                 grouped(forgot.bases),
                 grouped(forgot.segments)
             ),
         ),
-        ("old data", format!("{marked} objects, {bytes}: they go with a prune after {goes}")),
         (
-            "next",
-            "a cluster's next save may be in full, and brings what the cluster still has".into(),
+            "old data",
+            format!("{marked} objects ({bytes}) will be deleted by the first prune after {goes}"),
         ),
         (
-            "not here",
-            "hosts that run rekindle capture have it in their journal for up to two days, and may bring it again where this \
-             archive was away: erase it once more then"
+            "next backup",
+            "may be a full backup, and will contain the key again if the cluster still has it"
+                .into(),
+        ),
+        (
+            "other copies",
+            "hosts that run rekindle capture keep the key in their journal for up to two days; if \
+             this archive was unreachable, they may upload the key again, and you must erase it \
+             again"
                 .into(),
         ),
     ]);

@@ -23,7 +23,7 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     // Whoever can write into the store may say there what he likes: where that is to count for nothing, so does this.
     let verified = if archive.signers().is_empty() { archive.verified() } else { Ok(Found::new()) };
     let verified = verified.unwrap_or_else(|error| {
-        eprintln!("warning: what verifications have found is not shown: {error}");
+        eprintln!("warning: cannot show the verification results: {error}");
         Found::new()
     });
     let mut out = listing_output(&listing, &verified);
@@ -35,9 +35,10 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     match listing.unreadable.len() {
         0 => Ok(()),
         count => {
-            let what = format!("{count} of the archive's objects cannot be read");
+            let what = format!("cannot read {count} objects in the archive");
             Err(Failure::new(Code::BadData, what).remedy(
-                "the restore points that are listed do not need them; look at the store's own history",
+                "check the storage backend for earlier versions of these objects; the listed \
+                 restore points do not need them",
             ))
         }
     }
@@ -60,7 +61,10 @@ pub(super) fn add_log(
             let (first, last) = (grouped(range.first), grouped(range.last));
             let as_of = until.as_ref().map_or_else(String::new, |until| format!(", until {until}"));
             let timeline = range.timeline.to_string();
-            rows.push(("log", format!("revisions {first} to {last}{as_of} (timeline {timeline})")));
+            rows.push((
+                "change log",
+                format!("revisions {first} to {last}{as_of} (timeline {timeline})"),
+            ));
             let (first, last) = (range.first.get(), range.last.get());
             told.push(
                 json!({ "timeline": timeline, "first": first, "last": last, "until": until }),
@@ -72,7 +76,10 @@ pub(super) fn add_log(
         let (from, to) = (grouped(first), grouped(last));
         rows.push((
             "gap",
-            format!("revisions {from} to {to} are no restore points: missed, or pruned (timeline {timeline})"),
+            format!(
+                "revisions {from} to {to} cannot be restored: they were not captured, or were \
+                 pruned (timeline {timeline})"
+            ),
         ));
         gaps.push(
             json!({ "timeline": timeline.to_string(), "first": first.get(), "last": last.get() }),
@@ -126,7 +133,7 @@ fn listing_output(listing: &Listing, verified: &Found) -> Output {
     rows.iter_mut().for_each(|row| row.truncate(shown));
     let head = head.get(..shown).unwrap_or(&head);
     out.text = match rows.is_empty() {
-        true => "nothing has been saved into it\n".to_owned(),
+        true => "The archive contains no backups.\n".to_owned(),
         false => output::table(head, &rows),
     };
     out
@@ -136,9 +143,9 @@ fn listing_output(listing: &Listing, verified: &Found) -> Output {
 /// cluster had.
 fn level(base: &BaseEntry, verified: Option<&Verified>) -> String {
     let known = match verified {
-        Some(Verified { at, .. }) => {
-            let at = shown(*at);
-            format!("{} {}", level_name_of(verified), at.split('T').next().unwrap_or_default())
+        Some(Verified { at, level, .. }) => {
+            let (at, level) = (shown(*at), level.map_or("corrupt", level_name));
+            format!("{level} {}", at.split('T').next().unwrap_or_default())
         }
         None => level_name_of(None).to_owned(),
     };

@@ -84,11 +84,13 @@ impl Pin {
     /// or somebody may want to have the next backups unsealed. For a place that is no archive now.
     pub(crate) fn refuse_lost(directory: &Path, place: &str) -> Result<(), Failure> {
         let Some(pin) = Self::lost(directory, place)? else { return Ok(()) };
-        let what =
-            format!("{place} was an archive when this host last saved into it, and is none now");
+        let what = format!(
+            "archive not found at {place}, although this host has saved backups to an archive \
+             there before"
+        );
         Err(Failure::refused(what).remedy(format!(
-            "mount it, or bring archive.json back from a copy of it; if it is not to be an archive any more, \
-             remove {}",
+            "mount the file system, or restore archive.json from a copy of the archive; if this \
+             location should no longer be an archive, remove {}",
             pin.display()
         )))
     }
@@ -131,8 +133,8 @@ impl Pin {
         }
         if self.is_announced {
             eprintln!(
-                "pinned the keys of {}: fingerprint {}; compare it with what rekindle archive init or \
-                 rekey has printed",
+                "pinned the keys of {}: fingerprint {}; compare it with the fingerprint that \
+                 rekindle archive init or rekey printed",
                 self.place, self.fingerprint
             );
         }
@@ -163,23 +165,25 @@ fn whole_name(place: &str) -> String {
 fn changed(archive: &Archive, place: &str, was: Fingerprint, is: Fingerprint) -> Failure {
     let who = match archive.has_had(&was) {
         true => {
-            "Somebody who holds the keys of before has begun these, as rekindle archive rekey does"
+            "The change was authorized by a holder of the previous keys, as with rekindle \
+                 archive rekey"
         }
         false => {
-            "Nobody who held the keys of before has endorsed these: it is another archive, or somebody \
-             wants the backups sealed to a key of his own"
+            "The change was not authorized by a holder of the previous keys: this is a \
+                  different archive, or an attacker wants future backups encrypted to their own \
+                  key"
         }
     };
     let what =
-        format!("the keys of {place} should have the fingerprint {was}, but they have {is}. {who}");
+        format!("fingerprint mismatch for archive {place}: expected {was}, found {is}. {who}");
     Failure::refused(what).remedy(format!(
-        "ask who keeps the archive's keys; if rekindle archive init or rekey has printed that very \
-         fingerprint, pass --fingerprint {is}"
+        "confirm the change with the owner of the archive's keys; if rekindle archive init or \
+         rekey printed exactly this fingerprint, add --fingerprint {is}"
     ))
 }
 
 fn read_all(directory: &Path) -> Result<Vec<Found>, Failure> {
-    let failure = |error| Failure::io("looking for pinned keys in", directory, &error);
+    let failure = |error| Failure::io("reading pinned fingerprints in", directory, &error);
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failure)?,
@@ -205,9 +209,13 @@ fn read(path: PathBuf) -> Result<Found, Failure> {
         (Some(archive), Some(place), Some(fingerprint)) => {
             Ok(Found { path, archive, place, fingerprint, is_protected })
         }
-        _ => Err(Failure::new(Code::BadData, format!("{} is damaged", path.display())).remedy(
-            "it says which keys this host has saved with: remove it, and pass --fingerprint with what \
-             rekindle archive init or rekey has printed",
+        _ => Err(Failure::new(
+            Code::BadData,
+            format!("fingerprint pin file {} is corrupt", path.display()),
+        )
+        .remedy(
+            "remove the file, then add --fingerprint with the value that rekindle archive \
+                 init or rekey printed; the file records which archive keys this host trusts",
         )),
     }
 }
@@ -260,18 +268,18 @@ mod tests {
         let remove = vec![owners[1].public()];
         let plan = open.plan_rekey(&RekeyRequest { remove, ..RekeyRequest::default() }).unwrap();
         let rekeyed = open.rekey(&plan, Moment(1)).unwrap();
-        check_refused(&spool, &rekeyed, "Somebody who holds the keys of before has begun these");
+        check_refused(&spool, &rekeyed, "was authorized by a holder of the previous keys");
         said(&spool, &rekeyed);
-        check_refused(&spool, &archive, "Nobody who held the keys of before");
+        check_refused(&spool, &archive, "was not authorized");
 
         // Another archive in its place, by an attacker; and one that is not even encrypted.
         let replaced = an_archive(&place, &owners);
-        check_refused(&spool, &replaced, "Nobody who held the keys of before");
+        check_refused(&spool, &replaced, "was not authorized");
         let plain = an_archive(&place, &[]);
-        check_refused(&spool, &plain, "Nobody who held the keys of before");
+        check_refused(&spool, &plain, "was not authorized");
         said(&spool, &plain);
-        check_refused(&spool, &an_archive(&place, &[]), "Nobody who held");
-        assert_eq!(std::fs::read_dir(&spool).unwrap().count(), 1, "what is replaced goes");
+        check_refused(&spool, &an_archive(&place, &[]), "was not authorized");
+        assert_eq!(std::fs::read_dir(&spool).unwrap().count(), 1, "replaced pins are removed");
     }
 
     #[test]
@@ -297,6 +305,6 @@ mod tests {
         assert_eq!(lost(&directory.path().join("archive2")), None);
         std::fs::write(spool.join("x.pin"), "{}").unwrap();
         let damaged = Pin::check(&spool, &archive, None).unwrap_err();
-        assert!(damaged.what.ends_with("x.pin is damaged"), "{damaged}");
+        assert!(damaged.what.ends_with("x.pin is corrupt"), "{damaged}");
     }
 }

@@ -13,26 +13,28 @@ use rekindle_archive::{
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Remove old restore points of an archive, by rules.
+/// Delete old restore points from an archive according to retention rules
 ///
-/// A restore point stays that any --keep rule keeps; --ttl and --max-backups take away whatever keeps
-/// it; the newest one of a cluster always stays, and so does the newest of which nothing is missing.
-/// Without any of them no restore point goes. Data that no restore point needs any more are marked, and
-/// go with a prune that comes 24 hours later or after that. Periods are in UTC. With any rule, the
-/// change log between base backups is kept only as long as --keep-log says.
+/// A restore point is kept if any --keep-* rule selects it. --ttl and --max-backups override those
+/// rules. The newest restore point of each cluster is always kept, and so is the newest complete
+/// one. Without any rule, no restore point is deleted.
+///
+/// Data that no restore point needs is marked first, and deleted by a prune that runs at least 24
+/// hours later. Hours, days, weeks and months are in UTC. If any rule is given, the change log
+/// between base backups is kept only for --pitr-window.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PruneArgs {
-    /// The archive.
+    /// Path or URL of the archive
     pub archive: String,
     #[command(flatten)]
     pub rules: Rules,
-    /// The most restore points that go at once; the oldest go first, the rest next time.
+    /// Maximum number of restore points to delete in one run, oldest first
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub max_removals: usize,
-    /// Print the plan and stop.
+    /// Print the plan without deleting anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask before restore points are removed.
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -43,35 +45,35 @@ pub(crate) struct PruneArgs {
     pub output: OutputArgs,
 }
 
-/// What stays, and what goes.
+/// Retention rules for restore points and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, ClapArgs)]
-#[command(next_help_heading = "Rules")]
+#[command(next_help_heading = "Retention rules")]
 pub(crate) struct Rules {
-    /// Keep the log of so long, such as 7d, and the restore point on which it stands.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// Keep the change log for this duration (for example, 7d), with the base backup that it needs
+    #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
-    /// Keep all that is so young, such as 36h.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// Keep all backups newer than this duration (for example, 36h)
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub keep_within: Option<Duration>,
-    /// Keep the newest of each of so many hours.
+    /// Keep the newest backup per hour, for N hours
     #[arg(long, value_name = "N")]
     pub keep_hourly: Option<usize>,
-    /// Keep the newest of each of so many days.
+    /// Keep the newest backup per day, for N days
     #[arg(long, value_name = "N")]
     pub keep_daily: Option<usize>,
-    /// Keep the newest of each of so many weeks.
+    /// Keep the newest backup per week, for N weeks
     #[arg(long, value_name = "N")]
     pub keep_weekly: Option<usize>,
-    /// Keep the newest of each of so many months.
+    /// Keep the newest backup per month, for N months
     #[arg(long, value_name = "N")]
     pub keep_monthly: Option<usize>,
-    /// Keep so many of the newest.
+    /// Keep the N newest backups
     #[arg(long, value_name = "N")]
     pub keep_last: Option<usize>,
-    /// Keep none that is older, in seconds.
+    /// Delete backups older than this number of seconds, even if a --keep-* rule selects them
     #[arg(long, value_name = "SECONDS")]
     pub ttl: Option<u64>,
-    /// Keep no more than so many of a cluster.
+    /// Keep at most N backups of each cluster, even if --keep-* rules select more
     #[arg(long, value_name = "N")]
     pub max_backups: Option<usize>,
 }
@@ -104,13 +106,15 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     let plan = plan_prune(&archive, &request).map_err(nothing_was_removed)?;
     if args.rules == Rules::default() || args.rules.policy() == Policy::default() {
         eprintln!(
-            "no rule was given that anything goes by, so every restore point stays: see --keep-daily and the like"
+            "no retention rule limits the backups, so all restore points are kept; add a \
+                   rule such as --keep-daily to delete old ones"
         );
     }
     if args.rules != Rules::default() && args.rules.keep_log.is_none() {
         eprintln!(
-            "warning: these rules keep no change log, so the restore points between base backups will be deleted. Add \
-             --keep-log 7d to keep a week of point-in-time recovery"
+            "warning: these rules keep no change log, so the restore points between base \
+                   backups will be deleted. Add --pitr-window 7d to keep a week of point-in-time \
+                   recovery"
         );
     }
     if args.dry_run {
@@ -120,8 +124,8 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     if (going > 0 || !plan.log.is_empty()) && !args.yes {
         eprint!("{}", output_of_plan(&plan, args.rules.keep_log.is_some()).text);
         let what = match going {
-            0 => "Some of the log goes.".to_owned(),
-            going => format!("{} restore points are removed.", grouped(going)),
+            0 => "Part of the change log will be deleted.".to_owned(),
+            going => format!("{} restore points will be deleted.", grouped(going)),
         };
         terminal::confirm(&what)?;
     }
@@ -131,9 +135,10 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     match done.held.len() {
         0 => Ok(()),
         count => {
-            let what = format!("the store does not let {count} objects go");
-            Err(Failure::new(Code::Failed, what)
-                .remedy("a lock or a right holds them: prune again when it has ended"))
+            let what = format!("cannot delete {count} objects: the storage backend refused");
+            Err(Failure::new(Code::Failed, what).remedy(
+                "run the prune again after the object lock expires or delete permission is granted",
+            ))
         }
     }
 }
@@ -141,11 +146,12 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
 /// What some base needs is not known: then nothing goes.
 fn nothing_was_removed(error: Error) -> Failure {
     let mut failure = Failure::from(error);
-    failure.what = format!("nothing was removed: {}", failure.what);
+    failure.what = format!("prune failed, and nothing was deleted: {}", failure.what);
     match failure.code {
         Code::BadData => failure.remedy(
-            "repair it from a copy (rekindle archive repair), or remove the object that cannot be \
-             read: what it needs may go then",
+            "repair the archive from a copy with rekindle archive repair, or delete the \
+             unreadable object, after which a prune may delete the data that only this object \
+             needs",
         ),
         _ => failure,
     }
@@ -179,26 +185,46 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
     out.json.insert("logGoing".to_owned(), plan.log.iter().map(range).collect());
     let row = |(base, reason): &(BaseEntry, Reason)| {
         let facts = &base.header.facts;
-        let fate = if reason.stays() { "stays" } else { "goes" };
+        let fate = if reason.stays() { "keep" } else { "delete" };
         let (time, revision) = (shown(facts.state), facts.last.get().to_string());
         vec![time, revision, facts.cluster.to_string(), fate.to_owned(), reason.to_string()]
     };
     let rows: Vec<_> = plan.bases.iter().map(row).collect();
-    out.text = output::table(&["TIME", "REVISION", "CLUSTER", "FATE", "WHY"], &rows);
+    out.text = output::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);
     out.text += &output::lines(&[
-        ("goes", format!("{} restore points", grouped(going))),
-        ("log", log_line(plan, keeps_log)),
-        ("marks", objects(plan.marked.len(), size(&plan.marked), "that go in 24 hours")),
-        ("collects", objects(plan.collected.len(), size(&plan.collected), "marked before")),
+        ("base backups", format!("{} restore points will be deleted", grouped(going))),
+        ("change log", log_line(plan, keeps_log)),
         (
-            "hosts",
+            "unused data",
+            objects(
+                plan.marked.len(),
+                size(&plan.marked),
+                "will be marked for deletion in 24 hours",
+            ),
+        ),
+        (
+            "marked data",
+            objects(
+                plan.collected.len(),
+                size(&plan.collected),
+                "that an earlier prune marked will be deleted",
+            ),
+        ),
+        (
+            "host files",
             objects(
                 plan.files.len(),
                 size(&plan.files),
-                "of files that no restore point is as old as",
+                "that are older than every restore point will be deleted",
             ),
         ),
-        ("unfinished", format!("{} files of a killed process go", grouped(plan.staged))),
+        (
+            "partial files",
+            format!(
+                "{} files left by an interrupted process will be deleted",
+                grouped(plan.staged)
+            ),
+        ),
     ]);
     out
 }
@@ -206,20 +232,22 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
 /// Which points between bases there are none of any more.
 fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
     let remedy = match keeps_log {
-        true => "they are older than the log that is kept",
-        false => "--keep-log TIME keeps them",
+        true => "they are older than --pitr-window",
+        false => "add --pitr-window DURATION to keep them",
     };
     let dated = match some_of(&plan.undated) {
         None => String::new(),
         Some(ranges) => format!(
-            "revisions {ranges} stay without their times: --to-revision finds them, --to-time does not ({remedy})"
+            "revisions {ranges} will lose their timestamps, so they can be restored with \
+             --to-revision but not with --to-time ({remedy})"
         ),
     };
     match some_of(&plan.log) {
-        None if dated.is_empty() => "all of it stays".to_owned(),
+        None if dated.is_empty() => "nothing will be deleted".to_owned(),
         None => dated,
         Some(ranges) => format!(
-            "revisions {ranges} go: between the restore points that stay there are none any more ({remedy}){}{dated}",
+            "revisions {ranges} will be deleted, which removes these restore points between the \
+             kept base backups ({remedy}){}{dated}",
             if dated.is_empty() { "" } else { "; " }
         ),
     }
@@ -232,15 +260,15 @@ fn some_of(ranges: &[LogRange]) -> Option<String> {
     let shown: Vec<_> = ranges.iter().take(SHOWN).map(shown).collect();
     let more = match ranges.len().saturating_sub(SHOWN) {
         0 => String::new(),
-        more => format!(" and {more} ranges more"),
+        more => format!(" and {more} more ranges"),
     };
     (!ranges.is_empty()).then(|| shown.join(", ") + &more)
 }
 
 fn objects(count: usize, bytes: u64, which: &str) -> String {
     match count {
-        0 => "nothing".to_owned(),
-        _ => format!("{} objects {which}, {}", grouped(count), output::bytes(bytes)),
+        0 => "none".to_owned(),
+        _ => format!("{} objects ({}) {which}", grouped(count), output::bytes(bytes)),
     }
 }
 
@@ -254,11 +282,17 @@ fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
     out.add("unfinished", "Unfinished", done.staged);
     out.json.insert("restorePoints".to_owned(), bases.into());
     out.text = output::lines(&[
-        ("removed", format!("{} restore points", grouped(done.bases))),
-        ("marked", format!("{} objects, which go with a prune in 24 hours", grouped(done.marked))),
+        ("deleted", format!("{} restore points", grouped(done.bases))),
         (
-            "collected",
-            objects(done.collected, done.collected_bytes, "that nobody needed for 24 hours"),
+            "marked",
+            format!(
+                "{} unused objects, which a prune will delete after 24 hours",
+                grouped(done.marked)
+            ),
+        ),
+        (
+            "freed",
+            objects(done.collected, done.collected_bytes, "that had been unused for 24 hours"),
         ),
     ]);
     add_held(&mut out, &done.held);
@@ -269,7 +303,7 @@ fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
 pub(super) fn add_held(out: &mut Output, held: &[(String, String)]) {
     let json = |(name, reason): &(String, String)| json!({ "object": name, "reason": reason });
     out.json.insert("held".to_owned(), held.iter().map(json).collect());
-    let line = |(name, reason): &(String, String)| ("held", format!("{name}: {reason}"));
+    let line = |(name, reason): &(String, String)| ("not deleted", format!("{name}: {reason}"));
     out.text += &output::lines(&held.iter().map(line).collect::<Vec<_>>());
 }
 
@@ -280,7 +314,7 @@ mod tests {
     #[test]
     fn nothing_goes_by_no_rule() {
         let policy = Rules::default().policy();
-        assert_eq!((policy.last, policy.log), (usize::MAX, Some(i64::MAX)), "nothing goes");
+        assert_eq!((policy.last, policy.log), (usize::MAX, Some(i64::MAX)), "nothing is deleted");
         let policy = Rules { ttl: Some(3600), ..Rules::default() }.policy();
         assert_eq!(policy, Policy { ttl: Some(3_600_000), ..Policy::default() });
     }

@@ -24,7 +24,7 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.yes {
-        terminal::confirm("Who can read the archive changes.")?;
+        terminal::confirm("This will change which keys can decrypt the archive.")?;
     }
     keep_to_ourselves();
     let rekeyed = archive.rekey(&plan, now())?;
@@ -34,19 +34,27 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
 fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     let mut rows = vec![("archive", archive.store().place().to_owned())];
     rows.push(match plan.begins {
-        Some(begins) => ("keys", format!("generation {begins} begins, with a new key pair")),
-        None => ("keys", format!("generation {} goes on", plan.newest)),
+        Some(begins) => {
+            ("keys", format!("key generation {begins} will start, with a new key pair"))
+        }
+        None => ("keys", format!("key generation {} will stay in use", plan.newest)),
     });
-    rows.push(("readers", format!("of what is saved from then on\n{}", texts(&plan.recipients))));
+    rows.push((
+        "recipients",
+        format!("future backups will be encrypted to:\n{}", texts(&plan.recipients)),
+    ));
     if !plan.signers.is_empty() {
         rows.push(("signers", texts(&plan.signers)));
     }
     if !plan.added.is_empty() {
-        let mut added = format!("{}\nto what was saved before, too", texts(&plan.added));
+        let mut added = format!(
+            "{}\nThe added recipients can also decrypt existing backups",
+            texts(&plan.added)
+        );
         if !plan.withheld.is_empty() {
             let closed: Vec<_> = plan.withheld.iter().map(ToString::to_string).collect();
             added += &format!(
-                ", but for generation {}: the identity at hand does not open it",
+                ", except those of key generation {}, which the given private key cannot decrypt",
                 closed.join(", ")
             );
         }
@@ -56,9 +64,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         rows.push((
             "removed",
             format!(
-                "{}\nThis does not take back what was readable: whoever has that identity still reads \
-                 every base saved so far,\nand all that was copied. If it must not be so, make a new \
-                 archive, save into it, and remove this one",
+                "{}\nA removed recipient can still decrypt all existing base backups and all \
+                 copies of them.\nTo revoke that access, create a new archive, save a backup to \
+                 it, and delete this archive",
                 texts(&plan.removed)
             ),
         ));
@@ -66,13 +74,13 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.begins.is_some() {
         rows.push((
             "hosts",
-            "each that saves into the archive refuses until it is told the new fingerprint once:\n\
-             rekindle save --fingerprint. A capture that runs writes nothing more for the old readers, and\n\
-             keeps what comes in its journal: start it again with --fingerprint"
+            "Each host will refuse to save to this archive until you confirm the new fingerprint \
+             once with\nrekindle save --fingerprint. A running capture will stop writing to the \
+             archive and buffer\nchanges in its journal: restart it with --fingerprint"
                 .to_owned(),
         ));
     }
-    format!("Plan of the new keys\n{}", output::lines(&rows))
+    format!("Key change plan\n{}", output::lines(&rows))
 }
 
 fn texts<T: ToString>(list: &[T]) -> String {
@@ -83,16 +91,17 @@ fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
     let place = archive.store().place();
     let fingerprint = archive.fingerprint();
     let mut rows = vec![
-        ("done", format!("generation {} of the keys of {place}", archive.generation())),
-        ("protected", protection_text(archive, &plan.recipients)),
+        ("keys", format!("archive {place} now uses key generation {}", archive.generation())),
+        ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),
     ];
     if plan.begins.is_some() {
         rows.push((
             "next",
             format!(
-                "on each host: rekindle save {place} --fingerprint {fingerprint}; end captures that run, which \
-                 write nothing more into it, and start them with that flag"
+                "on each host, run: rekindle save {place} --fingerprint {fingerprint}; \
+                     restart each running capture with the same --fingerprint, because it has \
+                     stopped writing to the archive"
             ),
         ));
     }

@@ -31,7 +31,7 @@ fn look(archive: &Archive, base: &BaseEntry) -> Result<Verdict, Failure> {
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
     let around = || Verification::begin(archive, &request)?.run_around(base, progress);
-    Ok(terminal::watching("looking for what remains", None, position, around)?)
+    Ok(terminal::watching("searching for intact restore points", None, position, around)?)
 }
 
 fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
@@ -42,25 +42,24 @@ fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
         others.filter(|point| point.entry.header.facts.cluster == cluster)
     };
     let remain: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
-    let repair = format!(
-        "bring back what is lost from a copy: rekindle archive repair {place} --from OTHER"
-    );
+    let repair =
+        format!("repair the archive from a copy: rekindle archive repair {place} --from OTHER");
     // One from after it may have the very mistake that is to be undone.
     let is_before =
         |point: &&&RestorePoint| point.entry.header.facts.last <= base.header.facts.last;
     let Some(nearest) = remain.iter().rfind(is_before).or(remain.last()) else {
-        return format!("no other restore point of cluster {cluster} remains; {repair}");
+        return format!("{repair}; cluster {cluster} has no other intact restore point");
     };
     let (facts, name) = (&nearest.entry.header.facts, nearest.entry.name.rsplit('/').next());
     let name = name.unwrap_or_default();
     let following = archive.following(&nearest.entry).map(|following| following.last());
     let behind = match following.ok().filter(|last| *last > facts.last) {
-        Some(last) => format!(" ({place}@{name}:REVISION brings back any up to {last})"),
+        Some(last) => format!("; {place}@{name}:REVISION restores any later revision up to {last}"),
         None => String::new(),
     };
     format!(
-        "{} of {} other restore points of the cluster have no part in this; the nearest is revision {} of \
-         {}: {place}@{name}{behind}. Or {repair}",
+        "restore {place}@{name}, the nearest intact restore point ({} of the cluster's {} other \
+         restore points are intact; this one is revision {} from {}{behind}). Or {repair}",
         grouped(remain.len()),
         grouped(of_cluster().count()),
         facts.last,

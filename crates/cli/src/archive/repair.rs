@@ -41,7 +41,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), Failure> {
     }
     if transfer.items().iter().any(|item| item.replaces) && !args.yes {
         eprint!("{}", plan(&transfer).text);
-        terminal::confirm("Damaged objects are replaced.")?;
+        terminal::confirm("Corrupt objects will be replaced with those from the copy.")?;
     }
     let repaired = carry_out("repairing", transfer)?;
     transferred(&repaired, "repaired", archive.store().place()).print(args.output.format())?;
@@ -53,14 +53,14 @@ fn open_with_keys_of(other: &Archive, args: &RepairArgs) -> Result<Archive, Fail
     let what = match open(&args.archive, &args.store.first()) {
         Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.what,
         Ok(archive) if archive.lacks_public_keys()? && !args.dry_run => {
-            "some of its public keys are lost".to_owned()
+            "some of the archive's public key files are missing".to_owned()
         }
         opened => return opened,
     };
     let place = Place::parse(&args.store.first().place(Some(&args.archive))?)?;
     let mended = other.mend_public_keys(&args.store.first().open(&place)?)?;
     if mended > 0 {
-        eprintln!("{what}; {mended} files of public keys were brought back");
+        eprintln!("{what}; restored {mended} public key files from the copy");
     }
     open(&args.archive, &args.store.first())
 }
@@ -70,8 +70,10 @@ fn same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure> {
         return Ok(());
     }
     let (here, there) = (archive.store().place(), other.store().place());
-    let what = format!("{here} and {there} are two archives, and neither is a copy of the other");
-    Err(Failure::refused(what).remedy("check both names"))
+    let what = format!(
+        "cannot repair {here} from {there}: they are different archives, not copies of one archive"
+    );
+    Err(Failure::refused(what).remedy("check the archive location and --from"))
 }
 
 /// Restore points that only the copy has: nothing here shows whether they were pruned or lost.
@@ -82,8 +84,9 @@ fn tell_of_others(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     if only_there > 0 {
         let (from, to) = (other.store().place(), archive.store().place());
         eprintln!(
-            "{} restore points of the copy are not here: they were pruned, erased from, or lost; if they are wanted, \
-             rekindle archive copy {from} {to} brings all but those that were erased from",
+            "{} restore points exist only in the copy: in this archive they were pruned, lost, or \
+             rewritten by archive forget. To copy them back (except the rewritten ones), run: \
+             rekindle archive copy {from} {to}",
             grouped(only_there)
         );
     }
@@ -105,9 +108,9 @@ fn plan(transfer: &Transfer<'_>) -> Output {
         vec![item.name.clone(), act.to_owned(), output::bytes(item.bytes)]
     };
     out.text = match items.len() {
-        0 => "nothing to bring back\n".to_owned(),
+        0 => "No objects to copy.\n".to_owned(),
         _ => output::table(
-            &[&format!("{} TO BRING BACK", grouped(items.len())), "HOW", "BYTES"],
+            &[&format!("OBJECTS TO REPAIR ({})", grouped(items.len())), "ACTION", "SIZE"],
             &items.iter().map(row).collect::<Vec<_>>(),
         ),
     };

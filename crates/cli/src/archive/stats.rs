@@ -14,9 +14,11 @@ pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
     match stats.unreadable {
         0 => Ok(()),
         count => {
-            let what = format!("{} of the archive's objects cannot be read", grouped(count));
-            Err(Failure::new(Code::BadData, what)
-                .remedy("rekindle archive verify says which, and what they take away"))
+            let what = format!("cannot read {} objects in the archive", grouped(count));
+            Err(Failure::new(Code::BadData, what).remedy(
+                "run rekindle archive verify to list these objects and the restore points that \
+                 they affect",
+            ))
         }
     }
 }
@@ -51,13 +53,23 @@ fn output(stats: &Stats) -> Output {
     out.json.insert("ages".to_owned(), ages.into());
     let lines = [
         ("stored", output::bytes(stored)),
-        ("dead", format!("some {}: records that no base has any more", output::bytes(dead))),
-        ("records", format!("{}, compressed {} times", output::bytes(logical), shown(compression))),
         (
-            "bases",
+            "unused",
+            format!("about {} of key versions that no base backup needs", output::bytes(dead)),
+        ),
+        (
+            "key versions",
             format!(
-                "{} of records in all, each kept once for {} uses: {} times smaller than as many \
-                 snapshots",
+                "{} before compression (compression ratio {})",
+                output::bytes(logical),
+                shown(compression)
+            ),
+        ),
+        (
+            "base backups",
+            format!(
+                "{} in total; each key version is stored once and used {} times on average, so \
+                 the archive is {} times smaller than the equivalent snapshots",
                 output::bytes(stats.bases_bytes),
                 shown(sharing),
                 shown(saved)
@@ -67,8 +79,8 @@ fn output(stats: &Stats) -> Output {
     let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
     let ages: Vec<_> = stats.ages.iter().map(age_row).collect();
     out.text = output::lines(&lines)
-        + &output::table(&["KIND", "OBJECTS", "STORED", "RECORDS", "DEAD"], &kinds)
-        + &output::table(&["AGE", "BASES", "SIZE", "STORED"], &ages);
+        + &output::table(&["KIND", "OBJECTS", "STORED", "UNCOMPRESSED", "UNUSED"], &kinds)
+        + &output::table(&["AGE", "BASE BACKUPS", "SIZE", "STORED"], &ages);
     out
 }
 
@@ -85,8 +97,8 @@ fn kind_row(kind: &KindUse) -> Vec<String> {
 
 fn plural(kind: Kind) -> String {
     match kind {
-        Kind::Witness => "witnesses".to_owned(),
-        Kind::Files => "files".to_owned(),
+        Kind::Witness => "member hashes".to_owned(),
+        Kind::Files => "host files".to_owned(),
         kind => format!("{kind}s"),
     }
 }
@@ -103,7 +115,7 @@ fn kind_json(kind: &KindUse) -> Value {
 
 fn age_row(age: &AgeUse) -> Vec<String> {
     let days = match age.days_max {
-        Some(1) => "up to a day".to_owned(),
+        Some(1) => "up to 1 day".to_owned(),
         Some(days) => format!("up to {days} days"),
         None => "older".to_owned(),
     };

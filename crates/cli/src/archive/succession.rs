@@ -59,17 +59,21 @@ pub(super) fn settle(archive: &Archive, listing: &Listing, point: &Point) -> Res
         return Ok(point.clone());
     }
     let told = |life: &Life| {
-        format!("{} (seen until {}, at revision {})", life.cluster, shown(life.until), life.last)
+        format!("{} (last seen {}, at revision {})", life.cluster, shown(life.until), life.last)
     };
     let Some(meant) = meant(&lives, at) else {
         // Whoever asked is refused, and has to choose.
         let all: Vec<_> = lives.iter().map(told).collect();
-        eprintln!("the archive has several clusters: {}", all.join(", "));
+        eprintln!("the archive contains backups of several clusters: {}", all.join(", "));
         return Ok(point.clone());
     };
     let others = lives.iter().filter(|life| life.cluster != meant.cluster);
     let others: Vec<_> = others.map(told).collect();
-    eprintln!("cluster {} is meant; the archive also has {}", meant.cluster, others.join(", "));
+    eprintln!(
+        "using cluster {}; the archive also contains backups of {}",
+        meant.cluster,
+        others.join(", ")
+    );
     Ok(Point::OfCluster(meant.cluster, Box::new(point.clone())))
 }
 

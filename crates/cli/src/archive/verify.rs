@@ -18,7 +18,11 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let (archive, point) = named(&args.archive, &args.store)?;
     let archive = unlock(archive, &args.keys)?;
     let point = match (point, args.latest) {
-        (Some(_), true) => return Err(Failure::usage("a point and --latest are two things")),
+        (Some(_), true) => {
+            return Err(Failure::usage(
+                "--latest cannot be used together with a restore point (ARCHIVE@POINT)",
+            ));
+        }
         (point, false) => point,
         (None, true) => Some(Point::Latest),
     };
@@ -39,7 +43,7 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
     }
     if let Err(error) = archive.keep_verdict(&verdict, now()) {
-        eprintln!("note: the archive does not keep what was found: {error}");
+        eprintln!("note: cannot store the verification result in the archive: {error}");
     }
     let mut out = output(&verdict, level);
     if request.only.is_none() {
@@ -104,13 +108,20 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     let mut rows = vec![("verdict", word), ("level", level_name(level).to_owned())];
     rows.push(("restore points", points_line(verdict, &remain)));
     if verdict.witnesses > 0 {
-        let line = format!("{} of what members said themselves agree", grouped(verdict.witnesses));
-        rows.push(("witnesses", line));
+        let line = format!(
+            "{} HashKV values reported by members match the archive",
+            grouped(verdict.witnesses)
+        );
+        rows.push(("member hashes", line));
     }
     let erased = remain.iter().filter(|point| point.entry.header.facts.erased).count();
     if erased > 0 {
-        let line = format!("on demand from {}: these prove what is left", grouped(erased));
-        rows.push(("records erased", line));
+        let line = format!(
+            "{} restore points had keys erased by archive forget; only their remaining data was \
+             verified",
+            grouped(erased)
+        );
+        rows.push(("erased keys", line));
     }
     for (object, why) in &verdict.not_compared {
         rows.push(("not compared", format!("{object}: {why}")));
@@ -118,7 +129,7 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     out.text = output::lines(&rows);
     if !verdict.findings.is_empty() {
         let rows: Vec<_> = verdict.findings.iter().map(finding_row).collect();
-        out.text += &output::table(&["FOUND", "REVISIONS", "TAKES AWAY", "OBJECT", "WHY"], &rows);
+        out.text += &output::table(&["FINDING", "REVISIONS", "AFFECTS", "OBJECT", "REASON"], &rows);
     }
     out
 }
@@ -134,7 +145,7 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     let ends = |points: &[&RestorePoint]| {
         let show = |point: &&RestorePoint| {
             let facts = &point.entry.header.facts;
-            format!("revision {} of {}", facts.last, shown(facts.state))
+            format!("revision {} ({})", facts.last, shown(facts.state))
         };
         match points {
             [] => String::new(),
@@ -144,10 +155,10 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     };
     match (remain.len(), all) {
         (_, 0) => "none".to_owned(),
-        (0, all) => format!("NONE of {} can be brought back", grouped(all)),
-        (good, all) if good == all => format!("{} good{}", grouped(good), ends(remain)),
+        (0, all) => format!("NONE of {} can be restored", grouped(all)),
+        (good, all) if good == all => format!("{} intact{}", grouped(good), ends(remain)),
         (good, all) => {
-            format!("{} of {} good{}", grouped(good), grouped(all), ends(remain))
+            format!("{} of {} intact{}", grouped(good), grouped(all), ends(remain))
         }
     }
 }
@@ -156,7 +167,7 @@ fn finding_row(found: &Finding) -> Vec<String> {
     let revisions =
         found.revisions.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"));
     let takes = match found.takes.len() {
-        0 if found.object.ends_with("/log") => "the log from there on".to_owned(),
+        0 if found.object.ends_with("/log") => "the rest of the change log".to_owned(),
         0 => "nothing".to_owned(),
         1 => "1 restore point".to_owned(),
         count => format!("{} restore points", grouped(count)),
@@ -192,35 +203,45 @@ fn failure(verdict: &Verdict) -> Result<(), Failure> {
     let count = |word: Word| verdict.findings.iter().filter(|found| found.word == word).count();
     match worst(verdict) {
         Some(Word::Lost) => {
-            let what = format!("{} of the archive's objects are lost", grouped(count(Word::Lost)));
+            let what = format!(
+                "{} objects in the archive are missing or corrupt",
+                grouped(count(Word::Lost))
+            );
             Err(Failure::new(Code::BadData, what).remedy(
-                "bring them back from a copy: rekindle archive repair ARCHIVE --from OTHER; the next \
-                 rekindle save --full makes a new restore point that needs nothing of it",
+                "repair the archive from a copy with rekindle archive repair ARCHIVE --from \
+                 OTHER, or run rekindle save --full to create a new restore point that does not \
+                 depend on these objects",
             ))
         }
         Some(Word::Contradicts) => {
-            let what = "a member's own HashKV is not that of what was archived of the cluster";
+            let what = "HashKV mismatch: the hash that a member reported differs from the hash of the \
+                 archived data";
             Err(Failure::new(Code::BadData, what).remedy(
-                "members may differ from each other: compare etcdctl endpoint hashkv --cluster --rev of one \
-                 revision, and replace the member that differs; until then trust neither blindly",
+                "compare the members with etcdctl endpoint hashkv --cluster --rev REVISION, and \
+                 replace any member that differs; until then, do not rely on either the member or \
+                 the backup",
             ))
         }
         Some(Word::Forked) => {
-            let what =
-                "conflicting histories: a timeline holds different records for the same revisions";
+            let what = "conflicting histories: a timeline contains different data for the same \
+                        revisions";
             Err(Failure::new(Code::BadData, what).remedy(
-                "restores of these revisions are refused. Each base backup is still valid by itself, and the next \
-                 rekindle save --full is a restore point of the cluster as it is",
+                "run rekindle save --full to create a restore point of the current cluster. \
+                 Restores of the conflicting revisions are refused, but each base backup is still \
+                 valid by itself",
             ))
         }
         Some(_) => {
             let delayed = grouped(count(Word::Delayed));
-            let what = format!("the store did not hand out {delayed} of the archive's objects");
+            let what = format!(
+                "cannot verify {delayed} objects in the archive: the storage backend did not \
+                 return them"
+            );
             Err(Failure::new(Code::Transient, what))
         }
         None if verdict.points.is_empty() => {
-            Err(Failure::new(Code::NotFound, "the archive holds no restore point")
-                .remedy("rekindle save or rekindle capture writes the first"))
+            Err(Failure::new(Code::NotFound, "the archive contains no restore points")
+                .remedy("create the first backup with rekindle save or rekindle capture"))
         }
         None => Ok(()),
     }

@@ -36,46 +36,52 @@ const SAID_BYTES: u64 = 2000;
 /// The key that a drill writes into its throwaway etcd.
 const TEST_KEY: &str = "rekindle-drill";
 /// What has to be said of a drill without one.
-pub(crate) const NOT_BOOTED: &str = "no etcd was booted";
+pub(crate) const NOT_BOOTED: &str = "etcd was not started";
 
-/// Restore into a throwaway etcd, and see that it answers with what the source has.
+/// Test a backup by restoring it into a temporary etcd
 ///
-/// Restores one member into a directory of its own in the spool, starts it on loopback, compares its HashKV with that of the
-/// source, asks it what --probe says, writes a key, ends it and removes everything. Exit code 3 where it has not what the
-/// source has. Where no etcd is named and none is in PATH, none is started: what was restored is checked, and its HashKV compared
-/// with that of the source and with what a member has said of it.
+/// The drill restores one member into a temporary directory in the spool and starts etcd on the
+/// loopback interface. It compares etcd's HashKV with the backup's, checks each --probe, and writes
+/// a test key. It then stops etcd and removes the directory. The exit code is 3 if the restored
+/// data does not match the backup.
+///
+/// If --etcd is not set and etcd is not in PATH, no etcd is started. The restored files are checked
+/// instead, and their HashKV is compared with the backup's and with a recorded member hash.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DrillArgs {
-    /// ARCHIVE[@POINT], a snapshot file or URL, or the data directory of a stopped member.
+    /// Backup to test: ARCHIVE[@POINT], a snapshot file or URL, or the data directory of a stopped
+    /// member
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
-    /// Of an archive: any point but the newest, by chance.
+    /// Test a random restore point of the archive, other than the newest
     #[arg(long)]
     pub random: bool,
     /// Accept a file that has no SHA-256, such as a db file copied from a data directory.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// The etcd to start [default: that of the drill in --config; else etcd in PATH, and without one none]
-    #[arg(long, value_name = "PROGRAM")]
+    /// Path of the etcd binary to start [default: drill.etcd in --config, else etcd in PATH if
+    /// present]
+    #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// There must be keys with this prefix, or at least so many: PREFIX or PREFIX=COUNT. Several may be given [default:
-    /// those of the drill in --config]
+    /// Require at least one key (PREFIX) or COUNT keys (PREFIX=COUNT) with this prefix; can be
+    /// repeated [default: drill.probes in --config]
     #[arg(long = "probe", value_name = "PREFIX", value_parser = Probe::parse)]
     pub probes: Vec<Probe>,
-    /// It is a failure when all of it takes longer [default: that of the drill in --config]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// Fail if the drill takes longer than this duration [default: drill.maxDuration in --config]
+    #[arg(long = "max-duration", alias = "within", value_name = "DURATION", value_parser = parse_duration)]
     pub within: Option<Duration>,
     /// Restore only the current version of each key, as restore --compact does.
     #[arg(long)]
     pub compact: bool,
-    /// Quota of the cluster, in bytes. The drill fails if the database does not fit [default: the quota in the manifest of
-    /// --config, else no limit]
+    /// Quota of the cluster, in bytes; the drill fails if the database does not fit [default: the
+    /// quota in the configured manifest, else no limit]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// How long etcd has for its start.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
+    /// Timeout for the temporary etcd to start
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub start_timeout: Duration,
-    /// USER[:PASSWORD] of the cluster, where it asks for one; the password may be in ETCDCTL_PASSWORD.
+    /// etcd user as USER[:PASSWORD], if authentication is enabled; the password can also be set in
+    /// ETCDCTL_PASSWORD
     #[arg(long)]
     pub user: Option<String>,
     #[command(flatten)]
@@ -95,7 +101,10 @@ pub(crate) fn run(args: &DrillArgs) -> Result<(), Failure> {
     let Terms { program, probes, within } = Terms::new(args, configured(&path));
     let program = find_etcd(program.as_deref(), !probes.is_empty())?;
     if program.is_none() {
-        eprintln!("warning: there is no etcd in PATH: {NOT_BOOTED}, name one with --etcd");
+        eprintln!(
+            "warning: etcd was not found in PATH, so the drill only checks the restored files; \
+             use --etcd to name the etcd binary"
+        );
     }
     let path = if args.random { by_chance(&path, args)? } else { newest(path, args)? };
     let site = Site::new(&Spool::new(args.spool.directory(), "drill")?)?;
@@ -188,8 +197,9 @@ impl Trial<'_> {
             std::thread::sleep(LOOK_EVERY);
         }
         let took = starting.elapsed();
-        let member =
-            client.members().first().ok_or_else(|| Failure::new(Code::Failed, "no member"))?;
+        let member = client.members().first().ok_or_else(|| {
+            Failure::new(Code::Failed, "the client has no endpoint for the temporary etcd")
+        })?;
         let got = calls.wait(member.hash_kv_at_head(want.revision.get()))?;
         let found = probes.iter().map(|probe| {
             let range = Range::new(Keys::prefix(probe.prefix.clone())).count_only();
@@ -201,7 +211,10 @@ impl Trial<'_> {
         let put = client.put(Put::new(TEST_KEY, ""));
         let write = match calls.wait(async { Ok::<_, Failure>(put.await) })? {
             Err(error) if error.etcd_fault() == Some(EtcdFault::PermissionDenied) => {
-                eprintln!("warning: writes were not tested: the user may not write {TEST_KEY}");
+                eprintln!(
+                    "warning: writes were not tested, because the etcd user has no permission to \
+                     write the key {TEST_KEY}"
+                );
                 None
             }
             answer => Some(answer.map(drop).map_err(|error| error.to_string())),
@@ -217,30 +230,36 @@ fn judge(
     all: Duration,
 ) -> Result<(), Failure> {
     if !seen.is_same {
-        let what = "what was restored has another HashKV than the source".to_owned();
+        let what = "HashKV mismatch: the restored data differs from the backup".to_owned();
         return Err(Failure::new(Code::BadData, what).remedy(
-            "rekindle archive verify --level proven says what is wrong; keep other backups",
+            "run rekindle archive verify --level proven to find the cause, and keep your other \
+             backups",
         ));
     }
     if let Some(Err(error)) = &seen.write {
         let what = format!("the restored etcd rejects writes: {error}");
         return Err(Failure::new(Code::BadData, what)
-            .remedy("run rekindle status on the source to see its alarms and its size"));
+            .remedy("run rekindle status on the backup to see its alarms and its size"));
     }
     let missing = probes.iter().zip(&seen.found).find(|(probe, found)| **found < probe.least);
     if let Some((probe, found)) = missing {
         let (prefix, least) = (&probe.prefix, probe.least);
-        let what = format!("there are {found} keys with {prefix}, and {least} should be there");
-        return Err(Failure::new(Code::BadData, what)
-            .remedy("look whether the cluster has them: rekindle status of the source"));
+        let what = format!(
+            "probe failed: found {found} keys with prefix {prefix}, expected at least {least}"
+        );
+        return Err(Failure::new(Code::BadData, what).remedy(
+            "check that the cluster has these keys, and inspect the backup with rekindle status",
+        ));
     }
     match within.filter(|within| all > *within) {
         None => Ok(()),
         Some(within) => {
             let (all, within) = (all.as_secs_f64(), within.as_secs_f64());
-            let what = format!("it took {all:.1} s, and {within:.1} s are allowed");
+            let what = format!(
+                "the drill took {all:.1} s, which exceeds the maximum duration of {within:.1} s"
+            );
             Err(Failure::new(Code::Failed, what)
-                .remedy("look at the disk and the way to the store"))
+                .remedy("check the speed of the disk and of the connection to the storage backend"))
         }
     }
 }
@@ -281,9 +300,10 @@ pub(crate) fn find_etcd(named: Option<&Path>, probes: bool) -> Result<Option<Pat
     }
     let found = in_path(Path::new("etcd"));
     if found.is_none() && probes {
-        let what = "there is no etcd in PATH, and probes need one that runs".to_owned();
+        let what = "etcd was not found in PATH, and probes require a running etcd".to_owned();
         return Err(Failure::usage(what).remedy(
-            "name the etcd of the cluster's version: --etcd, or drill.etcd in --config; or leave the probes out",
+            "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
+             version, or remove the probes",
         ));
     }
     Ok(found)
@@ -307,9 +327,11 @@ fn find_program(named: &Path) -> Result<PathBuf, Failure> {
     };
     found.ok_or_else(|| {
         let within = if is_path { "" } else { " in PATH" };
-        let what = format!("there is no program {}{within}", named.display());
-        Failure::usage(what)
-            .remedy("name the etcd of the cluster's version: --etcd, or drill.etcd in --config")
+        let what = format!("executable {} not found{within}", named.display());
+        Failure::usage(what).remedy(
+            "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
+             version",
+        )
     })
 }
 
@@ -360,14 +382,15 @@ impl Report<'_> {
         let revision = grouped(self.want.revision.get());
         let (said, until) = match seen.booted {
             true => (
-                format!("{verdict}: etcd answers with HashKV {hash} of revision {revision}"),
-                "until etcd answered",
+                format!("{verdict}: etcd started; expected HashKV {hash} at revision {revision}"),
+                "to start etcd",
             ),
             false => (
                 format!(
-                    "{verdict}: what was restored is sound, and has HashKV {hash} of revision {revision}; {NOT_BOOTED}"
+                    "{verdict}: the restored files are valid; expected HashKV {hash} at \
+                         revision {revision}; {NOT_BOOTED}"
                 ),
-                "to look at it",
+                "to check the restored files",
             ),
         };
         let took = format!(
@@ -378,16 +401,19 @@ impl Report<'_> {
         );
         let mut rows = vec![("verdict", said)];
         if let Kind::Base(base) = &self.source.kind {
-            let point = format!("revision {} of {}", base.revision(), shown(base.time()));
-            rows.push(("point", point));
+            let point = format!("revision {} ({})", base.revision(), shown(base.time()));
+            rows.push(("restore point", point));
         }
         if !seen.booted {
-            rows.push(("witness", seen.witnessed()));
+            rows.push(("member hash", seen.witnessed()));
         }
         if let Some(write) = &seen.write {
-            rows.push(("write", if write.is_ok() { "accepted" } else { "rejected" }.to_owned()));
+            rows.push((
+                "test write",
+                if write.is_ok() { "accepted" } else { "rejected" }.to_owned(),
+            ));
         }
-        rows.push(("took", took));
+        rows.push(("duration", took));
         for (probe, found) in probes.iter().zip(&seen.found) {
             rows.push(("probe", format!("{}: {} keys", probe.prefix, grouped(found))));
         }
@@ -409,9 +435,9 @@ impl Seen {
         match &self.witness {
             Some(entry) => {
                 let (member, revision) = (entry.facts.member, grouped(entry.facts.last.get()));
-                format!("member {member} has said the same HashKV of revision {revision}")
+                format!("matches the HashKV that member {member} reported at revision {revision}")
             }
-            None => "none: no member was asked for its HashKV at a revision of this".to_owned(),
+            None => "not compared: no member hash was recorded for this restore point".to_owned(),
         }
     }
 }
@@ -431,7 +457,7 @@ fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let cluster = match Point::Latest.base(&archive) {
         Ok(base) => base.header.facts.cluster,
         Err(failure) if failure.code == Code::Refused => {
-            eprintln!("cluster {} is drilled, which was saved last", last.cluster);
+            eprintln!("testing cluster {}, which has the most recent backup", last.cluster);
             last.cluster
         }
         Err(failure) => return Err(failure),
@@ -444,12 +470,17 @@ fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
 fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let text = path.display().to_string();
     let Some((archive, _)) = parse_source(&text, &args.store)? else {
-        return Err(Failure::usage(format!("{text} is no archive, and has one point only"))
-            .remedy("leave --random out"));
+        return Err(Failure::usage(format!(
+            "--random requires an archive, but {text} is not an archive"
+        ))
+        .remedy("remove --random"));
     };
     let mut dice = [0; 16];
     getrandom::fill(&mut dice).map_err(|error| {
-        Failure::new(Code::Failed, format!("asking the machine for randomness: {error}"))
+        Failure::new(
+            Code::Failed,
+            format!("cannot get random numbers from the operating system: {error}"),
+        )
     })?;
     let (first, second) = dice.split_at(8);
     let number = |bytes: &[u8]| bytes.iter().fold(0_u64, |all, byte| all << 8 | u64::from(*byte));
@@ -458,7 +489,10 @@ fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let any: &[BaseEntry] = older.unwrap_or(&bases);
     let place = usize::try_from(number(first).checked_rem(any.len() as u64).unwrap_or(0));
     let Some(base) = place.ok().and_then(|place| any.get(place)) else {
-        return Err(Failure::new(Code::NotFound, format!("{text} holds no restore point")));
+        return Err(Failure::new(
+            Code::NotFound,
+            format!("archive {text} contains no restore points"),
+        ));
     };
     let facts = &base.header.facts;
     let last = archive.following(base)?.last();
@@ -477,8 +511,12 @@ fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
 /// A port of loopback that is free now.
 fn port() -> Result<u16, Failure> {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    port.map(|address| address.port())
-        .map_err(|error| Failure::new(Code::Failed, format!("looking for a free port: {error}")))
+    port.map(|address| address.port()).map_err(|error| {
+        Failure::new(
+            Code::Failed,
+            format!("cannot find a free port on the loopback interface: {error}"),
+        )
+    })
 }
 
 /// Where it takes place; all of it goes at the end.
@@ -492,19 +530,19 @@ impl Site {
     fn new(spool: &Spool) -> Result<Self, Failure> {
         let directory = spool.file.clone();
         let parent = spool.directory();
-        std::fs::create_dir_all(parent).map_err(|error| Failure::io("making", parent, &error))?;
+        std::fs::create_dir_all(parent).map_err(|error| Failure::io("creating", parent, &error))?;
         let path = directory.with_extension("lock");
         let mut options = OpenOptions::new();
         let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
         let lock = lock.map_err(|error| Failure::io("opening", &path, &error))?;
         if lock.try_lock().is_err() {
-            let what = format!("another drill works in {}", parent.display());
+            let what = format!("another drill is already running in {}", parent.display());
             return Err(Failure::new(Code::Transient, what));
         }
         let this = Self { directory, _lock: lock };
         this.clear().map_err(|error| Failure::io("removing", &this.directory, &error))?;
         let made = std::fs::create_dir(&this.directory);
-        made.map_err(|error| Failure::io("making", &this.directory, &error))?;
+        made.map_err(|error| Failure::io("creating", &this.directory, &error))?;
         Ok(this)
     }
 
@@ -534,7 +572,7 @@ impl Site {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
         let child = command.spawn().map_err(|error| {
             Failure::io("starting", program, &error)
-                .remedy("name the etcd of the cluster's version with --etcd")
+                .remedy("set --etcd to an etcd binary of the cluster's version")
         })?;
         Ok(Etcd { child, log })
     }
@@ -557,9 +595,9 @@ impl Etcd {
     fn check(&mut self, failure: &Failure, is_late: bool) -> Result<(), Failure> {
         let ended = self.child.try_wait().ok().flatten();
         let what = match ended {
-            Some(status) => format!("the etcd that was restored has ended ({status})"),
+            Some(status) => format!("etcd exited after starting on the restored data ({status})"),
             None if is_late => {
-                format!("the etcd that was restored does not answer: {}", failure.what)
+                format!("etcd did not become ready on the restored data: {}", failure.what)
             }
             None => return Ok(()),
         };
@@ -569,11 +607,13 @@ impl Etcd {
         let _ = self.log.read_to_end(&mut said);
         let said = String::from_utf8_lossy(&said);
         let last: Vec<_> = said.lines().rev().take(3).collect();
-        let what =
-            format!("{what}. It said: {}", last.into_iter().rev().collect::<Vec<_>>().join(" "));
+        let what = format!(
+            "{what}. Last lines of etcd's log: {}",
+            last.into_iter().rev().collect::<Vec<_>>().join(" ")
+        );
         Err(Failure::new(Code::BadData, what).remedy(
-            "look whether --etcd is of the cluster's version; then this point does not restore: keep other \
-             backups, and verify the archive (rekindle archive verify --level proven)",
+            "check that --etcd matches the cluster's version. If it does, this restore point is \
+             unusable: keep your other backups, and run rekindle archive verify --level proven",
         ))
     }
 }

@@ -53,8 +53,8 @@ pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failu
 fn check_log(restored: &Source) -> Result<(), Failure> {
     let Kind::DataDir(log) = &restored.kind else { return Ok(()) };
     let what = match &log.damage {
-        Some(damage) => format!("the raft log that was restored is damaged: {damage}"),
-        None if log.segments == 0 => "no raft log was restored".to_owned(),
+        Some(damage) => format!("the restored WAL is corrupt: {damage}"),
+        None if log.segments == 0 => "the restored data directory has no WAL".to_owned(),
         None => return Ok(()),
     };
     Err(Failure::new(Code::BadData, what).at(&restored.path))
@@ -81,8 +81,10 @@ fn hear(
     }
     let (member, said, revision) = (facts.member, said.hash, facts.last);
     let what = format!(
-        "member {member} has said HashKV {said} of revision {revision}, and what was restored has {got}"
+        "HashKV mismatch at revision {revision}: member {member} reported {said}, but the \
+         restored data has {got}"
     );
-    Err(Failure::new(Code::BadData, what)
-        .remedy("rekindle archive verify --level proven says what is wrong; keep other backups"))
+    Err(Failure::new(Code::BadData, what).remedy(
+        "run rekindle archive verify --level proven to find the cause, and keep your other backups",
+    ))
 }

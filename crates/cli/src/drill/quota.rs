@@ -43,7 +43,7 @@ pub(super) fn history<'a>(
 pub(super) fn for_etcd(cluster_quota: Option<u64>, size: u64) -> i64 {
     if cluster_quota.is_none() && size >= DEFAULT_QUOTA {
         eprintln!(
-            "warning: the restored database has {}, more than etcd's default quota. Add \
+            "warning: the restored database ({}) exceeds etcd's default quota. Add \
              --quota-backend-bytes to test it against the cluster's quota",
             output::bytes(size)
         );

@@ -19,9 +19,8 @@ fn this_host() -> String {
 fn parse_host(text: &str) -> Result<String, String> {
     match is_host(text) {
         true => Ok(text.to_owned()),
-        false => {
-            Err("a host has a name of letters, digits, dots, hyphens and underscores".to_owned())
-        }
+        false => Err("a host name can contain only letters, digits, dots, hyphens and underscores"
+            .to_owned()),
     }
 }
 
@@ -30,11 +29,13 @@ pub(crate) fn refused(error: &Error) -> Option<Failure> {
     let what = error.to_string();
     match error {
         Error::FilesUnsealed { .. } => Some(Failure::refused(what).remedy(
-            "name an encrypted archive: rekindle archive init PLACE --recipient age1...; whoever reads these \
-             files is master of the cluster",
+            "use an encrypted archive (rekindle archive init ARCHIVE --recipient age1...), \
+             because these files give full control of the cluster",
         )),
-        Error::FilesTooLarge { .. } => Some(Failure::usage(what).remedy("name fewer paths")),
-        Error::NoHost { .. } => Some(Failure::usage(what).remedy("name it: --host")),
+        Error::FilesTooLarge { .. } => Some(Failure::usage(what).remedy("save fewer paths")),
+        Error::NoHost { .. } => {
+            Some(Failure::usage(what).remedy("set a valid host name with --host"))
+        }
         _ => None,
     }
 }

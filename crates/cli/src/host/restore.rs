@@ -14,31 +14,35 @@ use rekindle_archive::{Archive, FilesEntry};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// Bring certificates, manifests and configuration of a host back from an archive.
+/// Restore a host's certificates, manifests and configuration files from an archive
 ///
-/// Without --host what there is of which hosts. With it and --to the files are put below that directory (/ for where
-/// they were), each with its owner and permissions; where anything is there with another content nothing is written, unless --replace
-/// moves it aside first. --list shows what was saved, --diff how what is on this host differs from it.
+/// Without --host, the command lists the saved file sets of all hosts. With --host and --to, it
+/// writes the files under that directory with their original owners and permissions; use --to / for
+/// the original locations. If an existing file has different content, nothing is written, unless
+/// --replace is set.
+///
+/// --list shows the saved files, and --diff compares them with the files on this host.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreFilesArgs {
-    /// The archive.
+    /// Path or URL of the archive
     pub archive: String,
-    /// Which host's files.
+    /// Name of the host whose files to use
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
-    /// As they were then: a time such as 2026-11-20T10:00:00Z, or an age such as 10m [default: the newest]
-    #[arg(long, value_name = "TIME")]
+    /// Use the files as saved at this time (2026-11-20T10:00:00Z) or this long ago (10m) [default:
+    /// the newest]
+    #[arg(long = "to-time", alias = "at", value_name = "TIME")]
     pub at: Option<String>,
-    /// Put them below this directory.
+    /// Write the files under this directory
     #[arg(long, value_name = "DIR", requires = "host")]
     pub to: Option<PathBuf>,
-    /// What is there with another content gets a name with .before- and the time behind it.
+    /// Replace existing files that differ; each is first renamed to NAME.before-TIME
     #[arg(long, requires = "to")]
     pub replace: bool,
-    /// List them.
+    /// List the saved files
     #[arg(long, requires = "host", conflicts_with_all = ["to", "diff"])]
     pub list: bool,
-    /// Compare them with what lies below this directory [default: /]
+    /// Compare the saved files with those under this directory [default: /]
     #[arg(long, value_name = "DIR", requires = "host", num_args = 0..=1, default_missing_value = "/", conflicts_with = "to")]
     pub diff: Option<PathBuf>,
     #[command(flatten)]
@@ -54,7 +58,8 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
     let (found, unreadable) = archive.files()?;
     for name in &unreadable {
         eprintln!(
-            "warning: {name} is damaged: rekindle archive verify says how, rekindle archive repair mends it from a copy"
+            "warning: archive object {name} is corrupt; run rekindle archive verify for \
+                   details, or rekindle archive repair to restore it from a copy"
         );
     }
     let Some(host) = &args.host else {
@@ -71,11 +76,13 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
     };
     if args.at.is_none() && unreadable.iter().any(|name| is_newer(&name)) {
         let what = format!(
-            "what was saved last of {host} is damaged; before that is that of {}",
+            "the newest file backup of host {host} is corrupt; the previous readable backup is \
+             from {}",
             shown(entry.at)
         );
         return Err(Failure::new(Code::BadData, what).remedy(format!(
-            "mend it from a copy (rekindle archive repair), or take the older one: --at {}",
+            "repair the archive from a copy with rekindle archive repair, or use the older backup \
+             with --to-time {}",
             shown(entry.at)
         )));
     }
@@ -86,7 +93,7 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
         (None, Some(root)) => compared(&files, entry, root)?,
         (None, None) if args.list => listed(&files, entry),
         (None, None) => {
-            return Err(Failure::usage("nothing says what to do with them")
+            return Err(Failure::usage("no action was specified for the host's files")
                 .remedy("add --to DIR, --list or --diff"));
         }
     };
@@ -96,8 +103,10 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
 fn damaged(unreadable: &[String]) -> Result<(), Failure> {
     match unreadable.len() {
         0 => Ok(()),
-        count => Err(Failure::new(Code::BadData, format!("{count} of these objects are damaged"))
-            .remedy("mend them from a copy: rekindle archive repair")),
+        count => {
+            Err(Failure::new(Code::BadData, format!("{count} backups of host files are corrupt"))
+                .remedy("repair the archive from a copy with rekindle archive repair"))
+        }
     }
 }
 
@@ -113,13 +122,17 @@ fn choose<'a>(
         return Ok(entry);
     }
     let (what, remedy) = match of_host().next() {
-        Some(first) => {
-            (format!("nothing of {host} is so old"), format!("the first is of {}", shown(first.at)))
-        }
+        Some(first) => (
+            format!("no file backup of host {host} exists at or before the requested time"),
+            format!("choose a later time; the oldest backup is from {}", shown(first.at)),
+        ),
         None => {
             let mut hosts: Vec<_> = found.iter().map(|entry| &*entry.host).collect();
             hosts.dedup();
-            (format!("nothing of {host} was saved"), format!("there is: {}", hosts.join(", ")))
+            (
+                format!("the archive contains no files of host {host}"),
+                format!("set --host to one of the hosts in the archive: {}", hosts.join(", ")),
+            )
         }
     };
     Err(Failure::new(Code::NotFound, what).remedy(remedy))
@@ -131,7 +144,8 @@ fn moment(text: &str) -> Result<Moment, Failure> {
     }
     let ago = time::parse_duration(text).map_err(|_| {
         Failure::usage(format!(
-            "\"{text}\" is neither a time such as 2026-11-20T10:00:00Z nor an age such as 10m"
+            "invalid time \"{text}\": expected a timestamp such as 2026-11-20T10:00:00Z, or a \
+             duration such as 10m"
         ))
     })?;
     Ok(Moment(now().0.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX))))
@@ -151,10 +165,10 @@ fn hosts(found: &[FilesEntry]) -> Output {
         vec![it.host.clone(), shown(it.at), grouped(it.count), output::bytes(it.logical_bytes)]
     };
     let rows: Vec<_> = found.iter().map(row).collect();
-    out.text = output::table(&["HOST", "TIME", "ENTRIES", "BYTES"], &rows);
+    out.text = output::table(&["HOST", "TIME", "ENTRIES", "SIZE"], &rows);
     let this = this_host();
     if !found.iter().any(|it| it.host == this) {
-        out.text += &output::lines(&[("this host", format!("{this}, of which nothing was saved"))]);
+        out.text += &output::lines(&[("this host", format!("{this} has no files in the archive"))]);
     }
     out
 }
@@ -169,7 +183,8 @@ fn begun(files: &Files, entry: &FilesEntry) -> Output {
     out.json.insert("leftOut".to_owned(), files.left_out.clone().into());
     for path in &files.left_out {
         eprintln!(
-            "warning: {path} is not among them: it was not there, or could not be read, when they were saved"
+            "warning: {path} is not in this backup: it was missing or unreadable when the \
+                   files were saved"
         );
     }
     out
@@ -204,12 +219,12 @@ fn listed(files: &Files, entry: &FilesEntry) -> Output {
         ]
     };
     let rows: Vec<_> = files.entries.iter().map(row).collect();
-    out.text = output::table(&["MODE", "OWNER", "WHAT", "PATH", "CERTIFICATE"], &rows);
+    out.text = output::table(&["MODE", "OWNER", "CONTENT", "PATH", "CERTIFICATE"], &rows);
     out
 }
 
 fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Failure> {
-    let failure = |error| Failure::io("reading below", root, &error);
+    let failure = |error| Failure::io("reading files under", root, &error);
     let mut found = differences(files, root).map_err(failure)?;
     found.extend(added(files, root));
     found.sort_by(|a, b| a.0.cmp(&b.0));
@@ -221,7 +236,7 @@ fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Fa
     out.json.insert("differences".to_owned(), all.into());
     let rows: Vec<_> =
         found.iter().map(|(path, is)| vec![is.word().to_owned(), path.clone()]).collect();
-    out.text = output::table(&["HERE", "PATH"], &rows);
+    out.text = output::table(&["DIFFERENCE", "PATH"], &rows);
     let count =
         format!("{} of {} entries differ", grouped(found.len()), grouped(files.entries.len()));
     out.text += &output::lines(&[("compared", count)]);
@@ -249,15 +264,19 @@ fn restored(
     to: &Path,
     replace: bool,
 ) -> Result<Output, Failure> {
-    let to = std::path::absolute(to).map_err(|error| Failure::io("looking at", to, &error))?;
+    let to = std::path::absolute(to).map_err(|error| Failure::io("resolving", to, &error))?;
     let aside = format!(".before-{}", time::for_names());
-    let done = put(files, Putting { root: &to, replace, aside: &aside }).map_err(|fault| match fault {
-        PutFault::InTheWay(what) => Failure::refused(what).remedy(
-            "look at it with --diff; --replace moves what is there aside; or name an empty directory",
-        ),
-        PutFault::Failed(what) => Failure::new(Code::Failed, what)
-            .remedy("mend that, and run it again: it goes on, and leaves what is there"),
-    })?;
+    let done =
+        put(files, Putting { root: &to, replace, aside: &aside }).map_err(|fault| match fault {
+            PutFault::InTheWay(what) => Failure::refused(what).remedy(
+                "compare the files with --diff, then add --replace to rename the existing files, \
+                 or restore into an empty directory",
+            ),
+            PutFault::Failed(what) => Failure::new(Code::Failed, what).remedy(
+                "fix the problem and run the command again; files that were already restored are \
+                 kept",
+            ),
+        })?;
     let Put { written, same, aside, not_owned } = &done;
     let mut out = begun(files, entry);
     out.add("written", "Written", written.len());
@@ -267,7 +286,7 @@ fn restored(
     let mut rows = vec![(
         "restored",
         format!(
-            "{} entries of {} as of {} below {}; {} were there",
+            "{} entries of host {} (saved {}) under {}; {} were already identical",
             grouped(written.len()),
             files.host,
             shown(entry.at),
@@ -275,9 +294,12 @@ fn restored(
             grouped(same)
         ),
     )];
-    rows.extend(moved.into_iter().map(|path| ("moved aside", path)));
+    rows.extend(moved.into_iter().map(|path| ("old file", path)));
     if *not_owned > 0 {
-        let what = format!("{} could not get their owners: only root can", grouped(not_owned));
+        let what = format!(
+            "the owner of {} entries could not be set, because that requires root",
+            grouped(not_owned)
+        );
         rows.push(("owners", what));
     }
     out.text = output::lines(&rows);

@@ -18,21 +18,22 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Save certificates, manifests and configuration of this host into an encrypted archive.
+/// Save this host's certificates, manifests and configuration files to an encrypted archive
 ///
-/// Without paths all that brings a host of kubeadm, or an etcd under systemd, back, as far as it is there:
-/// /etc/kubernetes, the keys with which Kubernetes encrypts at rest, the kubelet's configuration, units, /etc/etcd. With
-/// owners and permissions; links are kept as links. Writes nothing where nothing has changed since the last time.
+/// Without PATHS, the command saves the files needed to rebuild a kubeadm node or a systemd etcd
+/// host, if they exist: /etc/kubernetes, Kubernetes' encryption-at-rest keys, the kubelet
+/// configuration, systemd units and /etc/etcd. Owners, permissions and symbolic links are
+/// preserved. Nothing is written if no file has changed since the last save.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct SaveFilesArgs {
-    /// The archive; it must be encrypted.
+    /// Path or URL of the archive, which must be encrypted
     pub archive: String,
-    /// Whole paths of files and directories [default: see above]
+    /// Files and directories to save [default: the standard kubeadm and etcd paths]
     pub paths: Vec<PathBuf>,
-    /// What this host is called [default: its own name]
+    /// Host name to save the files under [default: this host's name]
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
-    /// Write them also where nothing has changed.
+    /// Save the files even if none has changed
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -56,8 +57,9 @@ pub(crate) fn run(args: &SaveFilesArgs) -> Result<(), Failure> {
     let host = args.host.clone().unwrap_or_else(this_host);
     let found = collect(&host, &asked).map_err(Failure::usage)?;
     if found.files.entries.is_empty() {
-        let what = format!("there is nothing of {} on this host", asked.join(", "));
-        return Err(Failure::new(Code::NotFound, what).remedy("name what is to be saved"));
+        let what = format!("no files to save: none of {} exists on this host", asked.join(", "));
+        return Err(Failure::new(Code::NotFound, what)
+            .remedy("list the files or directories to save as arguments"));
     }
     let known = Known::new(spool.directory(), &archive, &host);
     let mut digest = SnapshotDigest::new();
@@ -88,9 +90,9 @@ fn asked(args: &SaveFilesArgs) -> Result<Vec<String>, Failure> {
     }
     let asked = args.paths.iter().map(|path| {
         let whole =
-            std::path::absolute(path).map_err(|error| Failure::io("looking at", path, &error))?;
+            std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
         let text = whole.into_os_string().into_string();
-        text.map_err(|path| Failure::usage(format!("{} is no text", path.display())))
+        text.map_err(|path| Failure::usage(format!("path {} is not valid UTF-8", path.display())))
     });
     asked.collect()
 }
@@ -149,19 +151,29 @@ impl Known {
 
 /// What should be there and is not is told, once the rest is safe.
 fn whole(found: &Collected) -> Result<(), Failure> {
-    if let Some((path, why)) =
-        found.skipped.iter().find(|(_, why)| !why.starts_with("it is neither"))
-    {
-        let what = format!("saved without {path}: {why}");
-        return Err(Failure::new(Code::Failed, what).remedy("run as a user who may read it"));
+    if let Some((path, why)) = found.skipped.iter().find(|(path, _)| !is_special_file(path)) {
+        let what = format!("cannot save {path} (all other files were saved): {why}");
+        return Err(Failure::new(Code::Failed, what)
+            .remedy("run the command as a user who can read this path"));
     }
     match &found.missing[..] {
         [] => Ok(()),
         missing => {
-            let what = format!("saved without {}: not there", missing.join(", "));
-            Err(Failure::new(Code::NotFound, what).remedy("mount or mend it, or do not name it"))
+            let what = format!(
+                "cannot save {}: not found (all other files were saved)",
+                missing.join(", ")
+            );
+            Err(Failure::new(Code::NotFound, what).remedy(
+                "mount or restore the missing paths, or remove them from the list of paths to save",
+            ))
         }
     }
+}
+
+/// Whether `path` is a socket, FIFO or device. Skipping such a file is not a failure.
+fn is_special_file(path: &str) -> bool {
+    std::fs::symlink_metadata(path)
+        .is_ok_and(|found| !found.is_file() && !found.is_dir() && !found.is_symlink())
 }
 
 fn output(found: &Collected, saved: &Saved) -> Output {
@@ -175,7 +187,7 @@ fn output(found: &Collected, saved: &Saved) -> Output {
     out.add("unchanged", "Unchanged", saved.unchanged_since.is_some());
     out.add("entries", "Entries", files.entries.len());
     for (path, why) in &found.skipped {
-        eprintln!("warning: {path} was left out: {why}");
+        eprintln!("warning: skipped {path}: {why}");
     }
     let all: Vec<_> = certificates.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
     out.json.insert("certificates".to_owned(), all.into());
@@ -184,12 +196,18 @@ fn output(found: &Collected, saved: &Saved) -> Output {
         None => "saved".to_owned(),
     };
     let mut rows = vec![
-        ("files", format!("{word}: {} of {}", grouped(files.entries.len()), files.host)),
+        (
+            "files",
+            format!("{word}: {} entries of host {}", grouped(files.entries.len()), files.host),
+        ),
         ("object", saved.name.clone()),
     ];
     if let Some(Certificate { path, subject, not_after }) = soonest {
         let days = not_after.duration_since(Timestamp::now()).as_hours() / 24;
-        rows.push(("expires", format!("{not_after} ({days} days), {subject} in {path}")));
+        rows.push((
+            "next expiry",
+            format!("{not_after} (in {days} days): certificate {subject} in {path}"),
+        ));
     }
     out.text = output::lines(&rows);
     out

@@ -10,17 +10,19 @@ use std::path::{Path, PathBuf};
 /// Bytes of the largest file that is read: of settings nobody has more.
 const SETTINGS_MAX: u64 = 4 << 20;
 
-/// Make a configuration of the agent, or of the operator, out of another tool's settings.
+/// Convert another backup tool's settings to an agent or operator configuration
 ///
-/// Takes an Etcd of etcd-druid, flags of etcdbrctl, the configuration of k3s or rke2, a Backup of OpenShift, an
-/// EtcdBackupConfiguration of Alauda, and CronJobs or a crontab with etcdctl snapshot save; of several in one file, all.
-/// Comments say what is not carried over; secrets never are.
+/// Supported inputs: an etcd-druid Etcd resource, etcdbrctl flags, a k3s or rke2 configuration, an
+/// OpenShift Backup, an Alauda EtcdBackupConfiguration, and CronJobs or a crontab that run `etcdctl
+/// snapshot save`. If the file contains several of these, all are converted. Comments in the output
+/// list the settings that were not converted. Secrets are never copied.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ConvertArgs {
-    /// File with the settings; - is standard input.
+    /// File with the other tool's settings, or - for standard input
     pub file: PathBuf,
-    /// What is made: the configuration of rekindle agent, or an EtcdBackupConfiguration for rekindle operator.
-    #[arg(long = "as", value_name = "FORM", default_value = "agent")]
+    /// Output format: a configuration file for rekindle agent, or an EtcdBackupConfiguration
+    /// resource for rekindle operator
+    #[arg(long = "as", value_name = "FORMAT", default_value = "agent")]
     pub form: FormArg,
 }
 
@@ -39,7 +41,7 @@ pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
     };
     let converted = rekindle_import::convert(&text, &name, form).map_err(|fault| {
         Failure::new(Code::BadData, format!("{name}: {fault}"))
-            .remedy("docs/configuration.md has what the agent can be told")
+            .remedy("see docs/configuration.md to write the agent configuration by hand")
     })?;
     print(&converted)
 }

@@ -94,12 +94,15 @@ impl Into<'_> {
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
             let what = format!(
-                "{} has cluster {cluster} up to revision {} already, and history is written forwards only",
+                "cannot import an older backup: archive {} already contains cluster {cluster} up \
+                 to revision {}",
                 self.archive.store().place(),
                 end.last
             );
-            return Err(Failure::refused(what)
-                .remedy("import into an archive of its own: rekindle archive init makes one"));
+            return Err(Failure::refused(what).remedy(
+                "create a separate archive with rekindle archive init, and import into that \
+                 archive",
+            ));
         }
         let (member, etcd) = (MemberId(0), String::new());
         let origin = Origin { cluster, member, etcd, state, current: true };
@@ -108,9 +111,9 @@ impl Into<'_> {
         let request = BaseRequest { tables: Some(self.spool.directory()), ..plain };
         let prepared = prepare_base(&request, &backend)?;
         if !prepared.status().is_sound() {
-            let what = format!("{} is damaged", source.path.display());
+            let what = format!("snapshot {} is corrupt", source.path.display());
             return Err(Failure::new(Code::BadData, what)
-                .remedy("rekindle status says what is wrong with it; use an older backup"));
+                .remedy("use an older backup; run rekindle status on this snapshot for details"));
         }
         Ok((prepared.publish(now())?.facts, true))
     }
@@ -123,8 +126,12 @@ impl Into<'_> {
     ) -> Result<Imported, Failure> {
         let Facts { timeline, cluster, member, term, .. } = imported.base;
         let mut id = [0; 16];
-        getrandom::fill(&mut id)
-            .map_err(|error| Failure::new(Code::Failed, format!("asking for chance: {error}")))?;
+        getrandom::fill(&mut id).map_err(|error| {
+            Failure::new(
+                Code::Failed,
+                format!("cannot get random numbers from the operating system: {error}"),
+            )
+        })?;
         let writer = self.archive.claim(timeline, ObjectId(id), "import", now())?;
         let next = imported.last.later(1).unwrap_or(imported.last);
         let mut log = Log {
@@ -137,7 +144,10 @@ impl Into<'_> {
         };
         for batch in changes(store, deltas) {
             if self.stop.load(Ordering::Relaxed) {
-                return Err(Failure::new(Code::Interrupted, "interrupted; run it again"));
+                return Err(Failure::new(
+                    Code::Interrupted,
+                    "import interrupted; run the command again to resume",
+                ));
             }
             let batch = batch?;
             // Each object has whole revisions; the next one may begin with the same.
@@ -181,12 +191,12 @@ impl Log {
         }
         if change.revision != self.cutter.next().get() {
             let what = format!(
-                "revisions {} to {} are in no object",
+                "revisions {} to {} are missing from the delta snapshots",
                 grouped(self.cutter.next().get()),
                 grouped(change.revision - 1)
             );
             return Err(Failure::new(Code::BadData, what)
-                .remedy("--to-revision with one before these restores what came until then"));
+                .remedy("set --to-revision to a revision before the gap"));
         }
         self.revision.push(change);
         Ok(())

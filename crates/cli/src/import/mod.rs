@@ -31,31 +31,35 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 
-/// Bring backups of another tool into an archive.
+/// Import backups from another tool into an archive
 ///
-/// Reads what etcdbrctl (etcd-druid, gardener) has left: its full snapshots and the changes between them become a history of
-/// which each revision can be restored, with the times that it noted. Plain snapshots, compressed or not, become a restore
-/// point each, of the time at which their files were written; of a copy, of that in its name.
+/// The full and delta snapshots of etcdbrctl (etcd-druid, Gardener) become a timeline in which
+/// every revision can be restored, with the timestamps that etcdbrctl recorded.
+///
+/// Each plain snapshot, compressed or not, becomes one restore point. Its time is the file's
+/// modification time, or the time in the file name if the file is a later copy.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ImportArgs {
-    /// Where the backups are: of etcdbrctl the directory or URL above its `v2`; a snapshot, or a directory or URL with several.
+    /// Backups to import: a snapshot, a directory or URL of snapshots, or the directory or URL that
+    /// contains etcdbrctl's `v2` directory
     pub from: String,
-    /// The archive that they go into.
+    /// Path or URL of the archive to import into
     pub archive: String,
-    /// Id of their cluster, as etcdctl endpoint status shows it, where members were replaced since it began [default: the one
-    /// that the snapshot's members make].
+    /// Cluster ID as shown by etcdctl endpoint status; needed if members were replaced after the
+    /// cluster was created [default: computed from the snapshot's members]
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub cluster_id: Option<ClusterId>,
-    /// Identity file that opens snapshots which age has sealed (*.age); several may be given [default: REKINDLE_IDENTITY].
+    /// Private key file (age identity) for encrypted snapshots (*.age); can be repeated [default:
+    /// REKINDLE_IDENTITY]
     #[arg(long = "identity", value_name = "FILE")]
     pub identities: Vec<PathBuf>,
-    /// Of etcdbrctl's backups leave out what goes beyond this revision.
+    /// Import only the etcdbrctl snapshots that end at or before this revision
     #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     pub to_revision: Option<Revision>,
     /// Also import files that have no SHA-256, such as a db file copied from a data directory.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Open the archive, print what would be imported, and stop. Backups are read when they are imported.
+    /// Open the archive and print the plan, without reading or importing the backups
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -72,12 +76,12 @@ pub(crate) struct ImportArgs {
 
 fn parse_cluster(text: &str) -> Result<ClusterId, String> {
     let id = u64::from_str_radix(text.trim_start_matches("0x"), 16);
-    id.map(ClusterId).map_err(|_| "it is a number in hexadecimal".to_owned())
+    id.map(ClusterId).map_err(|_| "expected a cluster ID in hexadecimal".to_owned())
 }
 
 fn parse_revision(text: &str) -> Result<Revision, String> {
     let revision = text.parse().ok().and_then(Revision::new);
-    revision.ok_or_else(|| "it is a number, 1 or more".to_owned())
+    revision.ok_or_else(|| "expected a revision number of 1 or more".to_owned())
 }
 
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
@@ -113,14 +117,18 @@ fn target(args: &ImportArgs) -> Result<(Archive, Spool), Failure> {
 
 fn import_snapshots(args: &ImportArgs, snapshots: &Snapshots) -> Result<(), Failure> {
     if snapshots.is_empty() {
-        let what = format!("{} has neither snapshots nor backups of etcdbrctl", args.from);
+        let what = format!("no snapshots or etcdbrctl backups found in {}", args.from);
         return Err(Failure::new(Code::NotFound, what).remedy(
-            "name the directory or URL that they are in; of etcdbrctl the one above its v2",
+            "specify the directory or URL that contains the snapshots; for etcdbrctl, specify the \
+             parent of its v2 directory",
         ));
     }
     if args.to_revision.is_some() {
-        let what = "names of plain snapshots do not say their revisions";
-        return Err(Failure::usage(what).remedy("leave --to-revision out, and name single files"));
+        let what = "--to-revision cannot be used with plain snapshots, because their names do not \
+             contain a revision";
+        return Err(Failure::usage(what).remedy(
+            "remove --to-revision, and import the snapshot files that you need one by one",
+        ));
     }
     let (archive, spool) = target(args)?;
     eprint!("{}", snapshots.plan());
@@ -171,13 +179,14 @@ fn plan(sets: &[Set]) -> String {
     for (index, set) in sets.iter().enumerate() {
         if let Some(before) = index.checked_sub(1).and_then(|index| sets.get(index)) {
             text += &format!(
-                "after revision {} nothing is known until {}\n",
+                "gap: the backups contain no changes between revisions {} and {}\n",
                 before.last(),
                 set.full.last
             );
         }
         text += &format!(
-            "a snapshot of revision {}, and the changes up to {} ({} objects)\n",
+            "will import a full snapshot at revision {} and the changes up to revision {} ({} \
+             delta snapshots)\n",
             set.full.last,
             set.last(),
             grouped(set.deltas.len())
@@ -201,15 +210,18 @@ fn summary(archive: &Archive, imported: &[Imported]) -> Output {
     for it in imported {
         let (first, last) = (it.base.last, it.last);
         // Of what was there before nobody has looked how old it is.
-        let at = if it.is_new { format!(" of {}", shown(it.at)) } else { String::new() };
-        lines.push(("history", format!("each revision from {first} to {last}{at}")));
+        let at = if it.is_new { format!(" ({})", shown(it.at)) } else { String::new() };
+        lines.push(("revisions", format!("all from {first} to {last}{at}")));
         lines.push(("cluster", it.base.cluster.to_string()));
     }
     if leases > 0 {
         lines.push(("leases", leases_line(leases)));
     }
     if !imported.iter().any(|it| it.is_new) {
-        lines.push(("new", "nothing: the archive has all of it already".to_owned()));
+        lines.push((
+            "imported",
+            "nothing: the archive already contains all these backups".to_owned(),
+        ));
     }
     out.text = output::lines(&lines);
     out
@@ -217,18 +229,19 @@ fn summary(archive: &Archive, imported: &[Imported]) -> Output {
 
 fn leases_line(count: usize) -> String {
     format!(
-        "the backups do not say how long {} leases last: {UNKNOWN_LEASE_S} s from now on",
+        "the backups do not record the TTL of {} leases, so these leases get a TTL of \
+         {UNKNOWN_LEASE_S} s",
         grouped(count)
     )
 }
 
 fn no_way(store: &Store, fault: &SetFault) -> Failure {
     let remedy = match fault {
-        SetFault::NoFull => "name the place that has them, too",
+        SetFault::NoFull => "specify a location that also contains the full snapshots",
         SetFault::TooEarly { .. } => {
-            "name a later revision, or a place that has older snapshots, too"
+            "choose a later revision, or specify a location that also contains older snapshots"
         }
-        _ => "name a revision before that, or none for the newest that can be reached",
+        _ => "choose an earlier revision, or omit the revision to use the newest restorable one",
     };
     Failure::new(Code::NotFound, format!("{}: {fault}", store.place())).remedy(remedy)
 }
@@ -257,17 +270,21 @@ pub(crate) fn for_a_restore(
             let fulls = names.iter().filter(|it| it.kind == Kind::Full);
             let first = fulls.map(made).min().filter(|first| *first > time.0);
             if let Some(first) = first {
-                let what = format!("the first full snapshot is of {}", shown(Moment(first)));
-                return Err(Failure::new(Code::NotFound, what)
-                    .remedy("name a later time, or a place that has older snapshots, too"));
+                let what = format!(
+                    "no backup exists at the requested time: the oldest full snapshot is from {}",
+                    shown(Moment(first))
+                );
+                return Err(Failure::new(Code::NotFound, what).remedy(
+                    "choose a later time, or specify a location that also contains older snapshots",
+                ));
             }
             names.retain(|it| it.kind == Kind::Delta || made(it) <= time.0);
         }
         _ => {
             return Err(Failure::usage(
-                "such backups have no clusters or histories to choose from",
+                "a cluster ID or timeline cannot be selected in etcdbrctl backups",
             )
-            .remedy("name a revision, a time, or latest"));
+            .remedy("select the restore point by revision, by time, or with --latest"));
         }
     }
     let set = Set::choose(&names, to).map_err(|fault| no_way(&objects.store, &fault))?;
@@ -276,21 +293,22 @@ pub(crate) fn for_a_restore(
     {
         let missing = set.last().later(1).unwrap_or_default();
         eprintln!(
-            "warning: no object has revision {missing}: what came from {} on cannot be reached",
+            "warning: revision {missing} is missing from the backups, so the changes from \
+             revision {} onward cannot be restored",
             lost.first
         );
     }
     let around = Spool::new(spool, "import.db")?;
     let parent = around.directory();
     let made = DirBuilder::new().recursive(true).mode(0o700).create(parent);
-    made.map_err(|error| Failure::io("making", parent, &error))?;
+    made.map_err(|error| Failure::io("creating", parent, &error))?;
     let directory = tempfile::Builder::new().prefix("import-").tempdir_in(parent);
     let directory =
-        directory.map_err(|error| Failure::io("making a directory in", parent, &error))?;
+        directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
     // All that it leaves in a spool is of no use to others.
     let spool = Spool::new(Some(&directory.path().join("spool")), "import.db")?;
     let place = directory.path().join("archive");
-    std::fs::create_dir(&place).map_err(|error| Failure::io("making", &place, &error))?;
+    std::fs::create_dir(&place).map_err(|error| Failure::io("creating", &place, &error))?;
     let archive = Archive::init_unencrypted(Store::scratch(&place)?, now())?;
     // The command decides whether it accepts a missing SHA-256: see `Source::require_hash`.
     let options = Options { cluster: None, skip_hash_check: true };

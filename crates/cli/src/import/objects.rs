@@ -87,8 +87,7 @@ fn open(store: &Store, object: &SetName) -> Result<Box<dyn Read + Send>, Failure
 
 fn bad(store: &Store, object: &SetName, fault: &str) -> Failure {
     let what = format!("{}: {fault}", store.full_name(&object.name));
-    Failure::new(Code::BadData, what)
-        .remedy("--to-revision with one before it restores what came until then")
+    Failure::new(Code::BadData, what).remedy("set --to-revision to a revision before this snapshot")
 }
 
 /// The snapshot that an object holds, as a file of the spool that is gone when it is closed.
@@ -113,9 +112,11 @@ pub(crate) fn room(spool: &Spool) -> Result<u64, Failure> {
 }
 
 pub(crate) fn too_large(name: &str, most: u64) -> Failure {
-    let what =
-        format!("{name} unpacks to more than the {} that the spool has", output::bytes(most));
-    Failure::refused(what).remedy("name a spool with more room: --spool")
+    let what = format!(
+        "not enough free space in the spool: {name} unpacks to more than the available {}",
+        output::bytes(most)
+    );
+    Failure::refused(what).remedy("use --spool to choose a staging directory with more free space")
 }
 
 /// What age writes first.
@@ -133,13 +134,15 @@ pub(crate) fn unsealed(
     }
     let name = path.display().to_string();
     if access.keys.fingerprint.is_some() {
-        let what = format!("{name} is no archive, and has no fingerprint");
-        return Err(Failure::usage(what).remedy("leave --fingerprint away"));
+        let what = format!("--fingerprint requires an archive, but {name} is not an archive");
+        return Err(Failure::usage(what).remedy("remove --fingerprint"));
     }
     let identities = identities(&name, access.keys, configured_identities())?;
     let failed = |fault: &str| {
-        Failure::new(Code::BadData, format!("{name}: {fault}"))
-            .remedy("name the identity that it was sealed for, or use another copy")
+        Failure::new(Code::BadData, format!("{name}: {fault}")).remedy(
+            "set --identity to the private key that this snapshot was encrypted for, or use \
+             another copy of the snapshot",
+        )
     };
     let mut input = sealed.file();
     input.rewind().map_err(|error| Failure::io("reading", path, &error))?;

@@ -117,11 +117,11 @@ impl Snapshots {
     /// What will come of them, for people.
     pub(super) fn plan(&self) -> String {
         let line = |it: &Found| {
-            let how = if it.is_copy { "  (a copy: the time is that of its name)" } else { "" };
+            let how = if it.is_copy { "  (copied file: time taken from its name)" } else { "" };
             format!("{}  {}{how}\n", shown(it.at), it.name)
         };
         let all: String = self.snapshots.iter().map(line).collect();
-        format!("{} snapshots, the oldest first:\n{all}", grouped(self.snapshots.len()))
+        format!("will import {} snapshots, oldest first:\n{all}", grouped(self.snapshots.len()))
     }
 
     /// Puts all into an archive, the oldest first. What cannot be read, or is older than what is there, is left out and named.
@@ -168,7 +168,8 @@ impl Snapshots {
         }
         if !self.resources.is_empty() && !into.archive.is_sealed() {
             eprintln!(
-                "warning: manifests and certificates of hosts are kept in encrypted archives only: {RESOURCES}* stay where they are"
+                "warning: skipped the {RESOURCES}* files, because host manifests and \
+                       certificates can be stored only in an encrypted archive"
             );
             return Ok(imported);
         }
@@ -205,7 +206,7 @@ impl Found {
 }
 
 fn written(path: &Path) -> Result<Moment, Failure> {
-    let found = std::fs::metadata(path).map_err(|error| Failure::io("looking at", path, &error))?;
+    let found = std::fs::metadata(path).map_err(|error| Failure::io("inspecting", path, &error))?;
     Ok(Moment(found.mtime().saturating_mul(1000).saturating_add(found.mtime_nsec() / 1_000_000)))
 }
 
@@ -278,26 +279,34 @@ impl Imported {
         let mut lines = vec![("archive", place)];
         if let (Some(first), Some(last)) = (self.bases.first(), self.bases.last()) {
             let (count, new) = (grouped(self.bases.len()), grouped(self.new));
-            lines.push(("points", format!("{count} restore points, {new} of them new")));
-            lines.push(("oldest", format!("revision {} of {}", first.last, shown(first.state))));
-            lines.push(("newest", format!("revision {} of {}", last.last, shown(last.state))));
+            lines.push(("imported", format!("{count} restore points ({new} new)")));
+            lines.push(("oldest", format!("revision {} ({})", first.last, shown(first.state))));
+            lines.push(("newest", format!("revision {} ({})", last.last, shown(last.state))));
             let clusters: BTreeSet<_> =
                 self.bases.iter().map(|it| it.cluster.to_string()).collect();
             lines.push(("cluster", clusters.into_iter().collect::<Vec<_>>().join(", ")));
         }
         if self.files > 0 {
             let how = format!("rekindle restore-files {} --host {HOST}", args.archive);
-            lines.push(("files", format!("{} times those of static pods: {how}", self.files)));
+            lines.push((
+                "host files",
+                format!("{} sets of static pod resources; to restore them, use {how}", self.files),
+            ));
         }
         if !self.left_out.is_empty() {
-            lines.push(("left out", self.left_out.join("\n")));
+            lines.push(("skipped", self.left_out.join("\n")));
         }
         out.text = output::lines(&lines);
         out.print(args.output.format())?;
         match self.left_out.len() {
             0 => Ok(()),
-            count => Err(Failure::new(Code::BadData, format!("{count} files were left out"))
-                .remedy("each line above says why; what is no snapshot may be moved away")),
+            count => {
+                Err(Failure::new(Code::BadData, format!("{count} files could not be imported"))
+                    .remedy(
+                        "see the reason for each skipped file above, and move files that are not \
+                     snapshots to another directory",
+                    ))
+            }
         }
     }
 }

@@ -19,8 +19,8 @@ pub(crate) const KUBEADM: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// No manifest is larger.
 const SIZE_MAX: u64 = 1 << 20;
 /// The remedy for an etcd that cannot be started with other flags.
-pub(crate) const USE_COMMANDS: &str = "give --start-command and --stop-command instead; the start command must pass \
-                                       $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE on to etcd";
+pub(crate) const USE_COMMANDS: &str = "use --start-command and --stop-command instead; the start command must pass \
+     $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE to etcd";
 
 /// An etcd's flags, by name without dashes, and where its paths are on the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,22 +34,22 @@ impl Manifest {
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let io = |error| {
             Failure::io("reading manifest", path, &error)
-                .remedy("name the manifest: --from-manifest=FILE")
+                .remedy("set the path of etcd's static pod manifest with --from-manifest=FILE")
         };
         // While a cluster is brought back it does not lie where it runs.
         let now = manifest_now(path);
         let size = std::fs::metadata(&now).map_err(io)?.len();
         if size > SIZE_MAX {
-            return Err(bad(path, "it is larger than any manifest"));
+            return Err(bad(path, "the file is larger than the limit of 1 MiB"));
         }
         Self::parse(path, &std::fs::read_to_string(&now).map_err(io)?)
     }
 
     fn parse(path: &Path, yaml: &str) -> Result<Self, Failure> {
         let pod: Pod = serde_saphyr::from_str(yaml)
-            .map_err(|error| bad(path, &format!("not a pod: {error}")))?;
+            .map_err(|error| bad(path, &format!("not a valid Pod: {error}")))?;
         if pod.kind != "Pod" {
-            return Err(bad(path, &format!("its kind is \"{}\", not Pod", pod.kind)));
+            return Err(bad(path, &format!("expected kind Pod, found \"{}\"", pod.kind)));
         }
         let etcd = pod.etcd().map_err(|why| bad(path, why))?;
         Ok(Self { path: path.to_owned(), yaml: yaml.to_owned(), etcd })
@@ -89,7 +89,10 @@ impl Manifest {
         let why = match (&self.etcd.opaque, self.flag(name), self.etcd.incomplete) {
             (Some(why), ..) => why.clone(),
             (None, Some(value), _) if has_reference(value) => {
-                format!("\"{value}\" depends on a variable that only the running pod has")
+                format!(
+                    "the value \"{value}\" depends on a variable that is set only in the running \
+                     pod"
+                )
             }
             (None, None, Some(why)) => why.to_owned(),
             (None, value, _) => return Ok(value.filter(|value| !value.is_empty())),
@@ -107,8 +110,12 @@ impl Manifest {
     pub(crate) fn unresolved(&self, name: &str, why: &str) -> Failure {
         let path = self.path.display();
         let remedy = match self.etcd.opaque.is_some() && name != "quota-backend-bytes" {
-            true => "give --name, --data-dir and --initial-advertise-peer-urls as etcd has them, and --wal-dir if it has one".to_owned(),
-            false => format!("give --{name}"),
+            true => {
+                "set --name, --data-dir and --initial-advertise-peer-urls to the values that etcd \
+                 uses, and --wal-dir if etcd has a separate WAL directory"
+                    .to_owned()
+            }
+            false => format!("set --{name} on the command line"),
         };
         Failure::refused(format!("cannot determine --{name} from manifest {path}: {why}"))
             .remedy(remedy)
@@ -142,14 +149,15 @@ impl Manifest {
         let patched = Self::parse(&self.path, &patched);
         for (name, value) in settings {
             if self.etcd.from_env.contains_key(*name) {
-                let why =
-                    format!("it sets {}, and etcd rejects that beside --{name}", variable(name));
+                let why = format!(
+                    "the manifest sets {}, which etcd rejects in combination with --{name}",
+                    variable(name)
+                );
                 return Err(self.cannot_patch(&why));
             }
             if !patched.as_ref().is_ok_and(|patched| patched.setting(name) == Ok(Some(value))) {
-                return Err(
-                    self.cannot_patch(&format!("--{name} would not reach etcd's container"))
-                );
+                return Err(self
+                    .cannot_patch(&format!("--{name} would not be passed to the etcd container")));
             }
         }
         Ok(())
@@ -162,8 +170,8 @@ impl Manifest {
 }
 
 fn bad(path: &Path, what: &str) -> Failure {
-    Failure::new(Code::BadData, format!("manifest {}: {what}", path.display()))
-        .remedy("give the flags themselves instead of --from-manifest")
+    Failure::new(Code::BadData, format!("invalid manifest {}: {what}", path.display()))
+        .remedy("pass etcd's settings as flags instead of using --from-manifest")
 }
 
 #[cfg(test)]
@@ -320,17 +328,17 @@ spec:
     #[test]
     fn what_is_no_etcd_pod_is_refused() {
         let says = |yaml: &str| parse(yaml).unwrap_err().what;
-        assert!(says("").starts_with("manifest etcd.yaml: not a pod: "));
-        assert!(says("a: [").starts_with("manifest etcd.yaml: not a pod: "));
+        assert!(says("").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
+        assert!(says("a: [").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
         assert_eq!(
             says("kind: Service\nspec: {containers: []}"),
-            "manifest etcd.yaml: its kind is \"Service\", not Pod"
+            "invalid manifest etcd.yaml: expected kind Pod, found \"Service\""
         );
         assert_eq!(
             says(
                 "kind: Pod\nspec: {containers: [{name: kube-scheduler, command: [kube-scheduler]}]}"
             ),
-            "manifest etcd.yaml: no container of it runs etcd"
+            "invalid manifest etcd.yaml: no container in the pod runs etcd"
         );
     }
 
@@ -382,7 +390,9 @@ spec:
                         assert!(manifest.path_flag(name).is_some(), "{name} of\n{yaml}");
                     }
                 }
-                Err(failure) => assert!(failure.what.starts_with("manifest etcd.yaml: "), "{yaml}"),
+                Err(failure) => {
+                    assert!(failure.what.starts_with("invalid manifest etcd.yaml: "), "{yaml}")
+                }
             }
         }
         // Else the mutations were too wild to reach what lies behind the parser.
@@ -398,6 +408,10 @@ spec:
         }
         yaml += "spec: {containers: [{name: etcd, command: *a11}]}\n";
         let failure = parse(&yaml).unwrap_err();
-        assert!(failure.what.starts_with("manifest etcd.yaml: not a pod: "), "{}", failure.what);
+        assert!(
+            failure.what.starts_with("invalid manifest etcd.yaml: not a valid Pod: "),
+            "{}",
+            failure.what
+        );
     }
 }

@@ -104,9 +104,9 @@ impl Pod {
             flags.clear();
         }
         let incomplete = if !container.env_from.is_empty() {
-            Some("envFrom can set it")
+            Some("the container's envFrom may set this flag")
         } else if container.command.is_empty() && !container.runs_etcd() {
-            Some("the image's entrypoint can set it")
+            Some("the image's entrypoint may set this flag")
         } else {
             None
         };
@@ -125,7 +125,7 @@ impl Pod {
         match (named, running.next(), running.next()) {
             (Some(container), ..) | (None, Some(container), None) => Ok(container),
             (None, Some(_), Some(_)) => Err("several containers run etcd, and none is named etcd"),
-            (None, None, _) => Err("no container of it runs etcd"),
+            (None, None, _) => Err("no container in the pod runs etcd"),
         }
     }
 
@@ -170,7 +170,9 @@ impl Container {
         let arguments = match words.split_first() {
             Some((program, arguments)) if is_etcd(program) => arguments,
             Some((program, _)) if !self.command.is_empty() || !program.starts_with('-') => {
-                return Some(format!("the container runs {program}, not etcd itself"));
+                return Some(format!(
+                    "the container runs {program} instead of running etcd directly"
+                ));
             }
             _ => words,
         };
@@ -183,7 +185,9 @@ impl Container {
             expects_value = is_flag && !word.contains('=');
             !is_expected
         });
-        is_no_flag.then(|| "the command line has an argument that is not a single flag".to_owned())
+        is_no_flag.then(|| {
+            "etcd's command line contains an argument that is not a single flag".to_owned()
+        })
     }
 }
 
@@ -198,10 +202,14 @@ impl Etcd {
         let inside = match &self.working_dir {
             _ if path.is_absolute() => path.to_owned(),
             Some(directory) => directory.join(path),
-            None => return Err(format!("{shown} is relative to the image's working directory")),
+            None => {
+                return Err(format!(
+                    "path {shown} is relative to the image's working directory, which is unknown"
+                ));
+            }
         };
         if inside.components().any(|component| component == Component::ParentDir) {
-            return Err(format!("{shown} contains \"..\""));
+            return Err(format!("path {shown} contains \"..\""));
         }
         if self.mounts.iter().any(|(mount, _)| mount.starts_with(inside.join("member"))) {
             return Err(format!("another volume is mounted inside {shown}"));

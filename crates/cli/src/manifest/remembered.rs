@@ -27,7 +27,8 @@ impl Manifest {
             }
             (Err(failure), Some(yaml)) if failure.code == Code::NotFound => {
                 eprintln!(
-                    "warning: manifest {} is missing; using the endpoint and certificates that it last had",
+                    "warning: manifest {} is missing; using the endpoint and certificates from \
+                     its last saved copy",
                     path.display()
                 );
                 Self::parse(path, yaml)

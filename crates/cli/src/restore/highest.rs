@@ -75,14 +75,16 @@ pub(super) fn check_others_know(
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_told => {
             let what = format!(
-                "revision {highest} was reached already, in the archive or on this disk: raised by {}, revision {} would come \
-                 out below that, or hardly above, and clients that have seen more would miss changes",
+                "the default revision bump is too small: the archive or a data directory on this \
+                 host already reached revision {highest}. A bump of {} from revision {} would not \
+                 end safely above that, so clients that saw higher revisions would miss changes",
                 grouped(DEFAULT_BUMP),
                 plan.revision
             );
             Err(Failure::refused(what).remedy(format!(
-                "restore all hosts with --bump-revision {} --mark-compacted; where others run already that were restored from \
-                 this source, give the amount by which they were raised",
+                "restore every host with --bump-revision {} --mark-compacted; if other members \
+                 were already restored from this backup and are running, use their bump amount \
+                 instead",
                 bump.amount
             )))
         }

@@ -65,7 +65,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
             Err(failure) if tries_left > 0 && source.is_withdrawn() => {
                 eprintln!("warning: {}", failure.what);
                 eprintln!(
-                    "the restore point was pruned or replaced meanwhile: this is planned anew"
+                    "the restore point was pruned or replaced during the restore; planning \
+                           the restore again"
                 );
             }
             done => return done.map_err(|failure| source.with_what_remains(failure)),
@@ -136,9 +137,11 @@ fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<
         return Ok(());
     }
     if prepared.replaced.contains(&true) && !args.yes {
-        terminal::confirm("An existing data directory is set aside.")?;
+        terminal::confirm(
+            "The existing data directory will be renamed and replaced with the restored data.",
+        )?;
     } else if has_newer && !args.yes {
-        terminal::confirm("What this host has and the archive has not is left out.")?;
+        terminal::confirm("Changes that exist only in this host's journal will not be restored.")?;
     }
     let restored = prepared.carry_out(source, &now)?;
     output::print(&text::result_text(source, &prepared.plan, &prepared.targets, &restored))
@@ -158,8 +161,9 @@ fn tell_of_journal(args: &RestoreArgs, source: &Source) -> bool {
     let lacking = lacking.filter(|_| base.left_out().is_none());
     if let Some(newest) = &lacking {
         eprintln!(
-            "warning: this host has followed the cluster up to revision {} of {}, and the archive has not got that. \
-             rekindle capture with --archive {} brings it there, though the cluster is gone: restore after that",
+            "warning: this host's journal has changes up to revision {} ({}) that are not in the \
+             archive. To include them, run rekindle capture --archive {} before you restore; this \
+             works even if the cluster is down",
             newest.last,
             shown(newest.state),
             base.archive.store().place()
@@ -187,7 +191,7 @@ pub(crate) fn into_directory(
     }
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Restore(args) = parsed.command else {
-        return Err(Failure::usage("no restore"));
+        return Err(Failure::usage("internal error: the drill built an invalid restore command"));
     };
     let keep = history.compact_revision.map_or(Keep::From(Revision::default()), Keep::From);
     let wanted = Wanted { keep, quota: Some(quota), ..Wanted::new(&args, None)? };
@@ -221,7 +225,9 @@ pub(crate) fn for_words(store: &StoreArgs, keys: &ReadKeys, words: &mut Vec<OsSt
 /// `--resume` and `--rollback`.
 fn end_earlier(args: &RestoreArgs, wanted: &Wanted) -> Result<(), Failure> {
     let Directories::One { data_dir, wal_dir, .. } = &wanted.directories else {
-        return Err(Failure::usage("name one data directory: --data-dir"));
+        return Err(Failure::usage(
+            "--resume and --rollback apply to a single data directory; specify it with --data-dir",
+        ));
     };
     let place = resolve(data_dir, wal_dir.as_deref())?;
     let now = free_name(&place, &time::for_names());
@@ -239,7 +245,7 @@ fn end_earlier(args: &RestoreArgs, wanted: &Wanted) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.yes {
-        terminal::confirm("What is there now is set aside.")?;
+        terminal::confirm("The current data directory will be moved aside.")?;
     }
     let ended = roll_back(&RealDisk, &place, &now)?;
     output::print(&text::ended_text(&place, &ended))
@@ -354,7 +360,7 @@ impl<'a> Prepared<'a> {
 /// How the pages of a new database are cut.
 pub(crate) fn layout(page_size: usize) -> Result<Layout, Failure> {
     Layout::new(page_size, LEAF_BYTES.max(page_size)).ok_or_else(|| {
-        Failure::new(Code::BadData, format!("no database has pages of {page_size} bytes"))
+        Failure::new(Code::BadData, format!("invalid database page size: {page_size} bytes"))
     })
 }
 
@@ -379,7 +385,12 @@ impl<'scope> Digest<'scope> {
     /// Waits for the verdict, which is the same each time. A digest nobody wanted is good.
     fn verdict(&self) -> Result<(), Failure> {
         if let Some(thread) = self.thread.take() {
-            let panicked = |_| Err(Failure::new(Code::Failed, "the digest thread has panicked"));
+            let panicked = |_| {
+                Err(Failure::new(
+                    Code::Failed,
+                    "internal error: the SHA-256 verification thread panicked",
+                ))
+            };
             *self.verdict.borrow_mut() = thread.join().unwrap_or_else(panicked);
         }
         self.verdict.borrow().clone()
@@ -388,12 +399,12 @@ impl<'scope> Digest<'scope> {
 
 fn no_digest(source: &Source) -> Failure {
     let what = format!(
-        "{} has no SHA-256 at its end: it is a db file, or a snapshot whose end is missing",
+        "{} has no SHA-256 checksum: it is a db file or a truncated snapshot",
         source.path.display()
     );
     Failure::new(Code::BadData, what).remedy(
-        "if it was copied from a stopped member's data directory, pass --skip-hash-check; \
-         a snapshot should be fetched again",
+        "fetch the snapshot again, or add --skip-hash-check if it is a db file copied from a \
+         stopped member",
     )
 }
 
@@ -444,7 +455,7 @@ fn decide(
     let cluster = wanted
         .initial_cluster
         .with_token(&token)
-        .map_err(|fault| Failure::usage(format!("--initial-cluster: {fault}")))?;
+        .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))?;
     let request = Request { cluster, bump: wanted.bump, leases: wanted.leases };
     let plan = plan(&source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
     highest::check_others_know(&plan, highest, wanted)?;
@@ -490,7 +501,10 @@ fn targets(plan: &Plan, directories: &Directories) -> Result<Vec<Target>, Failur
             .iter()
             .map(|member| {
                 if member.name.contains('/') || [".", ".."].contains(&member.name.as_str()) {
-                    let what = format!("member name \"{}\" cannot be a directory", member.name);
+                    let what = format!(
+                        "member name \"{}\" cannot be used as a directory name",
+                        member.name
+                    );
                     return Err(Failure::usage(what));
                 }
                 let place = resolve(&directory.join(&member.name), None)?;
@@ -504,8 +518,11 @@ fn targets(plan: &Plan, directories: &Directories) -> Result<Vec<Target>, Failur
 fn check_is_not_source(source: &Source, place: &Place) -> Result<(), Failure> {
     let same = |path: &Path| path.canonicalize().is_ok_and(|path| path == place.data_dir);
     if matches!(source.kind, Kind::DataDir(_)) && same(&source.path) {
-        let what = format!("{} is to be read and replaced at once", source.path.display());
-        let remedy = "move it away (mv DIR DIR.old) and restore from there";
+        let what = format!(
+            "cannot restore {} onto itself: it is both the source and the target data directory",
+            source.path.display()
+        );
+        let remedy = "rename the directory (mv DIR DIR.old), and use the new name as the source";
         return Err(Failure::refused(what).remedy(remedy));
     }
     Ok(())
@@ -526,16 +543,17 @@ fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
     match log.state.last_entry {
         Some((_, index)) if is_same && index > plan.index() => {
             let what = format!(
-                "{} is member {} of this very cluster {} and has taken part in it, up to entry \
-                 {index} of its log, not just {}: restored again, it would not know of that",
+                "cannot restore {} again: member {} has already run in cluster {}, which this \
+                 restore would create. Its WAL has reached entry {index}, and the restore would \
+                 reset it to entry {}",
                 place.data_dir.display(),
                 target.member.name,
                 plan.cluster.id,
                 plan.index()
             );
             Err(Failure::refused(what).remedy(
-                "to start all over, restore every member with another --initial-cluster-token; to \
-                 bring back one member, remove it from the cluster and add it anew",
+                "restore every member with a new --initial-cluster-token to start over; to \
+                 recover only this member, remove it from the cluster and add it again",
             ))
         }
         _ => Ok(()),
@@ -545,7 +563,7 @@ fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
 /// Something is in the data directory that would be set aside.
 fn holds_something(place: &Place) -> Result<bool, Failure> {
     let path = place.swapped();
-    match RealDisk.stat(path).map_err(|error| Failure::io("looking at", path, &error))? {
+    match RealDisk.stat(path).map_err(|error| Failure::io("inspecting", path, &error))? {
         None => Ok(false),
         Some(_) => {
             let names = RealDisk.list(path);
@@ -581,14 +599,15 @@ fn check_space(
         });
         if free < need {
             let what = format!(
-                "{} has {} free, the restore needs up to {}",
+                "not enough free space in {}: {} is free, and the restore needs up to {}",
                 there.display(),
                 output::bytes(free),
                 output::bytes(need)
             );
             return Err(Failure::refused(what).remedy(
-                "make room, or choose another --data-dir; this is the most that it may take, so \
-                 --allow-little-space tries: where it does not fit, nothing changes",
+                "free some space, or choose another --data-dir. The estimate is an upper bound, \
+                 so you can also try --skip-space-check; if the data does not fit, nothing is \
+                 changed",
             ));
         }
     }
@@ -596,7 +615,7 @@ fn check_space(
 }
 
 pub(crate) fn free_space(path: &Path) -> Result<u64, Failure> {
-    rekindle_datadir::free_space(path).map_err(|error| Failure::io("looking at", path, &error))
+    rekindle_datadir::free_space(path).map_err(|error| Failure::io("inspecting", path, &error))
 }
 
 #[cfg(test)]

@@ -38,12 +38,13 @@ pub(super) fn check(
     };
     if let Some(target) = targets.iter().find(|target| !reuses_ids && has_started(&target.member)) {
         let what = format!(
-            "member {} has taken part in cluster {}, which serves: made anew, it would not know what it has acknowledged, and \
-             writes could be lost",
+            "cannot restore member {}: it has already run in cluster {}, which is still running. \
+             The restored member would forget the writes that it acknowledged, and they could be \
+             lost",
             target.member.name, cluster.id
         );
-        let remedy = "rekindle replace puts a new member in the place of one that has lost its data; to start all over, \
-                      stop etcd on every host first";
+        let remedy = "use rekindle replace to replace a member that lost its data; to restore the whole \
+             cluster again, first stop etcd on every host";
         return Err(Failure::refused(what).remedy(remedy));
     }
     for ((member, url), found) in urls.zip(found) {
@@ -67,7 +68,8 @@ async fn ask(
     });
     let mut found = Vec::new();
     for answer in asked.collect::<Vec<_>>() {
-        let panicked = |error| Failure::new(Code::Failed, format!("asking a peer: {error}"));
+        let panicked =
+            |error| Failure::new(Code::Failed, format!("cannot check a peer URL: {error}"));
         found.push(answer.await.map_err(panicked)??);
     }
     Ok(found)
@@ -79,25 +81,25 @@ fn in_the_way(found: &AtPeerUrl, cluster_id: ClusterId, is_anyone: bool) -> Opti
         AtPeerUrl::Nobody => None,
         AtPeerUrl::Cluster { id, .. } if ClusterId(*id) == cluster_id && !is_anyone => None,
         AtPeerUrl::Cluster { id, .. } => {
-            Some(format!("a member of cluster {} serves there", ClusterId(*id)))
+            Some(format!("a member of cluster {} is running there", ClusterId(*id)))
         }
         AtPeerUrl::Unknown(why) => {
-            Some(format!("something serves there of which the cluster is not known ({why})"))
+            Some(format!("a server of an unknown cluster is running there ({why})"))
         }
     }
 }
 
 fn refusal(member: &Member, url: &str, cluster_id: ClusterId, who: &str) -> Failure {
     let what = format!(
-        "peer URL {url} is to be member {} of cluster {cluster_id}, but {who}",
+        "peer URL {url} is in use: member {} of the new cluster {cluster_id} needs it, but {who}",
         member.name
     );
     Failure::refused(what)
 }
 
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
-    let remedy = "stop etcd on every host of the old cluster before a new one takes its place; for a copy \
-                  that will never be started at these URLs: --allow-live-peers";
+    let remedy = "stop etcd on every host of the old cluster before you restore; if this copy will never \
+         be started at these URLs, add --allow-live-peers";
     // Members that were restored are in the archive by now, and without a name theirs is the cluster that is meant.
     match (found, &source.kind) {
         (AtPeerUrl::Cluster { id, .. }, Kind::Base(base))
@@ -105,8 +107,9 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.came_before() =>
         {
             format!(
-                "{remedy}. If those who serve there were just restored from this archive, restore this host from the \
-                 same cluster as they, with @{before}:latest behind the archive's name and the other flags as there"
+                "{remedy}. If the running members were just restored from this archive, \
+                     restore this host from the same backup: append @{before}:latest to the \
+                     archive name, and use the same flags as on those hosts"
             )
         }
         _ => remedy.to_owned(),
@@ -119,14 +122,14 @@ mod tests {
 
     #[test]
     fn only_the_same_cluster_on_other_hosts_may_serve() {
-        let other = "a member of cluster 2 serves there";
-        let unknown = "something serves there of which the cluster is not known (silent)";
+        let other = "a member of cluster 2 is running there";
+        let unknown = "a server of an unknown cluster is running there (silent)";
         let cluster = |id| AtPeerUrl::Cluster { id, started: Vec::new() };
         for (found, here, want) in [
             (AtPeerUrl::Nobody, true, None),
             (AtPeerUrl::Nobody, false, None),
             (cluster(1), false, None),
-            (cluster(1), true, Some("a member of cluster 1 serves there")),
+            (cluster(1), true, Some("a member of cluster 1 is running there")),
             (cluster(2), false, Some(other)),
             (cluster(2), true, Some(other)),
             (AtPeerUrl::Unknown("silent".to_owned()), false, Some(unknown)),

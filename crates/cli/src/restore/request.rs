@@ -68,7 +68,9 @@ impl<'a> Merged<'a> {
 
     /// Refuses to use the default of a setting that the user expects from a manifest.
     fn ensure_no_manifest(&self, flag: &str) -> Result<(), Failure> {
-        self.manifest.map_or(Ok(()), |manifest| Err(manifest.unresolved(flag, "it is not set")))
+        self.manifest.map_or(Ok(()), |manifest| {
+            Err(manifest.unresolved(flag, "the manifest does not set this flag"))
+        })
     }
 
     fn text(&self, flag: &str, given: Option<&String>) -> Result<Option<String>, Failure> {
@@ -121,12 +123,12 @@ impl<'a> Merged<'a> {
     fn contradiction(&self, flag: &str, given: &str, listed: &str) -> Failure {
         let path = self.manifest.map(|manifest| manifest.path.display().to_string());
         let what = format!(
-            "--{flag} is \"{given}\", but manifest {} says \"{listed}\"",
+            "--{flag} is \"{given}\", but manifest {} sets it to \"{listed}\"",
             path.unwrap_or_default()
         );
         Failure::refused(what).remedy(
-            "etcd will start with what its manifest says: make them equal, or leave the flag or \
-             --from-manifest away",
+            "use the same value in both, or remove either the flag or --from-manifest; etcd will \
+             start with the value in the manifest",
         )
     }
 }
@@ -143,7 +145,7 @@ impl Wanted {
         let (initial_cluster, directories) = match &args.members {
             Some(directory) => {
                 let cluster = merged.cluster(args.initial_cluster.as_ref())?.ok_or_else(|| {
-                    Failure::usage("--members needs --initial-cluster with all members")
+                    Failure::usage("--members requires --initial-cluster with all members")
                 })?;
                 (cluster, Directories::All(directory.clone()))
             }
@@ -184,7 +186,7 @@ fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
         manifest.path.display()
     );
     Err(Failure::refused(what)
-        .remedy("remove that flag from the manifest, and run this command again"))
+        .remedy("remove --force-new-cluster from the manifest, and run this command again"))
 }
 
 fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
@@ -192,20 +194,21 @@ fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
     let Some(manifest) = manifest else { return Ok(super::quota::configured()) };
     let Some(text) = manifest.flag(FLAG) else {
         return match manifest.mentions(FLAG) {
-            true => Err(manifest.unresolved(FLAG, "a script sets it")),
+            true => Err(manifest.unresolved(FLAG, "a script in the manifest sets this flag")),
             false => Ok(None),
         };
     };
     if text.contains('$') {
-        return Err(manifest.unresolved(FLAG, &format!("it is \"{text}\"")));
+        return Err(manifest.unresolved(FLAG, &format!("the value \"{text}\" contains a variable")));
     }
-    let fault = || Failure::usage(format!("the manifest's --quota-backend-bytes is \"{text}\""));
+    let fault =
+        || Failure::usage(format!("invalid --quota-backend-bytes in the manifest: \"{text}\""));
     super::quota::parse_setting(text).map(Some).ok_or_else(fault)
 }
 
 fn parse_cluster(text: &str) -> Result<InitialCluster, Failure> {
     InitialCluster::parse(text)
-        .map_err(|fault| Failure::usage(format!("--initial-cluster: {fault}")))
+        .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))
 }
 
 fn one_member(
@@ -217,7 +220,7 @@ fn one_member(
         return Err(Failure::refused(format!(
             "--name is \"{name}\", which is not in --initial-cluster \"{cluster}\""
         ))
-        .remedy("etcd would not start so: give the member's name as --initial-cluster has it"));
+        .remedy("set --name to the member's name in --initial-cluster, or etcd will not start"));
     };
     if let Some(advertised) = advertised.filter(|advertised| advertised != listed) {
         let text = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
@@ -226,7 +229,7 @@ fn one_member(
             text(&advertised),
             text(listed)
         ))
-        .remedy("make them equal: etcd compares them when it starts"));
+        .remedy("use the same peer URLs in both flags, because etcd compares them at startup"));
     }
     let data_dir = merged.path("data-dir", args.data_dir.as_ref())?;
     if data_dir.is_none() {
@@ -284,8 +287,9 @@ fn name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a str> {
 
 fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
     let urls: Result<Vec<_>, _> = text.split(',').map(Url::parse).collect();
-    let mut urls =
-        urls.map_err(|fault| Failure::usage(format!("--initial-advertise-peer-urls: {fault}")))?;
+    let mut urls = urls.map_err(|fault| {
+        Failure::usage(format!("invalid --initial-advertise-peer-urls: {fault}"))
+    })?;
     urls.sort();
     Ok(urls)
 }
@@ -296,8 +300,10 @@ fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
         (None, false) => Ok(BumpRequest::IfKubernetes),
         (Some(0), false) => Ok(BumpRequest::Never),
         (Some(amount), true) if amount > 0 => Ok(BumpRequest::By(amount)),
-        (Some(_), false) => Err(Failure::usage("--bump-revision needs --mark-compacted")),
-        (_, true) => Err(Failure::usage("--mark-compacted needs --bump-revision above 0")),
+        (Some(_), false) => Err(Failure::usage("--bump-revision requires --mark-compacted")),
+        (_, true) => {
+            Err(Failure::usage("--mark-compacted requires a --bump-revision greater than 0"))
+        }
     }
 }
 
@@ -305,15 +311,15 @@ fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
 pub(crate) fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Place, Failure> {
     let data_dir = real_path(data_dir)?;
     if data_dir.parent().is_none() {
-        return Err(Failure::usage("--data-dir is the root of all files")
-            .remedy("name a directory below it"));
+        return Err(Failure::usage("--data-dir must not be the root directory")
+            .remedy("use a dedicated directory, such as /var/lib/etcd"));
     }
     let wal_dir = wal_dir.map(real_path).transpose()?;
     if let Some(wal_dir) = &wal_dir
         && (data_dir.starts_with(wal_dir) || wal_dir.starts_with(data_dir.join("member/snap")))
     {
         let what = format!(
-            "--wal-dir {} and --data-dir {} lie in each other",
+            "--wal-dir {} and --data-dir {} overlap",
             wal_dir.display(),
             data_dir.display()
         );
@@ -435,10 +441,10 @@ mod tests {
             "--initial-advertise-peer-urls is \"http://h:9\", but --initial-cluster has \
              \"http://h:1\" for n1",
         );
-        check_refused("--members d", "--members needs --initial-cluster with all members");
+        check_refused("--members d", "--members requires --initial-cluster with all members");
         check_refused(
             "--initial-cluster n1=h:1",
-            "--initial-cluster: initial cluster, member n1: URL \"h:1\" has no scheme",
+            "invalid --initial-cluster: initial cluster, member n1: URL \"h:1\" has no scheme",
         );
     }
 
@@ -447,10 +453,13 @@ mod tests {
         let bump = |flags| wanted(flags, None).map(|wanted| wanted.bump);
         assert_eq!(bump("--bump-revision 0"), Ok(BumpRequest::Never));
         assert_eq!(bump("--bump-revision 9 --mark-compacted"), Ok(BumpRequest::By(9)));
-        check_refused("--bump-revision 9", "--bump-revision needs --mark-compacted");
-        check_refused("--mark-compacted", "--mark-compacted needs --bump-revision above 0");
+        check_refused("--bump-revision 9", "--bump-revision requires --mark-compacted");
+        check_refused(
+            "--mark-compacted",
+            "--mark-compacted requires a --bump-revision greater than 0",
+        );
         let zero = "--bump-revision 0 --mark-compacted";
-        check_refused(zero, "--mark-compacted needs --bump-revision above 0");
+        check_refused(zero, "--mark-compacted requires a --bump-revision greater than 0");
     }
 
     #[test]
@@ -474,7 +483,8 @@ spec:
         assert_eq!(filled.directories, Directories::One { name, data_dir, wal_dir: None });
         assert!(wanted("--name cp", Some(&manifest)).is_ok());
         let refused = wanted("--name other", Some(&manifest)).unwrap_err();
-        let want = format!("--name is \"other\", but manifest {} says \"cp\"", file.display());
+        let want =
+            format!("--name is \"other\", but manifest {} sets it to \"cp\"", file.display());
         assert_eq!(refused.what, want);
 
         let more = "--initial-cluster cp=https://h:2380,cp2=https://i:2380";
@@ -484,7 +494,8 @@ spec:
             let refused =
                 wanted(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
             let want = format!(
-                "--initial-cluster is \"{other}\", but manifest {} says \"cp=https://h:2380\"",
+                "--initial-cluster is \"{other}\", but manifest {} sets it to \
+                 \"cp=https://h:2380\"",
                 file.display()
             );
             assert_eq!((refused.code, refused.what), (Code::Refused, want));

@@ -33,10 +33,12 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
         (Kind::Base(base), Some(age)) if is_one_of_several => {
             let revision = base.revision();
             let what = format!(
-                "the relative time {age} means another restore point on each host, so the members would not form one cluster; \
-                 here and now it is revision {revision}"
+                "the relative time {age} selects a different restore point on each host, so the \
+                 members would not form one cluster; on this host it currently selects revision \
+                 {revision}"
             );
-            let mut remedy = format!("on every host, replace it with --to-revision {revision}");
+            let mut remedy =
+                format!("on every host, replace the relative time with --to-revision {revision}");
             if !source.is_temporary() {
                 remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
             }
@@ -66,17 +68,20 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
     }
     members.sort();
     let mut failure = Failure::refused(format!(
-        "the manifest lists {shared} of the {} voting members that the backup has{}, so the hosts would restore different clusters",
+        "the manifest lists {shared} of the backup's {} voting members{}, so the hosts would \
+         restore different clusters",
         voters.len(),
         if count > shared {
-            format!(", and {} that it does not have", count - shared)
+            format!(" and {} members that are not in the backup", count - shared)
         } else {
             String::new()
         }
     ));
     if voters.iter().any(|voter| voter.peer_urls.is_empty()) {
-        failure = failure
-            .and("the backup does not have the peer URL of every member: add the missing ones");
+        failure = failure.and(
+            "the backup does not record the peer URL of every member: add the missing \
+                  members to --initial-cluster",
+        );
     }
     Err(failure.remedy(format!(
         "run this command on every host with --initial-cluster={} (to restore other members on purpose, list those instead)",

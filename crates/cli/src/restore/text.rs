@@ -45,23 +45,26 @@ impl PlanText<'_> {
             ("etcd", boots_line(self.facts)),
             ("cluster", format!("{} with token {}", plan.cluster.id, plan.cluster.token)),
             ("members", self.member_lines()),
-            ("makes", self.target_lines()),
+            ("target", self.target_lines()),
         ];
         if let Some(reads) = &self.reads {
-            rows.insert(1, ("reads", reads.clone()));
+            rows.insert(1, ("download", reads.clone()));
         }
         if let Kind::Base(base) = &self.source.kind {
             let own = base.left_out().map(|own| own + &self.fates());
             let left_out: Vec<_> = own.into_iter().chain(base.later_clusters()).collect();
             if !left_out.is_empty() {
-                rows.insert(3, ("leaves out", left_out.join("\n")));
+                rows.insert(3, ("not restored", left_out.join("\n")));
             }
         }
         if let Kind::Base(base) = &self.source.kind
             && let Some(at) = base.users_of
         {
-            let users =
-                format!("with roles and passwords as of {}: the log has no later ones", shown(at));
+            let users = format!(
+                "users, roles and passwords will be restored as of {}, because the change log \
+                 does not record them",
+                shown(at)
+            );
             rows.insert(3, ("users", users));
         }
         if let Some(revision) = self.history.compact_revision {
@@ -80,18 +83,22 @@ impl PlanText<'_> {
             LeaseFate::Expire => {
                 rows.push((
                     "leases",
-                    "end within seconds of the start, with their keys".to_owned(),
+                    "will expire within seconds after etcd starts, and their keys will be deleted"
+                        .to_owned(),
                 ));
             }
             LeaseFate::Detach => {
-                rows.push(("leases", "are gone; the keys that hung on them stay".to_owned()));
+                rows.push((
+                    "leases",
+                    "will be removed; the keys attached to them will be kept".to_owned(),
+                ));
             }
         }
         let warnings = self.warnings();
         if !warnings.is_empty() {
             rows.push(("warning", warnings.join("\n")));
         }
-        format!("Plan of the restore\n{}", output::lines(&rows))
+        format!("Restore plan\n{}", output::lines(&rows))
     }
 
     /// What becomes of keys that were changed later, a line for each sort.
@@ -102,30 +109,33 @@ impl PlanText<'_> {
             Ok(None) => {
                 let most = output::bytes(CHANGED_BYTES_MAX);
                 return format!(
-                    "\nwhich keys is not said: the log behind it is larger than {most}"
+                    "\nthe affected keys are not listed, because the later change log is larger \
+                     than {most}"
                 );
             }
-            Err(error) => return format!("\nwhich keys these changed cannot be said: {error}"),
+            Err(error) => return format!("\ncannot list the affected keys: {error}"),
         };
-        let mut text = format!("\nup to revision {} of its log:", changed.to);
+        let mut text = format!("\nlater changes in the change log, up to revision {}:", changed.to);
         let sorts = [
-            ("came later, and will not be there", &changed.created),
-            ("were deleted later, and come back", &changed.deleted),
+            ("were created later and will be missing", &changed.created),
+            ("were deleted later and will be restored", &changed.deleted),
         ];
         for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
             text += &format!("\n  {} keys {fate}: {}", grouped(names.len()), some_of(names));
         }
         if changed.written > 0 {
-            text +=
-                &format!("\n  {} keys were written later, and go back", grouped(changed.written));
+            text += &format!(
+                "\n  {} keys were modified later and will revert to their earlier values",
+                grouped(changed.written)
+            );
         }
         text
     }
 
     fn source_line(&self) -> String {
         let digest = match (&self.source.kind, self.checks_digest) {
-            (_, true) => ", SHA-256 compared while restoring",
-            (Kind::Snapshot(_), false) => ", SHA-256 not compared (--skip-hash-check)",
+            (_, true) => ", SHA-256 will be verified during the restore",
+            (Kind::Snapshot(_), false) => ", SHA-256 will not be verified (--skip-hash-check)",
             _ => "",
         };
         format!("{}: {}{digest}", self.source.path.display(), self.source.describe())
@@ -136,13 +146,15 @@ impl PlanText<'_> {
         match plan.bump {
             None => plan.revision.to_string(),
             Some(bump) => format!(
-                "{}, raised by {} to {}; everything before counts as compacted{}",
+                "{}, will be bumped by {} to {}; all earlier revisions will be marked as \
+                 compacted{}",
                 plan.revision,
                 grouped(bump.amount),
                 bump.to,
                 match self.wanted.bump {
                     BumpRequest::IfKubernetes =>
-                        ",\nso that Kubernetes' caches start anew (--bump-revision 0 turns it off)",
+                        ",\nso that Kubernetes clients reload their caches (disable with \
+                         --bump-revision 0)",
                     _ => "",
                 }
             ),
@@ -160,14 +172,15 @@ impl PlanText<'_> {
         let mut lines = Vec::new();
         for (target, replaced) in self.targets.iter().zip(self.replaced) {
             let place = &target.place;
-            let mut line = format!("{} for {}", place.data_dir.display(), target.member.name);
+            let mut line =
+                format!("{} for member {}", place.data_dir.display(), target.member.name);
             if let Some(wal) = &place.wal {
-                line += &format!(", its log in {}", wal.wal_dir.display());
+                line += &format!(", with the WAL in {}", wal.wal_dir.display());
             }
             if *replaced {
-                let at = seen_of(&place.data_dir).map(|at| format!(", at revision {at},"));
+                let at = seen_of(&place.data_dir).map(|at| format!(" (revision {at})"));
                 let (at, before) = (at.unwrap_or_default(), place.before(self.time));
-                line += &format!("\n  what is there{at} goes to {}", before.display());
+                line += &format!("\n  the existing data{at} will be moved to {}", before.display());
                 if let Some(wal) = &place.wal {
                     line += &format!(" and {}", wal.before(self.time).display());
                 }
@@ -183,49 +196,58 @@ impl PlanText<'_> {
         warnings.extend(self.other_members());
         if let Some(highest) = plan.not_above {
             warnings.push(format!(
-                "the cluster was at revision {highest} already: clients that have seen it would miss changes until the new one \
-                 is there. A larger --bump-revision keeps them from that"
+                "the cluster had already reached revision {highest}: clients that saw this \
+                 revision will miss changes until the restored cluster reaches it. Use a larger \
+                 --bump-revision to prevent this"
             ));
         }
         if let Some((data_dir, seen)) = self.newer_there() {
             warnings.push(format!(
-                "{data_dir} has got to revision {seen}, and this backup to {}: where its etcd can still be started, nothing that came \
-                 since is lost (rekindle status {data_dir})",
+                "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
+                 If etcd can still start on that directory, you can keep the newer data; check it \
+                 with rekindle status {data_dir}",
                 plan.revision
             ));
         }
         if reuses_ids(self.facts, plan) {
             warnings.push(
-                "members get the ids that they had: members of the old cluster would take them for \
-                 their own. Leave --initial-cluster-token away, or give one that was never used"
+                "the restored members will reuse their old member IDs, so members of the old \
+                 cluster could accept them as peers. Omit --initial-cluster-token, or use a new \
+                 token"
                     .into(),
             );
         }
         for fate in &plan.alarms {
             warnings.push(match fate {
                 AlarmFate::Cleared(alarm) => format!(
-                    "alarm {} of the source will be cleared if the database fits the quota of {}",
+                    "the backup's {} alarm will be cleared if the database fits the quota of {}",
                     alarm_name(alarm.kind),
                     output::bytes(self.quota.bytes())
                 ),
                 AlarmFate::Kept(alarm) => format!(
-                    "alarm {} stays and blocks the cluster; once its reason is gone: etcdctl alarm disarm",
+                    "the {} alarm will stay active and block the cluster; after you fix its \
+                     cause, run etcdctl alarm disarm",
                     alarm_name(alarm.kind)
                 ),
             });
         }
         warnings.extend(self.quota.warning(self.facts, self.history));
         if let Some(target) = &plan.downgrade_dropped {
-            warnings.push(format!("the source's downgrade to {target} is dropped"));
+            warnings.push(format!(
+                "the backup's unfinished downgrade to etcd {target} will be cancelled"
+            ));
         }
         if self.facts.auth.enabled {
-            warnings
-                .push("authentication is on: users and passwords are what the source has".into());
+            warnings.push(
+                "authentication is enabled: the restored cluster will use the users and passwords \
+                 from the backup"
+                    .into(),
+            );
         }
         if let Kind::Database = &self.source.kind {
             warnings.push(
-                "nothing proves that the db file is whole and unchanged; if it was copied while \
-                 etcd was running, or fetched without its end, it is no backup"
+                "this db file has no checksum, so its integrity cannot be verified; it is not a \
+                 valid backup if it was copied while etcd was running, or if it is truncated"
                     .into(),
             );
         }
@@ -251,7 +273,10 @@ impl PlanText<'_> {
         };
         let (old, new) = (names(&self.facts.members), names(new));
         (!old.is_empty() && old != new).then(|| {
-            format!("the source's cluster was {old}, the new one is {new}: is --initial-cluster all of it?")
+            format!(
+                "the member list will change from {old} (in the backup) to {new}; check that \
+                 --initial-cluster lists all members"
+            )
         })
     }
 
@@ -277,16 +302,17 @@ impl PlanText<'_> {
             let beyond = log.state.beyond(applied);
             if log.segments == 0 || log.damage.is_some() {
                 warnings.push(
-                    "the member's log was not found, or not read to its end: what it holds beyond \
-                     the database will be lost (--source-wal-dir, where it is elsewhere)"
+                    "the member's WAL is missing or could not be read completely, so writes that \
+                     are only in the WAL will be lost; if the WAL is in another directory, set \
+                     --source-wal-dir"
                         .into(),
                 );
             }
             if beyond > 0 {
                 warnings.push(format!(
-                    "{} entries are in the member's log but not in its database: \
-                     they will be lost, with the last writes that it has confirmed; to have them, start that etcd once more where \
-                     it can be, and stop it again",
+                    "{} entries are in the member's WAL but not in its database. They will be \
+                     lost, and may include acknowledged writes. To keep them, start etcd on that \
+                     directory once if possible, then stop it",
                     grouped(beyond)
                 ));
             }
@@ -320,7 +346,7 @@ pub(crate) fn result_text(
     restored: &Restored,
 ) -> String {
     let mut lines = vec![format!(
-        "restored {} records up to revision {}, {} each",
+        "restored {} key versions up to revision {}; database size is {} per member",
         grouped(restored.records),
         plan.final_revision(),
         output::bytes(restored.size)
@@ -329,24 +355,30 @@ pub(crate) fn result_text(
         lines.push(format!("{}: {}", target.member.name, target.place.data_dir.display()));
         if let Some(aside) = aside {
             let back = back_command(&target.place);
-            lines.push(format!("  set aside: {}; to take it back: {back}", aside.display()));
+            lines.push(format!(
+                "  old data moved to {}; to roll back, run: {back}",
+                aside.display()
+            ));
         }
     }
     if restored.unknown_leases > 0 {
         lines.push(format!(
-            "{} leases are granted for {UNKNOWN_LEASE_S} s from the start on, as nobody knows how long they lasted; their keys end \
-             with them",
+            "{} leases have no recorded TTL; they will expire with their keys {UNKNOWN_LEASE_S} s \
+             after etcd starts, unless they are renewed",
             grouped(restored.unknown_leases)
         ));
     }
     if !restored.mended.is_empty() {
         lines.push(format!(
-            "the source's bookkeeping had {} faults, of which the restored database is free",
+            "the source database had {} errors in its page metadata; the restored database does \
+             not have them",
             restored.mended.len()
         ));
         lines.push(match restored.mended.iter().any(|damage| damage.page.0 < 2) {
-            true => "one of them was in a meta: the newest transaction may be missing".to_owned(),
-            false => "they cost no data".to_owned(),
+            true => {
+                "one error was in a meta page, so the newest transaction may be missing".to_owned()
+            }
+            false => "these errors caused no data loss".to_owned(),
         });
     }
     let others = plan.cluster.members.len() - targets.len();
@@ -355,13 +387,13 @@ pub(crate) fn result_text(
         let point = match &source.kind {
             // Each host would take an age, or the newest, for itself.
             Kind::Base(base) => {
-                format!("{}, in the place of the point that you gave,", base.named())
+                format!("{} (use this exact restore point)", base.named())
             }
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next: restore {point} with the same flags on the other {hosts} (the plan must \
-             say cluster {} there, too), then start etcd on all",
+            "next: on the other {hosts}, restore {point} with the same flags and check that the \
+             plan shows cluster {}; then start etcd on all hosts",
             plan.cluster.id
         ));
     } else {
@@ -382,18 +414,19 @@ fn back_command(place: &Place) -> String {
 
 /// What `--resume` is about to do.
 pub(crate) fn resume_plan(place: &Place) -> String {
-    format!("finishes the interrupted restore of {}\n", place.data_dir.display())
+    format!("will finish the interrupted restore of {}\n", place.data_dir.display())
 }
 
 /// What `--rollback` is about to do.
 pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
     let data_dir = place.data_dir.display();
     match undo {
-        Undo::Interrupted => format!("takes back the interrupted restore of {data_dir}\n"),
+        Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
         Undo::Finished { before, time } => format!(
-            "brings back {}, set aside at {time}\nwhat is in {data_dir} now goes to {}\nevery member is rolled back, or \
-             none; whoever has watched the cluster since then misses changes until he begins anew: restart API servers and \
-             controllers\n",
+            "will put back {}, which was moved aside at {time}\nthe current contents of \
+             {data_dir} will be moved to {}\nroll back either all members or none; then restart \
+             API servers and controllers, because clients that watched the restored cluster will \
+             miss changes until they restart\n",
             before.display(),
             place.undone(now).display()
         ),
@@ -404,10 +437,13 @@ pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
 pub(crate) fn ended_text(place: &Place, ended: &Ended) -> String {
     let data_dir = place.data_dir.display();
     match ended {
-        Ended::Completed => format!("{data_dir} is the restored one now\n"),
-        Ended::TakenBack => format!("{data_dir} is as it was before the interrupted restore\n"),
+        Ended::Completed => format!("finished the restore of {data_dir}\n"),
+        Ended::TakenBack => {
+            format!("rolled back {data_dir} to its state before the interrupted restore\n")
+        }
         Ended::RolledBack { undone } => format!(
-            "{data_dir} is as it was before the restore; what was restored is in {}\n",
+            "rolled back {data_dir} to its state before the restore; the restored data was moved \
+             to {}\n",
             undone.display()
         ),
     }

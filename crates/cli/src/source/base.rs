@@ -106,7 +106,11 @@ fn base_before<'a>(
             Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
                 return Err(fault.into());
             }
-            Err(error) => eprintln!("warning: users are not those of {}: {error}", base.name),
+            Err(error) => eprintln!(
+                "warning: cannot read users and roles from base backup {}, so it is skipped: \
+                 {error}",
+                base.name
+            ),
         }
     }
     Ok(None)
@@ -136,7 +140,9 @@ fn newest_users<'a>(
             }
             Err(error) if accepted == Some(UsersFrom::Latest) => return Err(error.into()),
             Err(error) => {
-                eprintln!("warning: users and passwords are not compared with later ones: {error}");
+                eprintln!(
+                    "warning: cannot compare users and passwords with a later base backup: {error}"
+                );
                 unread = Some(error);
             }
         }
@@ -145,12 +151,12 @@ fn newest_users<'a>(
         // Where there never were users, what cannot be read of later ones keeps nobody from an earlier one.
         Some(error) if accepted.is_none() && base.has_users()? => {
             let what = format!(
-                "no later base can be read, so nobody knows whether users and passwords of the point give \
-                 rights that nobody has any more: {error}"
+                "cannot check whether this restore would grant access that was later revoked, \
+                 because no later base backup is readable: {error}"
             );
             Err(Failure::refused(what).remedy(
-                "--accept-auth-from point takes those of the point all the same; rekindle archive repair \
-                 brings back what is lost from a copy",
+                "add --accept-auth-from point to restore the users of this restore point anyway, \
+                 or repair the archive from a copy with rekindle archive repair",
             ))
         }
         _ => Ok(None),
@@ -186,23 +192,25 @@ fn with_users(
 /// Refuses users of a point who could do more by them than by those of the newest base.
 fn gives_rights_back(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
     let what = match drift.opens {
-        true => "at that point the cluster asked nobody for a password, and later it did: whoever \
-                 reaches it could read and change everything"
-            .to_owned(),
+        true => {
+            "authentication was disabled at this restore point and enabled later: any client that \
+             can reach the restored cluster could read and change all data"
+                .to_owned()
+        }
         false => format!(
-            "users or roles that were removed or changed later would be as they were, with \
-             passwords and permissions that may have been taken: {}",
+            "this restore would bring back users or roles that were later removed or changed, \
+             including passwords and permissions that may have been revoked: {}",
             drift.reverted.join(", ")
         ),
     };
     let facts = &newest.header.facts;
     let of = match facts.cluster == own {
         true => String::new(),
-        false => format!(" in cluster {}, which came after it", facts.cluster),
+        false => format!(" in the later cluster {}", facts.cluster),
     };
     Failure::refused(what).remedy(format!(
-        "--accept-auth-from latest takes users, roles and passwords as they were at {}{of}; \
-         --accept-auth-from point takes those of the point all the same",
+        "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
+         --accept-auth-from point to use those of this restore point anyway",
         shown(facts.state)
     ))
 }
@@ -231,12 +239,14 @@ fn further_history(
         if reached > last {
             let since = shown(first_of(listing, own.timeline).unwrap_or(own.state));
             let what = format!(
-                "the newest history of the cluster, which begins at {since}, has got to revision {last}, and another one to \
-                 {reached}: etcd was started empty then, or restored from something older"
+                "the cluster's newest timeline (started {since}) reached only revision {last}, \
+                 but an older timeline reached revision {reached}: etcd was started empty, or \
+                 restored from older data"
             );
             let remedy = format!(
-                "name the one that is meant: @{timeline}:latest is the one that got further, @{}:latest the newest one; or a \
-                 time",
+                "select a timeline: append @{timeline}:latest to the archive name for the one \
+                 with the higher revision, or @{}:latest for the newest one; or select a restore \
+                 point by time",
                 own.timeline
             );
             return Ok(Some(Failure::refused(what).remedy(remedy)));
@@ -288,12 +298,15 @@ fn tell_of_rights(
 /// Warns where it is not all that the cluster had.
 fn tell_of_erased(base: &Base, tail: Option<&Tail>, revision: Revision) {
     if tail.is_some_and(|tail| tail.erased) {
-        eprintln!("warning: records of the log on the way to it were erased on demand");
+        eprintln!(
+            "warning: some key versions in the change log before this restore point were erased \
+             by archive forget"
+        );
     }
     if base.erased > 0 {
         eprintln!(
-            "warning: {} of its records were erased on demand: what is left is not all that the \
-             cluster had at revision {revision}",
+            "warning: {} key versions were erased by archive forget, so this restore point does \
+             not contain all data that the cluster had at revision {revision}",
             grouped(base.erased)
         );
     }
@@ -332,7 +345,8 @@ fn instead_of(
     let other = same.find(archive, &others).ok()?;
     let base = read_base(archive, &other.entry).ok()?;
     eprintln!(
-        "warning: {} is damaged; {} brings revision {revision} back in its place",
+        "warning: base backup {} is corrupt; using {} instead, which also provides revision \
+         {revision}",
         meant.entry.name, other.entry.name
     );
     Some((Meant { perhaps: meant.perhaps, ..other }, base))
@@ -411,8 +425,8 @@ impl Taken {
         let before = base_before(archive, listing, &entry, to)?;
         if before.is_none() {
             eprintln!(
-                "warning: users, roles and passwords are those of revision {own_revision}: there is \
-                 no earlier base"
+                "warning: users, roles and passwords are taken from the later revision \
+                       {own_revision}, because there is no earlier base backup"
             );
         }
         let leased_from = before.and_then(|before| before.header.facts.last.later(1));
@@ -421,8 +435,8 @@ impl Taken {
         let earlier = archive.as_of(&entry, base, to, before).map_err(|error| match error {
             // Some versions of etcd keep no sign of it where it was a delete.
             Error::LogMissing { .. } if Some(to) == compact => {
-                Failure::new(Code::NotFound, format!("the archive holds nothing of revision {to}"))
-                    .remedy("it was compacted away; the next revision is there")
+                Failure::new(Code::NotFound, format!("revision {to} is not in the archive"))
+                    .remedy("use the next revision; this revision was removed by compaction")
             }
             error => error.into(),
         });
@@ -438,8 +452,10 @@ impl ArchivedBase {
         if let Point::Time(asked) = point.bare()
             && asked.0 > now().0.saturating_add(CLOCKS_DIFFER)
         {
-            let what = format!("{} is in the future", shown(*asked));
-            return Err(Failure::usage(what).remedy("--latest is the newest that there is"));
+            let what = format!("the requested time {} is in the future", shown(*asked));
+            return Err(
+                Failure::usage(what).remedy("use --latest to select the newest restore point")
+            );
         }
         let (listing, meant, base) = find(&archive, point)?;
         let pinned = check_one_history(&archive, &listing, point, &meant)?;
@@ -542,18 +558,18 @@ impl ArchivedBase {
         let (revision, at) = behind.unwrap_or((facts.last, facts.state));
         if facts.timeline != self.entry.header.facts.timeline {
             return Some(format!(
-                "all that the cluster has had since it parted from this one, which is another history of it: {}, up to \
-                 revision {revision} of {}",
+                "all changes on the cluster's newer timeline {}, which diverged from this \
+                 timeline and reaches revision {revision} ({})",
                 facts.timeline,
                 shown(at)
             ));
         }
         let count = revision.get().abs_diff(self.revision().get());
         let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
-        let time = if self.is_before { String::new() } else { format!(", {since:#}") };
+        let time = if self.is_before { String::new() } else { format!(" (spanning {since:#})") };
         (revision > self.revision()).then(|| {
             format!(
-                "{} revisions{time}: the archive has the cluster up to revision {revision} of {}",
+                "{} later revisions{time}; the archive reaches revision {revision} ({})",
                 grouped(count),
                 shown(at)
             )
@@ -564,7 +580,9 @@ impl ArchivedBase {
     pub(crate) fn later_clusters(&self) -> impl Iterator<Item = String> {
         self.after.iter().map(|life| {
             let (cluster, until) = (life.cluster, shown(life.until));
-            format!("all of cluster {cluster}, which came after it: its newest base is of {until}")
+            format!(
+                "all data of the later cluster {cluster}, whose newest base backup is from {until}"
+            )
         })
     }
 
@@ -589,7 +607,7 @@ impl ArchivedBase {
         let bytes = objects.iter().map(|object| object.bytes).sum();
         let noun = if objects.len() == 1 { "object" } else { "objects" };
         Ok(format!(
-            "{} {noun} of the archive, {} at most",
+            "{} {noun} from the archive, at most {}",
             grouped(objects.len()),
             output::bytes(bytes)
         ))
@@ -643,13 +661,14 @@ impl ArchivedBase {
             // It was at this one until the other came.
             Some(next) if Some(next) == revision.later(1) => return Ok(None),
             Some(next) => format!(
-                "the archive knows no times between revisions {revision} and {next}, and the cluster was \
-                 somewhere there then; some of these may be restored with --to-revision"
+                "the archive has no timestamps between revisions {revision} and {next}, and the \
+                 requested time falls in this range; some of these revisions may be restorable \
+                 with --to-revision"
             ),
             None => {
                 let until = shown(until.unwrap_or(self.time()).max(self.time()));
                 let next = self.perhaps_of_next(asked, listing).unwrap_or_default();
-                format!("the archive knows nothing of this history after {until}{next}")
+                format!("the archive has no data for this timeline after {until}{next}")
             }
         }))
     }
@@ -660,8 +679,9 @@ impl ArchivedBase {
         let bases = listing.bases.iter().map(|base| &base.header.facts);
         let first = bases.filter(|it| it.cluster == next).min_by_key(|it| it.state)?;
         Some(format!(
-            "; cluster {next} came after it, and its first base has revision {} of {}. Nobody saw when those before came: some \
-             may be from before the time that was asked for, and @{next}:REVISION takes any that was not compacted away",
+            "; the next cluster is {next}, and its first base backup is at revision {} ({}). Its \
+             earlier revisions have no timestamps, and some may be older than the requested time; \
+             use @{next}:REVISION to select any that was not compacted",
             first.last,
             shown(first.state)
         ))
@@ -671,8 +691,9 @@ impl ArchivedBase {
     fn perhaps_later(&self, perhaps: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(perhaps);
         format!(
-            "it is not certain when revisions {next} to {perhaps} came: some may be from before that time, too, and \
-             --to-revision takes any of them"
+            "the timestamps of revisions {next} to {perhaps} are uncertain, and some of these \
+                 revisions may also be older than the requested time; use --to-revision to select \
+                 one"
         )
     }
 
@@ -682,17 +703,17 @@ impl ArchivedBase {
         let (revision, at) = (self.revision(), self.time());
         let before = SignedDuration::from_millis(asked.0.saturating_sub(at.0));
         let when = match (before.is_positive(), is_certain) {
-            (true, true) => format!("then; nothing had been written for {before:#}"),
+            (true, true) => format!(
+                "the cluster's revision at that time (no writes in the preceding {before:#})"
+            ),
             (true, false) => {
                 let about = if self.reckoned { "about " } else { "" };
-                format!("{about}{before:#} before")
+                format!("written {about}{before:#} earlier")
             }
-            (false, _) => "then".to_owned(),
+            (false, _) => "the cluster's revision at that time".to_owned(),
         };
         let asked = with_local_time(asked, &TimeZone::system());
-        format!(
-            "asked for {asked}: the archive has revision {revision}, at which the cluster was {when}"
-        )
+        format!("requested time {asked}: selected revision {revision}, {when}")
     }
 }
 

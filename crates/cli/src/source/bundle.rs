@@ -64,8 +64,8 @@ fn report(selection: &Selection, path: &Path, was_named: bool) {
     eprintln!("note: using the entry {name} of {bundle}");
     if !was_named && !selection.others.is_empty() {
         eprintln!(
-            "warning: {name} is the only complete snapshot in {bundle}, but another database in it may be newer. \
-             To use one of those, name it as the source:{}",
+            "warning: {name} is the only complete snapshot in {bundle}, but the file contains \
+             other databases that may be newer. To use one of them, specify it as the source:{}",
             sources(path, &selection.others)
         );
     }
@@ -78,9 +78,9 @@ fn report(selection: &Selection, path: &Path, was_named: bool) {
     }
     if selection.has_wal {
         eprintln!(
-            "warning: {bundle} contains a data directory, and its WAL is not read. Confirmed writes that are only \
-             in the WAL are missing from {name}. To check for them, unpack the file and name the directory as the \
-             source"
+            "warning: {bundle} contains a data directory whose WAL is not read, so \
+                   acknowledged writes that are only in the WAL are missing from {name}. To check \
+                   for them, unpack the file and use the directory as the source"
         );
     }
 }
@@ -96,15 +96,19 @@ fn sources(path: &Path, databases: &[Database]) -> String {
 }
 
 fn not_a_bundle(path: &Path) -> Failure {
-    Failure::usage(format!("{} is not a tar or zip file, so it has no entries", path.display()))
-        .remedy("remove the # and the entry name from the source")
+    Failure::usage(format!(
+        "cannot select an entry of {}: it is not a tar or zip file",
+        path.display()
+    ))
+    .remedy("remove the # and the entry name from the source")
 }
 
 fn failure(fault: UnpackFault, path: &Path) -> Failure {
     let name = path.display();
     match fault {
         UnpackFault::Other { what, remedy } => {
-            Failure::new(Code::BadData, format!("{name} is {what}")).remedy(remedy)
+            Failure::new(Code::BadData, format!("cannot use {name} as a snapshot: it is {what}"))
+                .remedy(remedy)
         }
         UnpackFault::TooLarge { most } => too_large(&name.to_string(), most),
         UnpackFault::NotSelected { fault, databases } => {
@@ -114,11 +118,12 @@ fn failure(fault: UnpackFault, path: &Path) -> Failure {
                 SelectFault::Incomplete(_) => Code::BadData,
             };
             Failure::new(code, format!("unpacking {name}: {fault}")).remedy(format!(
-                "name one of these as the source (rekindle status shows the revision of each):{}",
+                "specify one of these entries as the source (rekindle status shows the revision \
+                 of each):{}",
                 sources(path, &databases)
             ))
         }
         fault => Failure::new(Code::BadData, format!("unpacking {name}: {fault}"))
-            .remedy("use another copy, or another backup"),
+            .remedy("use another copy of this file, or another backup"),
     }
 }

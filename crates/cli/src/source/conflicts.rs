@@ -33,8 +33,9 @@ pub(super) fn check_one_history(
     let (place, facts) = (archive.store().place(), &conflict.base.header.facts);
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
     Err(Failure::refused(what).remedy(format!(
-        "choose a history by naming its base backup, without other flags for the point: {place}@{}:{revision} is revision \
-         {revision} as that base backup has it; {place}@{as_found} uses the contradicted data anyway",
+        "choose a history by its base backup, and remove other restore point flags: use \
+         {place}@{}:{revision} for revision {revision} as stored in the conflicting base backup, \
+         or {place}@{as_found} to use the contradicted data anyway",
         file_name(&conflict.base)
     )))
 }

@@ -26,8 +26,9 @@ pub(super) fn check_is_undisputed(
     }
     let (to, before) = (tail.to, first.get() - 1);
     Err(Failure::refused(dispute.to_string()).remedy(format!(
-        "@{by}:{to} is what that snapshot has, unless that was compacted away; @{timeline}:{before} is the last revision before; \
-         @{timeline}:{to} takes the log all the same"
+        "append one of these to the archive name: @{by}:{to} for the data in the later snapshot \
+         (unless it was compacted), @{timeline}:{before} for the last undisputed revision, or \
+         @{timeline}:{to} to use the disputed change log anyway"
     )))
 }
 
@@ -54,27 +55,31 @@ pub(super) fn check_users_of_log(
         }
         // What is damaged, or sealed to later keys, keeps nobody from an earlier point.
         Err(error) => {
-            eprintln!("warning: nobody knows whether users changed after the last base: {error}");
+            eprintln!(
+                "warning: cannot determine whether users or roles changed after the last base \
+                 backup: {error}"
+            );
             return Ok(());
         }
     }
     let since = shown(last.header.facts.state);
     if base.asks_for_passwords()? {
         eprintln!(
-            "warning: users or roles were changed after the base of {since}, and no base has that change: make it again \
-             after the restore"
+            "warning: users or roles were changed after the base backup of {since}, and no \
+                   backup contains that change; repeat the change after the restore"
         );
         return Ok(());
     }
     let what = format!(
-        "the cluster began to ask for passwords after the base of {since}, and no base has that: whoever reaches it could \
-         read and change everything"
+        "authentication was enabled after the base backup of {since}, and no backup contains that \
+         change: any client that can reach the restored cluster could read and change all data"
     );
     if matches!(users, Users::Told) {
         eprintln!("warning: {what}");
         return Ok(());
     }
     Err(Failure::refused(what).remedy(
-        "--accept-auth-from point restores it open all the same: add its users and run etcdctl auth enable before anybody can reach it",
+        "add --accept-auth-from point to restore without authentication, then create the users \
+         and run etcdctl auth enable before clients can reach the cluster",
     ))
 }

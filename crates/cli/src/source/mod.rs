@@ -115,9 +115,10 @@ impl Source {
     ) -> Result<Self, Failure> {
         let Some(text) = path.to_str() else { return Self::open(path, wal_dir) };
         let no_log = || match wal_dir {
-            Some(_) => {
-                Err(Failure::usage("a WAL directory goes with a data directory, not with a store"))
-            }
+            Some(_) => Err(Failure::usage(
+                "a WAL directory can be used only with a data directory, not with an archive or \
+                 object storage",
+            )),
             None => Ok(()),
         };
         if let Some((archive, point)) = parse_source(text, access.store)? {
@@ -127,8 +128,11 @@ impl Source {
             let point = match access.point.map(|args| Point::of(args, now())).transpose()?.flatten()
             {
                 Some(_) if named => {
-                    let what = format!("{text} names a point, and so does a flag");
-                    return Err(Failure::usage(what).remedy("leave one of them out"));
+                    let what =
+                        format!("the restore point is specified twice: in {text} and by a flag");
+                    return Err(
+                        Failure::usage(what).remedy("remove either the @POINT suffix or the flag")
+                    );
                 }
                 Some(flag) => point.at(flag),
                 None => point,
@@ -148,17 +152,7 @@ impl Source {
             no_log()?;
             return Self::of_others(path, &objects, access);
         }
-        if let Some(args) = access.point
-            && Point::of(args, now())?.is_some()
-        {
-            let what = format!("{} is no archive, and holds one point only", path.display());
-            return Err(Failure::usage(what)
-                .remedy("leave --to-revision, --to-time, --latest and --timeline out"));
-        }
-        if let Users::Accepted(Some(_)) = access.users {
-            let what = format!("{} is no archive, and has users of one time only", path.display());
-            return Err(Failure::usage(what).remedy("leave --accept-auth-from out"));
-        }
+        refuse_archive_flags(path, access)?;
         match place {
             place @ Place::Bucket { .. } => {
                 no_log()?;
@@ -247,7 +241,7 @@ impl Source {
             return Ok(());
         }
         let what = format!(
-            "{} has no SHA-256 at its end: it is a db file, or a truncated snapshot",
+            "{} has no SHA-256 checksum: it is a db file or a truncated snapshot",
             self.path.display()
         );
         Err(Failure::new(Code::BadData, what).remedy(
@@ -380,14 +374,40 @@ impl Source {
         let beyond = size % page_size as u64;
         (beyond != 0 && beyond != DIGEST_BYTES as u64).then(|| {
             format!(
-                "the file was cut: its {size} bytes are no whole number of pages of {page_size} \
-                 bytes, nor that and a SHA-256"
+                "the file is truncated: its size of {size} bytes is not a multiple of the \
+                     page size ({page_size} bytes), with or without a SHA-256 checksum"
             )
         })
     }
 
     /// What it is, in words.
     pub(crate) fn describe(&self) -> String {
+        let base = match &self.kind {
+            Kind::Snapshot(_) => return "snapshot".to_owned(),
+            Kind::Database => return "db file without a SHA-256 checksum".to_owned(),
+            Kind::DataDir(_) => return "data directory of a stopped member".to_owned(),
+            Kind::Base(base) => base,
+        };
+        let facts = &base.entry.header.facts;
+        let name = base.entry.name.rsplit('/').next().unwrap_or_default();
+        let (revision, when) = (base.revision(), base.when());
+        let extent = match (base.own_revision, &base.tail) {
+            (Some(own), _) => {
+                format!("at revision {own},\n  read only up to revision {revision} ({when})")
+            }
+            (None, Some(_)) => format!(
+                "at revision {} ({}),\n  plus the change log up to revision {revision} ({when})",
+                facts.last,
+                shown(facts.state)
+            ),
+            (None, None) => format!("at revision {revision} ({when})"),
+        };
+        format!("base backup in an archive\n  {name}\n  of cluster {} {extent}", facts.cluster)
+    }
+
+    /// The `source` value of `status -w json` and `-w fields`. Scripts may match this text, so it
+    /// must not change; [`Self::describe`] is the text for people.
+    pub(crate) fn status_field(&self) -> String {
         match &self.kind {
             Kind::Snapshot(_) => "snapshot".to_owned(),
             Kind::Database => "db file without a SHA-256 at its end".to_owned(),
@@ -434,9 +454,14 @@ impl Source {
         match crc.value() == want {
             true => Ok(()),
             false => {
-                let what = format!("{} gives other bytes than were written", self.path.display());
-                Err(Failure::new(Code::BadData, what)
-                    .remedy("its disk or this machine's memory is failing: name another --spool"))
+                let what = format!(
+                    "checksum mismatch in {}: the data read back differs from the data written",
+                    self.path.display()
+                );
+                Err(Failure::new(Code::BadData, what).remedy(
+                    "use --spool to choose a directory on another disk, and check this host's \
+                     disk and memory for faults",
+                ))
             }
         }
     }
@@ -444,7 +469,10 @@ impl Source {
     /// Reads the whole file, from front to back.
     fn read_all(&self, stop: &AtomicBool, mut each: impl FnMut(&[u8])) -> Result<(), Failure> {
         let Bytes::File(file) = &self.bytes else {
-            return Err(Failure::usage("a base of an archive has no SHA-256 of a snapshot"));
+            return Err(Failure::usage(
+                "cannot verify a snapshot SHA-256 for a base backup in an archive, because it has \
+                 none",
+            ));
         };
         // The digest is the slowest part of a restore: it does not wait for its bytes.
         let file = file.shared().reading_ahead();
@@ -473,13 +501,38 @@ fn refuse_keys(path: &Path, keys: &ReadKeys) -> Result<(), Failure> {
     if keys.identities.is_empty() && keys.fingerprint.is_none() {
         return Ok(());
     }
-    let what = format!("{} is no archive, and needs no keys", path.display());
-    Err(Failure::usage(what).remedy("leave --identity and --fingerprint away"))
+    let what = format!(
+        "{} is not an archive or an encrypted snapshot, so no keys apply to it",
+        path.display()
+    );
+    Err(Failure::usage(what).remedy("remove --identity and --fingerprint"))
+}
+
+/// Rejects the flags that apply only to an archive, for a source that is not one.
+fn refuse_archive_flags(path: &Path, access: &Access<'_>) -> Result<(), Failure> {
+    if let Some(args) = access.point
+        && Point::of(args, now())?.is_some()
+    {
+        let what =
+            format!("cannot select a restore point in {}: it is not an archive", path.display());
+        return Err(
+            Failure::usage(what).remedy("remove --to-revision, --to-time, --latest and --timeline")
+        );
+    }
+    if let Users::Accepted(Some(_)) = access.users {
+        let what = format!(
+            "--accept-auth-from requires an archive, but {} is not an archive",
+            path.display()
+        );
+        return Err(Failure::usage(what).remedy("remove --accept-auth-from"));
+    }
+    Ok(())
 }
 
 fn digest_failure(fault: &DigestFault) -> Failure {
-    Failure::new(Code::BadData, fault.to_string())
-        .remedy("the file was changed or damaged after it was saved: use another copy")
+    Failure::new(Code::BadData, fault.to_string()).remedy(
+        "use another copy of the snapshot; this file was modified or corrupted after it was saved",
+    )
 }
 
 impl ReadAt for Source {
@@ -519,9 +572,12 @@ pub(crate) fn database_in(path: &Path) -> Result<PathBuf, Failure> {
             return Ok(database);
         }
     }
-    let what = format!("{} is a directory without member/snap/db", path.display());
+    let what = format!(
+        "{} is not an etcd data directory: it does not contain member/snap/db",
+        path.display()
+    );
     Err(Failure::new(Code::NotFound, what)
-        .remedy("name a snapshot file, a db file, an etcd data directory or an archive"))
+        .remedy("specify a snapshot file, a db file, an etcd data directory or an archive"))
 }
 
 /// Whether something is there; who may not look does not know it.
@@ -554,9 +610,9 @@ fn stored_digest(file: &FileSource) -> io::Result<Option<Sha256Digest>> {
 fn named_log(directory: &Path) -> Result<Log, Failure> {
     let log = read_log(directory)?;
     if log.segments == 0 {
-        let what = format!("{} holds no segments of a raft log", directory.display());
+        let what = format!("no WAL files found in {}", directory.display());
         return Err(Failure::new(Code::NotFound, what)
-            .remedy("name the directory that etcd has as --wal-dir"));
+            .remedy("specify the directory that etcd uses as its --wal-dir"));
     }
     Ok(log)
 }
@@ -568,11 +624,13 @@ fn refuse_locked(file: &File, path: &Path) -> Result<(), Failure> {
         Ok(()) => file.unlock().map_err(|error| Failure::io("unlocking", path, &error)),
         Err(TryLockError::WouldBlock) => {
             let what = format!(
-                "{} is locked by a process that is using it: it changes while it is read",
+                "{} is locked by a running process, and could change while it is read",
                 path.display()
             );
-            Err(Failure::refused(what)
-                .remedy("take a snapshot of the running member with rekindle save, or stop it"))
+            Err(Failure::refused(what).remedy(
+                "take a snapshot of the running member with rekindle save, or stop the member \
+                 first",
+            ))
         }
         Err(TryLockError::Error(_)) => Ok(()),
     }
@@ -583,9 +641,11 @@ fn lock_shared(file: &File, path: &Path) -> Result<(), Failure> {
     match file.try_lock_shared() {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
-            let what = format!("{}: an etcd is running on this data directory", path.display());
-            Err(Failure::refused(what)
-                .remedy("take a snapshot of the running member with rekindle save, or stop it"))
+            let what = format!("{}: etcd is running on this data directory", path.display());
+            Err(Failure::refused(what).remedy(
+                "take a snapshot of the running member with rekindle save, or stop the member \
+                 first",
+            ))
         }
         Err(TryLockError::Error(error)) => Err(Failure::io("locking", path, &error)),
     }
@@ -633,7 +693,7 @@ mod tests {
         let open = || Source::open(directory.path(), None).unwrap_err();
         let failure = open();
         assert_eq!(failure.code, Code::NotFound);
-        assert!(failure.what.ends_with("is a directory without member/snap/db"), "{failure}");
+        assert!(failure.what.ends_with("does not contain member/snap/db"), "{failure}");
         // As with a directory that one may not read, which root always may.
         std::os::unix::fs::symlink("member", directory.path().join("member")).unwrap();
         let failure = open();

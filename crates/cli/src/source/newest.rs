@@ -15,16 +15,17 @@ pub(super) fn check_nothing_is_missing(
     let timeline = entry.header.facts.timeline.to_string();
     for (name, at) in archive.missed_bases().iter().filter(|(name, _)| !name.contains(&timeline)) {
         let at = shown(*at);
-        eprintln!("warning: {name} was there at {at} and is gone, though nobody has pruned it");
+        eprintln!("warning: base backup {name} is missing: it existed at {at} and was not pruned");
     }
     let Some(had) = archive.missing_behind(entry, last)? else { return Ok(()) };
     let what = format!(
-        "the archive had this cluster up to revision {had} at least, and something is missing behind revision {last}"
+        "backup data after revision {last} is missing: the archive previously contained this \
+         cluster up to at least revision {had}"
     );
     let left = named(archive, entry, last);
     Err(Failure::new(Code::BadData, what).remedy(format!(
-        "rekindle archive verify names it, and rekindle archive repair --from a copy brings it back; {left} is the newest that \
-         is left"
+        "run rekindle archive verify to find the missing objects, and rekindle archive repair \
+         --from COPY to restore them; or use {left}, the newest remaining restore point"
     )))
 }
 
@@ -37,7 +38,8 @@ pub(super) fn before_damage(
     let following = archive.following(entry).ok().filter(|_| failure.code == Code::BadData)?;
     let before = named(archive, entry, following.before_named(&failure.what)?);
     Some(format!(
-        "{before} is the newest before that; rekindle archive repair --from a copy brings back what is lost"
+        "use {before}, the newest restore point before the corrupt data, or repair the archive \
+         with rekindle archive repair --from COPY"
     ))
 }
 
