@@ -1,10 +1,10 @@
-# What fires in which case, and nothing else: each test looks at all alerts that fire. A series is written in minutes,
-# and time begins at 0.
+# Each test checks the complete set of firing alerts, so unexpected alerts fail it too. Series have one value per
+# minute, starting at time 0.
 rule_files: [rekindle.rules.yaml]
 evaluation_interval: 1m
 tests:
-# Every hour a base, every day a drill; b stands by, and what it says of its lag means nothing.
-- name: all is well
+# Hourly base backups and daily drills. Agent b is on standby, so its lag is ignored.
+- name: everything is healthy
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -40,8 +40,8 @@ tests:
   - {expr: *firing, eval_time: 5h}
   - {expr: *firing, eval_time: 47h}
 
-# Of two agents that raise the same alarm there is one alert.
-- name: alarms of agents are passed on
+# If two agents raise the same alert, only one Prometheus alert fires.
+- name: agent alerts are forwarded
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -72,26 +72,27 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, name: ArchiveBehind, cluster: p, subject: /a}
       exp_annotations:
-        summary: ArchiveBehind of p, /a (critical)
+        summary: ArchiveBehind on cluster p, /a (critical)
         description: >-
-          Raised by 2 of the agents. The agent's log says what is wrong and what to do; rekindle records
-          --config /etc/rekindle/config.yaml lists what was done, and how it ended.
+          Number of agents that report this alert: 2. The agent log describes the problem and the remedy. To see the
+          job history, run `rekindle records --config /etc/rekindle/config.yaml`.
     - exp_labels: {severity: critical, name: MembersDiffer, cluster: p}
       exp_annotations:
-        summary: MembersDiffer of p (critical)
+        summary: MembersDiffer on cluster p (critical)
         description: &raised1 >-
-          Raised by 1 of the agents. The agent's log says what is wrong and what to do; rekindle records
-          --config /etc/rekindle/config.yaml lists what was done, and how it ended.
+          Number of agents that report this alert: 1. The agent log describes the problem and the remedy. To see the
+          job history, run `rekindle records --config /etc/rekindle/config.yaml`.
   - eval_time: 15m
     alertname: RekindleWarning
     exp_alerts:
     - exp_labels: {severity: warning, name: BaseFailed, cluster: p, subject: /a}
       exp_annotations:
-        summary: BaseFailed of p, /a (warning)
+        summary: BaseFailed on cluster p, /a (warning)
         description: *raised1
 
-# q has an agent that is not paused and may do the job; what is not of jobs is told of a paused cluster, too.
-- name: alarms of jobs of a paused cluster are not passed on
+# Cluster q has an unpaused agent that can run the job. Alerts other than job alerts are forwarded for a paused
+# cluster too.
+- name: job alerts of a paused cluster are not forwarded
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -122,8 +123,8 @@ tests:
     - {labels: '{alertname="RekindleCritical", cluster="q", severity="critical"}', value: 1}
     - {labels: '{alertname="RekindleWarning", cluster="q", severity="warning"}', value: 1}
 
-# It guarded p: that nobody does is not told a second time, nor after a day that the agent is down.
-- name: the only agent is gone
+# Only RekindleAbsent fires: no second alert for cluster p, and no RekindleAgentDown after a day.
+- name: the only agent is down
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x10 0x2000'}
   - {series: 'rekindle_config_good{job="rekindle",instance="a"}', values: '1x10 stale'}
@@ -139,7 +140,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="RekindleAbsent", severity="critical"}', value: 1}
 
-- name: no target is an agent's
+- name: no scrape target is an agent
   input_series:
   - {series: 'up{job="node",instance="a"}', values: '1x60'}
   promql_expr_test:
@@ -155,7 +156,7 @@ tests:
   promql_expr_test:
   - {expr: *firing, eval_time: 60m}
 
-# b takes over.
+# Agent b takes over.
 - name: one of two agents of a cluster died
   input_series:
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -185,8 +186,9 @@ tests:
     exp_samples:
     - {labels: '{alertname="RekindleAgentDown", severity="warning"}', value: 1}
 
-# The agent of q does not guard p. After a day it is not known any more what a guarded, but that a is down.
-- name: the only agent of one of two clusters is gone
+# The agent of cluster q does not back up p. After a day, Prometheus no longer knows agent a's clusters, only that a
+# is down.
+- name: the only agent of one of two clusters is down
   input_series:
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="a"}', values: '1x10 0x3000'}
@@ -209,7 +211,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="RekindleAgentDown", severity="warning"}', value: 1}
 
-- name: its target is gone from the scrape configuration
+- name: the agent's target is removed from the scrape configuration
   input_series:
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="a"}', values: '1x10 stale'}
@@ -223,7 +225,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="RekindleClusterUnguarded", cluster="p", severity="critical"}', value: 1}
 
-- name: a cluster was taken out of the configuration of an agent that goes on
+- name: a cluster is removed from the configuration of a running agent
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'rekindle_config_good{job="rekindle",instance="a"}', values: '1x70'}
@@ -232,8 +234,8 @@ tests:
   promql_expr_test:
   - {expr: *firing, eval_time: 60m}
 
-# The agent's own alarm of it is not a second alert.
-- name: a changed configuration is refused
+# The agent's own ConfigurationBad alert does not cause a second alert.
+- name: a changed configuration is rejected
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -252,13 +254,13 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, instance: a, job: rekindle}
       exp_annotations:
-        summary: The agent at a has refused a changed configuration
+        summary: Rekindle agent a rejected a changed configuration
         description: >-
-          It goes on with the one before, and would not start again. On its host: rekindle agent --check, and the
-          agent's log.
+          The agent still uses its previous configuration, and would fail to restart. On its host, run `rekindle agent
+          --check` and read the agent log.
 
-# p is paused by one of its agents, which is started anew meanwhile; q for less than a day.
-- name: a pause that lasts
+# Cluster p is paused by one of its agents, which restarts during the pause. Cluster q is paused for less than a day.
+- name: a long pause
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -275,8 +277,9 @@ tests:
     exp_samples:
     - {labels: '{alertname="RekindlePaused", cluster="p", severity="warning"}', value: 1}
 
-# p: a hears nothing more after 10 minutes, b after 20. q is never heard of. r: its agent says so itself.
-- name: a cluster is not heard of
+# p: stops responding to agent a after 10 minutes, and to b after 20. q: never responds. r: its agent raises
+# NotFollowed.
+- name: a cluster does not respond
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -309,7 +312,7 @@ tests:
     - {labels: '{alertname="RekindleClusterSilent", cluster="q", severity="critical"}', value: 1}
     - {labels: '{alertname="RekindleCritical", cluster="r", severity="critical"}', value: 1}
 
-# When the agent raises the alarm, that takes the place of this one: of that archive.
+# The agent's ArchiveBehind alert replaces RekindleArchiveLag, for that archive only.
 - name: an archive falls behind
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
@@ -339,16 +342,16 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, cluster: p, archive: /a}
       exp_annotations:
-        summary: /a is 5m 0s behind p
+        summary: Archive /a is 5m 0s behind cluster p
         description: &lag >-
-          A disaster now costs that much. Look at the agent's log and at the store; the agent raises ArchiveBehind
-          when it lasts.
+          Changes made in this period would be lost in a disaster. Check the agent log and the storage backend. If the
+          lag persists, the agent raises ArchiveBehind.
     - exp_labels: {severity: warning, cluster: p, archive: /b}
-      exp_annotations: {summary: /b is 3m 20s behind p, description: *lag}
+      exp_annotations: {summary: Archive /b is 3m 20s behind cluster p, description: *lag}
 
-# p: a hangs, b writes. q: a hangs, and that b stands by changes nothing. r: both stand by, an agent that is
-# scraped elsewhere writes. s: what it lacks is the cluster, not the archive.
-- name: of several agents the best that writes counts
+# p: agent a hangs and b writes. q: a hangs and b is on standby. r: both are on standby, and the writing agent is
+# scraped elsewhere. s: the lag is caused by an unreachable cluster, not by the archive.
+- name: the lowest lag among writing agents counts
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -374,8 +377,9 @@ tests:
     - {labels: '{alertname="RekindleArchiveLag", cluster="q", severity="warning"}', value: 1}
     - {labels: '{alertname="RekindleCritical", cluster="s", severity="critical"}', value: 1}
 
-# p: while it is scraped. q: before it was, having been away for two hours. r: the agent was only started anew.
-- name: revisions are missing in an archive
+# p: the gap appears while the agent is scraped. q: the gap appears during two hours without scrapes. r: the agent
+# only restarts.
+- name: revisions are missing from an archive
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'rekindle_archive_gap_revisions_total{job="rekindle",instance="a",cluster="p",archive="/a"}', values: '0x150 7x300'}
@@ -395,9 +399,10 @@ tests:
     - {labels: '{alertname="RekindleGap", cluster="q", severity="warning"}', value: 1}
   - {expr: *firing, eval_time: 215m}
 
-# p: not in /a; in /b one agent has made them, while the other does not know. q: paused. r: resumed, and has an hour.
-# s: the job fails altogether, which is one alert. t: and its agent says so. u: an agent that is stricter says so.
-- name: the newest base is old
+# p: old in /a; in /b one agent has a recent base backup that the other does not know of. q: paused. r: resumed, with
+# an hour to catch up. s: the job fails entirely, which gives one alert. t: like s, and the agent raises JobOverdue.
+# u: an agent with a stricter limit raises JobOverdue.
+- name: the newest base backup is old
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'up{job="rekindle",instance="b"}', values: '1x3000'}
@@ -461,13 +466,13 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, cluster: p, archive: /a}
       exp_annotations:
-        summary: The newest base of p in /a is 2h 11m 0s old
+        summary: The newest base backup of cluster p in archive /a is 2h 11m 0s old
         description: >-
-          That is more than two periods of its schedule; a restore reads a longer log. Look at rekindle records
-          --config /etc/rekindle/config.yaml --job base, and at the agent's log.
+          The base backup is older than two schedule intervals, so a restore has to read a longer change log. Run
+          `rekindle records --config /etc/rekindle/config.yaml --job base` and read the agent log.
 
-# p: the last success is of b, at 60 minutes; its other job goes well. q: paused by one agent, r by both, s until
-# minute 110. u: its agent says so.
+# p: the last success is on agent b at minute 60, and the other job is healthy. q: paused by one agent. r: paused by
+# both. s: paused until minute 110. u: the agent raises JobOverdue.
 - name: a job does not succeed
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
@@ -526,12 +531,12 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, cluster: q, job_name: drill-main}
       exp_annotations:
-        summary: drill-main of q has not succeeded for 2h 6m 0s
+        summary: Job drill-main of cluster q has not succeeded for 2h 6m 0s
         description: >-
-          That is more than two of its periods, on any agent. Look at rekindle records --config
-          /etc/rekindle/config.yaml --job drill-main, and at the agent's log.
+          No agent has completed the job for more than two schedule intervals. Run `rekindle records --config
+          /etc/rekindle/config.yaml --job drill-main` and read the agent log.
 
-# a began at 0, b at 100 minutes.
+# Agent a started at minute 0, and b at minute 100.
 - name: a job has never succeeded
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
@@ -558,7 +563,7 @@ tests:
     - {labels: '{alertname="RekindleJobOverdue", cluster="q", severity="critical"}', value: 1}
 
 # A job that runs every minute does not hide another one.
-- name: jobs of several names
+- name: jobs are evaluated separately
   input_series:
   - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
   - {series: 'rekindle_job_period_seconds{job="rekindle",job_name="snapshot-minutely",instance="a",cluster="p"}', values: '60x400'}

@@ -1,23 +1,23 @@
-# Alerts on what rekindle's agents say, and on what an agent that is gone cannot say. Load this file as one of
-# Prometheus' rule_files; every agent is scraped under a job name with `rekindle` in it:
+# Alerting rules for Rekindle. They forward the agents' own alerts, and detect problems that a stopped agent cannot
+# report. Add this file to rule_files in Prometheus, and scrape every agent with a job name that contains `rekindle`:
 #
 #   scrape_configs:
 #   - job_name: rekindle
 #     static_configs: [{targets: ['10.0.0.1:8379', '10.0.0.2:8379']}]
 #
-# What has `cluster` among the labels of its target needs honor_labels: true.
+# If a target has its own `cluster` label, set honor_labels: true.
 #
-# Where the agent raises an alarm itself, the rule of the same thing is silent. `cargo xtask alerts` tests all of it
-# by rekindle.rules.test.yaml.
+# A rule does not fire while an agent raises its own alert for the same problem. `cargo xtask alerts` tests these
+# rules with rekindle.rules.test.yaml.
 groups:
 - name: rekindle
   rules:
-  # Of a cluster with several agents the newest success counts, whoever had it.
+  # If several agents back up a cluster, the latest success on any agent counts.
   - record: cluster_job:rekindle_job_period_seconds:max
     expr: |
       max by (cluster, job_name) (rekindle_job_period_seconds)
 
-  # A job that never succeeded counts from when an agent began.
+  # For a job that has never succeeded, the start time of the earliest agent is used.
   - record: cluster_job:rekindle_job_success_time_seconds:max
     expr: |
       max by (cluster, job_name) (rekindle_job_success_time_seconds)
@@ -27,7 +27,7 @@ groups:
         + on (instance) group_left () max by (instance) (rekindle_agent_start_time_seconds)
       )
 
-  # A cluster is paused where all of its agents are; its jobs are given an hour to catch up.
+  # A cluster is paused if all of its agents are paused. After a pause, jobs have one hour to catch up.
   - record: cluster:rekindle_cluster_paused:min
     expr: min by (cluster) (rekindle_cluster_paused)
   - record: cluster:rekindle_cluster_paused:max1h
@@ -38,12 +38,12 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: No agent of rekindle answers
+      summary: No Rekindle agent is reachable
       description: >-
-        No scrape target with rekindle in its job name is up, so nothing is known of any backup. On the hosts of
-        the agents: systemctl status rekindle, and the agent's log.
+        No scrape target with rekindle in its job name is up, so the state of all backups is unknown. On the agents'
+        hosts, run `systemctl status rekindle` and read the agent log.
 
-  # Also where the target is gone from the scrape configuration.
+  # Also fires if the target was removed from the scrape configuration.
   - alert: RekindleClusterUnguarded
     expr: |
       group by (cluster) (
@@ -54,12 +54,12 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: No agent guards {{ $labels.cluster }} any more
+      summary: No agent is backing up cluster {{ $labels.cluster }}
       description: >-
-        The agents that guarded {{ $labels.cluster }} within the last day are gone. On their hosts: systemctl
-        status rekindle, and the agent's log.
+        All agents that backed up cluster {{ $labels.cluster }} in the last day are down or no longer scraped. On
+        their hosts, run `systemctl status rekindle` and read the agent log.
 
-  # One of several: the others do its work, but for what goes to a path on its host.
+  # One of several agents is down. The others take over its jobs, except backups to local paths on its host.
   - alert: RekindleAgentDown
     expr: |
       up{job=~".*rekindle.*"} == 0
@@ -68,13 +68,13 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: The agent at {{ $labels.instance }} does not answer
+      summary: Rekindle agent {{ $labels.instance }} is unreachable
       description: >-
-        Other agents go on, but nothing goes to paths on that host. There: systemctl status rekindle, and the
-        agent's log.
+        Other agents are still running, but backups to local paths on this host have stopped. On the host, run
+        `systemctl status rekindle` and read the agent log.
 
-  # All that agents raise themselves, except of jobs while their cluster is paused; RekindlePaused and
-  # RekindleConfigurationBad stand for the alarms of those names.
+  # Forward the agents' own alerts, except job alerts of a paused cluster. The agent alerts Paused and
+  # ConfigurationBad are covered by RekindlePaused and RekindleConfigurationBad.
   - alert: RekindleCritical
     expr: |
       count by (name, severity, cluster, subject) (
@@ -84,10 +84,10 @@ groups:
     for: 1m
     labels: {severity: critical}
     annotations: &alarm
-      summary: '{{ $labels.name }} of {{ $labels.cluster }}{{ with $labels.subject }}, {{ . }}{{ end }} ({{ $labels.severity }})'
+      summary: '{{ $labels.name }} on cluster {{ $labels.cluster }}{{ with $labels.subject }}, {{ . }}{{ end }} ({{ $labels.severity }})'
       description: >-
-        Raised by {{ $value }} of the agents. The agent's log says what is wrong and what to do; rekindle records
-        --config /etc/rekindle/config.yaml lists what was done, and how it ended.
+        Number of agents that report this alert: {{ $value }}. The agent log describes the problem and the remedy. To
+        see the job history, run `rekindle records --config /etc/rekindle/config.yaml`.
 
   - alert: RekindleWarning
     expr: |
@@ -104,22 +104,22 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: The agent at {{ $labels.instance }} has refused a changed configuration
+      summary: Rekindle agent {{ $labels.instance }} rejected a changed configuration
       description: >-
-        It goes on with the one before, and would not start again. On its host: rekindle agent --check, and the
-        agent's log.
+        The agent still uses its previous configuration, and would fail to restart. On its host, run `rekindle agent
+        --check` and read the agent log.
 
   - alert: RekindlePaused
     expr: max by (cluster) (last_over_time(rekindle_cluster_paused[15m])) == 1
     for: 24h
     labels: {severity: warning}
     annotations:
-      summary: '{{ $labels.cluster }} is paused for more than a day'
+      summary: Scheduled jobs of cluster {{ $labels.cluster }} have been paused for more than a day
       description: >-
-        Nothing of it is done by schedule. If that is not meant any more: rekindle agent resume, or take paused
-        out of the configuration.
+        No scheduled jobs are running for this cluster. To end the pause, run `rekindle agent resume` or remove
+        `paused` from the configuration.
 
-  # Of several agents the one that heard last counts; one that never did has heard in 1970.
+  # With several agents, the latest response counts. An agent that never had a response counts as time 0.
   - alert: RekindleClusterSilent
     expr: |
       time() - max by (cluster) (rekindle_heard_time_seconds or 0 * rekindle_capture_running) > 300
@@ -127,13 +127,14 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: '{{ $labels.cluster }} was not heard of for more than 5 minutes'
+      summary: Continuous backup has had no response from cluster {{ $labels.cluster }} for more than 5 minutes
       description: >-
-        What is written to it now is in no archive. Look at the cluster's health, at the agent's log and the
-        clocks of agent and Prometheus; rekindle capture --config /etc/rekindle/config.yaml follows it by hand.
+        New changes to the cluster are not being backed up. Check the cluster's health, the agent log, and the clocks
+        of the agent and Prometheus. To run continuous backup manually, use `rekindle capture --config
+        /etc/rekindle/config.yaml`.
 
-  # Of several agents that write, the best counts; one that stands by does not. For flush intervals above a minute
-  # the bound is too low.
+  # With several agents, the lowest lag counts, and agents on standby are ignored. Raise the threshold if the flush
+  # interval is longer than a minute.
   - alert: RekindleArchiveLag
     expr: |
       min by (cluster, archive) (rekindle_archive_lag_seconds unless rekindle_archive_standing_by == 1) > 120
@@ -143,12 +144,12 @@ groups:
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: '{{ $labels.archive }} is {{ $value | humanizeDuration }} behind {{ $labels.cluster }}'
+      summary: Archive {{ $labels.archive }} is {{ $value | humanizeDuration }} behind cluster {{ $labels.cluster }}
       description: >-
-        A disaster now costs that much. Look at the agent's log and at the store; the agent raises ArchiveBehind
-        when it lasts.
+        Changes made in this period would be lost in a disaster. Check the agent log and the storage backend. If the
+        lag persists, the agent raises ArchiveBehind.
 
-  # The second operand: an agent that was away for that long found the gap before it was scraped again.
+  # The second operand covers an agent that was down for over an hour and found the gap before its first scrape.
   - alert: RekindleGap
     expr: |
       max by (cluster, archive) (
@@ -157,10 +158,11 @@ groups:
       )
     labels: {severity: warning}
     annotations:
-      summary: Revisions of {{ $labels.cluster }} are missing in {{ $labels.archive }}
+      summary: Revisions of cluster {{ $labels.cluster }} are missing from archive {{ $labels.archive }}
       description: >-
-        The cluster had compacted them before the archive had them: they are no restore points, while bases from
-        then on are whole. rekindle archive list shows what the log has, the agent's log why.
+        The cluster compacted these revisions before they were backed up, so they cannot be restored. Later base
+        backups are complete. Run `rekindle archive list` to see the restorable ranges, and read the agent log for the
+        cause.
 
   - alert: RekindleBaseOld
     expr: |
@@ -175,10 +177,10 @@ groups:
     for: 10m
     labels: {severity: critical}
     annotations:
-      summary: The newest base of {{ $labels.cluster }} in {{ $labels.archive }} is {{ $value | humanizeDuration }} old
+      summary: The newest base backup of cluster {{ $labels.cluster }} in archive {{ $labels.archive }} is {{ $value | humanizeDuration }} old
       description: >-
-        That is more than two periods of its schedule; a restore reads a longer log. Look at rekindle records
-        --config /etc/rekindle/config.yaml --job base, and at the agent's log.
+        The base backup is older than two schedule intervals, so a restore has to read a longer change log. Run
+        `rekindle records --config /etc/rekindle/config.yaml --job base` and read the agent log.
 
   - alert: RekindleJobOverdue
     expr: |
@@ -188,7 +190,7 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: '{{ $labels.job_name }} of {{ $labels.cluster }} has not succeeded for {{ $value | humanizeDuration }}'
+      summary: Job {{ $labels.job_name }} of cluster {{ $labels.cluster }} has not succeeded for {{ $value | humanizeDuration }}
       description: >-
-        That is more than two of its periods, on any agent. Look at rekindle records --config
-        /etc/rekindle/config.yaml --job {{ $labels.job_name }}, and at the agent's log.
+        No agent has completed the job for more than two schedule intervals. Run `rekindle records --config
+        /etc/rekindle/config.yaml --job {{ $labels.job_name }}` and read the agent log.

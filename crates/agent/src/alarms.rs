@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::health::Health;
 use crate::records::Outcome;
 use crate::unattended::{Phase, Standing};
+use crate::words::split_remedy;
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -25,105 +26,120 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     (
         "NotFollowed",
         "critical",
-        "Nothing was heard of a cluster that is followed for a minute: it is silent, or the process that follows it \
-         ends again and again.",
+        "Continuous backup has had no response from the cluster for a minute: the cluster is \
+         unreachable, or the capture process keeps exiting.",
     ),
     (
         "ArchiveBehind",
         "critical",
-        "An archive has not what the cluster had `alarms.behind` ago; not where another host writes into it.",
+        "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
+         another host writes to the archive.",
     ),
     (
         "MembersDiffer",
         "critical",
-        "Members have said different HashKVs of one revision, until they agree.",
+        "Members reported different HashKV values for the same revision. Resolves when they agree.",
     ),
     (
         "BaseContradicts",
         "critical",
-        "A snapshot is not what the archive had of the same revisions, until a base agrees again.",
+        "A snapshot of the cluster differs from the archive's data for the same revisions. \
+         Resolves when a later base backup matches.",
     ),
-    ("BaseFailed", "warning", "No base could be made of a snapshot, until one is made."),
+    ("BaseFailed", "warning", "A base backup failed. Resolves when a base backup succeeds."),
     (
         "AnotherHistory",
         "warning",
-        "The cluster became another one: it was restored, or somebody has put one in its place. For a day.",
+        "The cluster was restored or replaced, so a new timeline started. Fires for one day.",
     ),
     (
         "JobFailed",
         "critical, warning",
-        "A job was refused (critical), or has failed at the third try of one slot (warning), until it succeeds.",
+        "A job was refused (critical), or failed three attempts of one scheduled run (warning). \
+         Resolves when the job succeeds.",
     ),
     (
         "JobOverdue",
         "critical",
-        "A job has not succeeded at the last `alarms.missedRuns` of its times, and for a minute at least.",
+        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs, and for at least \
+         a minute.",
     ),
     (
         "CertificateExpires",
         "critical, warning",
-        "A certificate among `hostFiles` expires within `alarms.expiry`; critical within a quarter of that.",
+        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. Critical within \
+         a quarter of that time.",
     ),
     (
         "ConfigurationBad",
         "critical",
-        "A changed configuration is not good, so the one before holds.",
+        "The changed configuration is invalid, so the agent still uses the previous configuration.",
     ),
     (
         "NotGuarded",
         "critical",
-        "Following a cluster and doing its jobs cannot be begun; it is tried again each second.",
+        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.",
     ),
     (
         "NoQuorum",
         "critical",
-        "No member serves, `check.failsAfter` times in a row, until one does `check.wellAfter` times.",
+        "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
+         after `healthCheck.successThreshold` consecutive successful checks.",
     ),
     (
         "MemberUnwell",
         "critical, warning",
-        "Something is wrong with a member (Down, NotServing, NoSpace, Corrupt, Quota, Lags, Certificate, Clock and so on), so \
-         often in a row; critical where it is urgent.",
+        "A member had the same problem (such as Down, NotServing, NoSpace, Corrupt, Quota, Lags, \
+         Certificate or Clock) in `healthCheck.failureThreshold` consecutive checks. The severity \
+         depends on the problem.",
     ),
     (
         "ClusterUnwell",
         "critical, warning",
-        "The same of the whole cluster (NoLeader, Hashes, Elections, Versions and so on).",
+        "The cluster had the same problem (such as NoLeader, Hashes, Elections or Versions) in \
+         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.",
     ),
     (
         "RecoveryWanted",
         "critical",
-        "Something is to be done about members that is not done unasked; the remedy is what to type.",
+        "A member or the cluster needs a repair that the agent does not perform automatically. \
+         The alert gives the command to run.",
     ),
     (
         "BroughtBack",
         "critical, warning",
-        "The cluster is being brought back unasked, or waits for an answer (critical); it would not be, for half an hour (warning).",
+        "Automatic recovery is in progress or is waiting for an administrator (critical), or has \
+         been unavailable for 30 minutes (warning).",
     ),
-    ("NotChecked", "warning", "Members cannot be looked at."),
-    ("OneDestination", "warning", "All backups are in one place."),
+    ("NotChecked", "warning", "The agent cannot run the health check of the members."),
+    ("OneDestination", "warning", "All backups are stored in one location."),
     (
         "ArchiveInCluster",
         "warning",
-        "An archive's store is in the cluster that it is of, or on a member's host.",
+        "An archive is stored inside the cluster that it backs up, or on a member's host.",
     ),
-    ("IdentitiesOnHost", "warning", "All identities that open an archive are on a member's host."),
+    (
+        "IdentitiesOnHost",
+        "warning",
+        "All private keys that decrypt an archive are on a member's host.",
+    ),
     (
         "AtRestKeysUnsaved",
         "warning",
-        "The keys with which Kubernetes encrypts at rest are in no `hostFiles`.",
+        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.",
     ),
     (
         "Paused",
         "warning",
-        "Nothing is done by schedule. Alarms of jobs are muted meanwhile: none is raised, and none is over.",
+        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.",
     ),
 ];
 
 /// The table of alarms, for people.
 #[must_use]
 pub fn reference() -> String {
-    let mut page = "\n## Alarms\n\n| alarm | urgency | when |\n|---|---|---|\n".to_owned();
+    let mut page =
+        "\n## Alert conditions\n\n| Alert | Severity | Condition |\n|---|---|---|\n".to_owned();
     for (name, urgency, when) in ALARMS {
         page += &format!("| `{name}` | {urgency} | {when} |\n");
     }
@@ -139,39 +155,39 @@ fn known<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Name, D::Error> {
     Ok(ALARMS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
 }
 
-/// Something that is wrong.
+/// An alert that is firing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Alarm {
-    /// What kind of thing it is.
+    /// Name of the alert, such as `JobFailed`.
     #[serde(deserialize_with = "known")]
     pub name: Name,
-    /// Whether somebody has to look now, or at the next occasion.
+    /// Severity of the alert.
     pub severity: Severity,
-    /// The cluster; empty where it is the agent.
+    /// Name of the affected cluster. Empty if the alert is about the agent itself.
     pub cluster: String,
-    /// The archive, or the job.
+    /// The affected archive, job, member or file, if any.
     pub subject: String,
-    /// What is wrong.
+    /// Description of the problem.
     pub summary: String,
-    /// What to do.
+    /// Recommended action.
     pub remedy: String,
-    /// Since when.
+    /// Time when the problem started.
     pub since: Timestamp,
-    /// Nobody is to be told now that it begins: the cluster is paused. It is not over, either.
+    /// Set for job alerts while the cluster is paused. A muted alert neither fires nor resolves.
     #[serde(skip)]
     pub muted: bool,
 }
 
-/// How urgent it is.
+/// Severity of an alert.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum Severity {
-    /// Now.
+    /// Requires attention now.
     Critical,
-    /// At the next occasion.
+    /// Requires attention, but not immediately.
     Warning,
 }
 
@@ -207,10 +223,11 @@ pub fn alarms(board: &Board, config: &Config, now: Timestamp) -> Vec<Alarm> {
             ("ConfigurationBad", Severity::Critical),
             "",
             format!(
-                "the configuration was changed, and the one before holds: {}",
+                "the changed configuration is invalid, so the agent still uses the previous \
+                 configuration: {}",
                 fault.lines().map(str::trim).collect::<Vec<_>>().join("; ")
             ),
-            "rekindle agent --config FILE --check says what is wrong",
+            "run `rekindle agent --config FILE --check` to list the errors",
             *since,
         );
     }
@@ -240,7 +257,10 @@ impl Judge<'_> {
     ) {
         let (cluster, subject, remedy) =
             (self.cluster.clone(), subject.to_owned(), remedy.to_owned());
-        debug_assert!(ALARMS.iter().any(|(known, ..)| *known == name), "{name} is in no reference");
+        debug_assert!(
+            ALARMS.iter().any(|(known, ..)| *known == name),
+            "alert {name} is missing from ALARMS"
+        );
         let muted = self.muted;
         let alarm = Alarm { name, severity, cluster, subject, summary, remedy, since, muted };
         self.alarms.push(alarm);
@@ -252,13 +272,13 @@ impl Judge<'_> {
 
     fn cluster(&mut self, state: &ClusterState, began: Timestamp) {
         if let Some(reason) = &state.paused {
-            let summary = format!("nothing is done by schedule: {reason}");
-            let remedy = "rekindle agent resume, or paused in the configuration";
+            let summary = format!("scheduled jobs are paused: {reason}");
+            let remedy = "run `rekindle agent resume`, or remove `paused` from the configuration";
             self.raise(("Paused", Severity::Warning), "", summary, remedy, self.now);
         }
         if let Some((since, fault)) = &state.unguarded {
-            let summary = format!("nothing is done for the cluster: {fault}");
-            let remedy = "mend what the reason says: it begins by itself then";
+            let summary = format!("cannot start backups and monitoring of the cluster: {fault}");
+            let remedy = "fix the reported error; the agent retries automatically";
             self.raise(("NotGuarded", Severity::Critical), "", summary, remedy, *since);
         }
         for warning in &state.surroundings {
@@ -293,9 +313,10 @@ impl Judge<'_> {
     fn snapshot_histories(&mut self, state: &ClusterState) {
         for (name, job) in &state.jobs {
             if let Some(since) = job.went_back.filter(|since| self.ago(*since) < HISTORY_FOR) {
-                let summary = "the cluster went back: a snapshot does not continue the previous one, which is kept";
-                let remedy = "if the cluster was not restored on purpose, check its data; the agent log names the snapshot \
-                              to restore";
+                let summary = "the cluster was rolled back or replaced: the new snapshot does not continue \
+                     the previous snapshot, which was kept";
+                let remedy = "check the cluster's data, unless the cluster was restored on purpose; the \
+                     agent log names the snapshot to restore";
                 let kind = ("AnotherHistory", Severity::Warning);
                 self.raise(kind, name, summary.to_owned(), remedy, since);
             }
@@ -306,22 +327,26 @@ impl Judge<'_> {
         // A process that begins and ends again and again hears nothing either.
         let heard = capture.heard.unwrap_or(capture.begun);
         if self.ago(heard) >= RESTARTS_WITHIN {
-            let why = capture.failure.as_ref().map_or("it ends again and again", |(_, why)| why);
+            let why = capture
+                .failure
+                .as_ref()
+                .map_or("the capture process keeps exiting", |(_, why)| why);
             let why = why.lines().next().unwrap_or_default();
-            let summary = format!("the cluster is not followed: {why}");
-            let remedy = "look at the agent's log; run rekindle capture --config FILE by hand";
+            let summary = format!("continuous backup has stopped: {why}");
+            let remedy = "check the agent log, or run `rekindle capture --config FILE` manually to see the \
+                 error";
             self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, heard);
         }
         if let Some((since, text)) = &capture.differs {
-            let remedy =
-                "compare etcdctl endpoint hashkv --cluster, and replace the member that differs";
+            let remedy = "run `etcdctl endpoint hashkv --cluster`, and replace the member whose hash \
+                 differs";
             self.raise(("MembersDiffer", Severity::Critical), "", text.clone(), remedy, *since);
         }
         if let Some((since, text)) = &capture.another_history
             && self.ago(*since) < HISTORY_FOR
         {
-            let remedy =
-                "if somebody has restored the cluster all is well; else find out who writes there";
+            let remedy = "find out who restored or replaced the cluster; if that was intended, no action \
+                 is needed";
             self.raise(("AnotherHistory", Severity::Warning), "", text.clone(), remedy, *since);
         }
         for (place, archive) in &state.archives {
@@ -330,18 +355,20 @@ impl Judge<'_> {
                 let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
                 let why = archive.failure.as_ref().or(why);
                 let why = why.map(|(_, why)| format!(": {why}")).unwrap_or_default();
-                let summary = format!("{place} has not what the cluster had since then{why}");
-                let remedy = "look at the agent's log, the store and the cluster's health";
+                let summary =
+                    format!("archive {place} is missing recent changes of the cluster{why}");
+                let remedy = "check the agent log, the storage backend and the cluster's health";
                 self.raise(("ArchiveBehind", Severity::Critical), place, summary, remedy, since);
             }
             if let Some((since, text)) = &archive.contradicts {
-                let remedy =
-                    "compare rekindle hashkv of the members; until then trust neither blindly";
+                let remedy = "compare the members with `rekindle hashkv`; until the cause is known, the \
+                     archive or the cluster may have wrong data";
                 let kind = ("BaseContradicts", Severity::Critical);
                 self.raise(kind, place, text.clone(), remedy, *since);
             }
             if let Some((since, text)) = &archive.base_failure {
-                let remedy = "it is tried again by itself; the reason says what to mend";
+                let remedy =
+                    "fix the reported error; the agent retries the base backup automatically";
                 self.raise(("BaseFailed", Severity::Warning), place, text.clone(), remedy, *since);
             }
         }
@@ -358,10 +385,11 @@ impl Judge<'_> {
         let remedy = match (remedy, phase) {
             (Some(remedy), _) => remedy,
             (None, Phase::AtWork) => {
-                "nothing: it goes on by itself; rekindle check says how far it is"
+                "wait for automatic recovery to finish; `rekindle check` shows the progress"
             }
             (None, _) => {
-                "mend what the reason says; until then a human brings it back: rekindle recover"
+                "fix the reported problem; until then, a failed cluster must be recovered \
+                 manually with `rekindle recover`"
             }
         };
         self.raise(("BroughtBack", severity), "", what.clone(), remedy, *since);
@@ -387,17 +415,19 @@ impl Judge<'_> {
             let why = health.hindrance.clone().or_else(|| next.why.clone());
             // What is being done needs nobody.
             if !repairs || health.hindrance.is_some() {
-                let whose = next.member.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+                let whose =
+                    next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
                 let step = next.step.as_deref().unwrap_or_default();
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 let remedy = next.command.as_deref().unwrap_or_default();
                 let kind = ("RecoveryWanted", Severity::Critical);
-                self.raise(kind, "", format!("{step}{whose}{why}"), remedy, *since);
+                let summary = format!("manual action is required ({step}{whose}){why}");
+                self.raise(kind, "", summary, remedy, *since);
             }
         }
         if let Some((since, why)) = &health.failure {
-            let summary = format!("members cannot be looked at: {why}");
-            let remedy = "rekindle check --config FILE by hand says more";
+            let summary = format!("cannot check the health of the members: {why}");
+            let remedy = "run `rekindle check --config FILE` for details";
             self.raise(("NotChecked", Severity::Warning), "", summary, remedy, *since);
         }
     }
@@ -420,9 +450,10 @@ impl Judge<'_> {
                 continue;
             }
             let severity = if left < soon / 4 { Severity::Critical } else { Severity::Warning };
-            let word = if left.is_zero() { "has expired" } else { "expires" };
-            let summary = format!("{} {word} at {}", found.subject, found.not_after);
-            let remedy = "renew it: kubeadm certs renew, or whoever has issued it; then restart what uses it";
+            let word = if left.is_zero() { "expired" } else { "expires" };
+            let summary = format!("certificate {} {word} at {}", found.subject, found.not_after);
+            let remedy = "renew the certificate (`kubeadm certs renew`, or through its issuer), then \
+                 restart the services that use it";
             let since = i64::try_from(soon.as_secs())
                 .ok()
                 .and_then(|soon| found.not_after.checked_sub(SignedDuration::from_secs(soon)).ok());
@@ -434,23 +465,23 @@ impl Judge<'_> {
     /// Nothing was to be done before `resumed`.
     fn job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
         if let Some((since, last)) = &job.failing {
-            let reason = last.reason.as_deref().unwrap_or("it said nothing of why");
+            let reason = last.reason.as_deref().unwrap_or("no error message was printed");
             let why = reason.lines().next().unwrap_or_default();
             let verb = match last.outcome {
                 Outcome::Refused => "was refused",
-                Outcome::Away => "could not be done",
+                Outcome::Away => "could not reach the cluster or the storage backend",
                 _ => "failed",
             };
-            let summary = format!("it {verb} at {}: {why}", last.ended);
+            let summary = format!("job {name} {verb} at {}: {why}", last.ended);
             let severity = match last.outcome {
                 Outcome::Refused => Severity::Critical,
                 _ => Severity::Warning,
             };
-            let own = reason.lines().find_map(|line| line.strip_prefix("what to do: "));
+            let own = split_remedy(reason).1.and_then(|remedy| remedy.lines().next());
             let own = own.map(|own| format!("{own}; then ")).unwrap_or_default();
             let remedy = match &*last.command {
-                [] => format!("{own}rekindle agent backup-now --wait"),
-                command => format!("{own}by hand: {}", command.join(" ")),
+                [] => format!("{own}run `rekindle agent backup-now --wait`"),
+                command => format!("{own}run the job manually: {}", command.join(" ")),
             };
             self.raise(("JobFailed", severity), name, summary, &remedy, *since);
         }
@@ -464,10 +495,14 @@ impl Judge<'_> {
         let known = job.since.map_or(begun, |since| since.max(begun));
         if self.ago(known) > LATE_MIN && late.is_some_and(|late| self.now > late) {
             let summary = match job.succeeded {
-                Some(at) => format!("it has not succeeded since {at}"),
-                None => format!("it has not succeeded since the agent began to do it, {since}"),
+                Some(at) => format!("job {name} is overdue: its last success was at {at}"),
+                None => format!(
+                    "job {name} is overdue: it has not succeeded since the agent scheduled it at \
+                     {since}"
+                ),
             };
-            let remedy = "look at rekindle records, and whether an agent runs that may do it";
+            let remedy = "check the job history with `rekindle records`, and check that an agent with this \
+                 job is running";
             self.raise(("JobOverdue", Severity::Critical), name, summary, remedy, since);
         }
     }

@@ -12,6 +12,7 @@ use crate::schedule::Schedule;
 use crate::surroundings::Warning;
 use crate::unattended::Standing;
 use crate::usage::Days;
+use crate::words::REMEDY_PREFIX;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -284,9 +285,10 @@ impl ClusterState {
         let (at, place) = (self.lost(archive)?, &archive.place);
         let until = at.checked_add(PRUNE_WAITS).ok().filter(|until| now < *until)?;
         Some(format!(
-            "no restore point is removed: the verification of {at} has found that {place} has lost something\n\
-             what to do: bring it back with rekindle archive repair {place} --from COPY; the next scheduled verification \
-             sees that. Without a copy pruning goes on at {until}"
+            "pruning is suspended: the verification at {at} found missing or corrupt data in \
+             archive {place}\n{REMEDY_PREFIX}run `rekindle archive repair {place} --from COPY`; \
+             pruning resumes when the next scheduled verification confirms the repair, or at \
+             {until} without a repair"
         ))
     }
 

@@ -53,7 +53,8 @@ pub fn plan(members: &[Candidate], worth: Worth) -> Result<DefragmentPlan, Strin
         Version::parse(&status.version).is_some_and(|version| CRASHES.contains(&version))
     }) {
         return Err(format!(
-            "etcd {} may crash in it and lose what others have (etcd#14733): upgrade to 3.5.6 or later first",
+            "etcd {} can crash during defragmentation and become inconsistent with the other \
+             members (etcd#14733): upgrade to 3.5.6 or later first",
             status.version
         ));
     }
@@ -70,7 +71,7 @@ pub fn whole(members: &[Candidate]) -> Result<Vec<&Status>, String> {
     for (number, member) in members.iter().enumerate() {
         match &member.status {
             Ok(status) => statuses.push(status),
-            Err(why) => return Err(format!("member {} does not answer: {why}", number + 1)),
+            Err(why) => return Err(format!("member {} is unreachable: {why}", number + 1)),
         }
     }
     let newest = statuses.iter().map(|status| status.raft_index).max().unwrap_or_default();
@@ -78,16 +79,18 @@ pub fn whole(members: &[Candidate]) -> Result<Vec<&Status>, String> {
     for status in &statuses {
         let id = status.header.member_id;
         if status.leader == 0 || Some(status.leader) != leader {
-            return Err(format!("member {id:x} knows another leader, or none"));
+            return Err(format!(
+                "member {id:x} has no leader, or disagrees with the other members about the leader"
+            ));
         }
         if newest.saturating_sub(status.raft_applied_index) > BEHIND_MAX {
-            return Err(format!("member {id:x} is behind the others"));
+            return Err(format!("member {id:x} lags behind the other members"));
         }
         if let Some(complaint) = status.errors.iter().find(|it| !it.contains(OF_SPACE)) {
-            return Err(format!("member {id:x} complains: {complaint}"));
+            return Err(format!("member {id:x} reports an error: {complaint}"));
         }
         if status.is_learner {
-            return Err(format!("member {id:x} is a learner, and still learns"));
+            return Err(format!("member {id:x} is a learner and has not been promoted yet"));
         }
     }
     Ok(statuses)
@@ -143,9 +146,9 @@ mod tests {
 
     #[test]
     fn where_the_cluster_is_not_whole_nothing_is_begun() {
-        check(|members| members[1].status = Err("refused".to_owned()), Err("does not answer"));
-        check(change(1, |it| it.leader = 0), Err("another leader"));
-        check(change(1, |it| it.leader = 2), Err("another leader"));
+        check(|members| members[1].status = Err("refused".to_owned()), Err("is unreachable"));
+        check(change(1, |it| it.leader = 0), Err("has no leader, or disagrees"));
+        check(change(1, |it| it.leader = 2), Err("has no leader, or disagrees"));
         check(change(1, |it| it.raft_applied_index = 4999), Err("behind"));
         check(change(1, |it| it.is_learner = true), Err("learner"));
         check(change(1, |it| it.errors = vec!["alarm:CORRUPT".to_owned()]), Err("CORRUPT"));

@@ -26,35 +26,35 @@ pub struct Report {
     pub next: Next,
 }
 
-/// A member.
+/// Health of one etcd member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Member {
-    /// Its name; empty until it has started.
+    /// Name of the member. Empty if the member has never started.
     pub name: String,
-    /// Its etcd's version.
+    /// etcd version of the member.
     pub version: Option<String>,
-    /// It has answered a read as of now.
+    /// Whether the member answered a linearizable read.
     pub serves: bool,
     /// No endpoint leads to this member from the agent's host, so its health is unknown.
     pub unchecked: bool,
-    /// How long that took.
+    /// Duration of the linearizable read, in seconds.
     pub read_seconds: Option<f64>,
-    /// The revision that it has.
+    /// Current revision of the member.
     pub revision: Option<i64>,
-    /// Index of the last entry of its log, and of the last one that its database has.
+    /// Index of the last entry in the member's raft log.
     pub raft_index: Option<u64>,
-    /// See there.
+    /// Index of the last raft entry that the member applied to its database.
     pub applied_index: Option<u64>,
-    /// Size of its database, what of it is in use, and its quota, in bytes.
+    /// Size of the member's database file, in bytes.
     pub db_size: Option<u64>,
-    /// See there.
+    /// Bytes in use in the member's database file.
     pub db_size_in_use: Option<u64>,
-    /// See there.
+    /// Database quota of the member, in bytes.
     pub db_size_quota: Option<u64>,
-    /// When its certificate expires.
+    /// Expiry time of the member's server certificate.
     pub certificate_expires: Option<Timestamp>,
-    /// Its clock is ahead of this host's by so much.
+    /// Seconds by which the member's clock is ahead of the agent's clock.
     pub clock_ahead_seconds: Option<f64>,
 }
 
@@ -74,21 +74,22 @@ pub struct Finding {
     pub remedy: String,
 }
 
-/// What is to be done.
+/// The next action that the health check recommends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Next {
-    /// `nothing`, `wait`, `ask` or `do`.
+    /// `nothing` (no action is needed), `wait` (check again first), `ask` (an administrator must
+    /// decide) or `do` (the action is safe).
     pub decision: String,
-    /// Why it is not simply done.
+    /// Reason why the action cannot be taken automatically yet.
     pub why: Option<String>,
-    /// `restart`, `replace`, `remove` or `recover`.
+    /// The action: `restart`, `replace`, `remove` or `recover`.
     pub step: Option<String>,
-    /// Of this member.
+    /// Name of the member that the action applies to.
     pub member: Option<String>,
-    /// Which is this host's.
+    /// Whether that member runs on the agent's host.
     pub here: bool,
-    /// What a human types.
+    /// Command that performs the action.
     pub command: Option<String>,
 }
 

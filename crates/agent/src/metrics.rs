@@ -11,88 +11,176 @@ use std::fmt::Write;
 
 /// Each metric: its name, its type, and what it is.
 pub const METRICS: &[(&str, &str, &str)] = &[
-    ("rekindle_agent_start_time_seconds", "gauge", "When the agent began, in seconds since 1970."),
-    ("rekindle_config_good", "gauge", "1, or 0 where a changed configuration was refused."),
-    ("rekindle_alarm", "gauge", "1 for each alarm that goes on."),
-    ("rekindle_cluster_paused", "gauge", "1 while nothing is done by schedule."),
-    ("rekindle_capture_running", "gauge", "1 while a process follows the cluster."),
-    ("rekindle_capture_starts_total", "counter", "How often that process was started."),
-    ("rekindle_head_revision", "gauge", "The last revision of the cluster that has come."),
-    ("rekindle_behind_revisions", "gauge", "How many revisions the cluster is ahead of that."),
+    (
+        "rekindle_agent_start_time_seconds",
+        "gauge",
+        "Start time of the agent, in seconds since the Unix epoch.",
+    ),
+    (
+        "rekindle_config_good",
+        "gauge",
+        "1 if the configuration file is valid, 0 if the agent rejected a changed configuration.",
+    ),
+    ("rekindle_alarm", "gauge", "1 for each agent alert that is firing."),
+    ("rekindle_cluster_paused", "gauge", "1 while the cluster's scheduled jobs are paused."),
+    (
+        "rekindle_capture_running",
+        "gauge",
+        "1 while the continuous backup (capture) process is running.",
+    ),
+    (
+        "rekindle_capture_starts_total",
+        "counter",
+        "Number of times the continuous backup (capture) process was started.",
+    ),
+    (
+        "rekindle_head_revision",
+        "gauge",
+        "Latest revision that continuous backup has received from the cluster.",
+    ),
+    (
+        "rekindle_behind_revisions",
+        "gauge",
+        "Number of the cluster's revisions that continuous backup has not received yet.",
+    ),
     (
         "rekindle_histories_begun_total",
         "counter",
-        "How often the cluster was found to be another one, or restored: a history of its own began in the archives.",
+        "Number of new timelines started because the cluster was restored or replaced.",
     ),
-    ("rekindle_heard_time_seconds", "gauge", "When the cluster was last heard of."),
-    ("rekindle_archive_revision", "gauge", "The last revision that an archive has for good."),
+    (
+        "rekindle_heard_time_seconds",
+        "gauge",
+        "Time when continuous backup last had a response from the cluster, in seconds since the \
+         Unix epoch.",
+    ),
+    (
+        "rekindle_archive_revision",
+        "gauge",
+        "Latest revision that is durably stored in the archive.",
+    ),
     (
         "rekindle_archive_lag_seconds",
         "gauge",
-        "For how long an archive has not all that the cluster has.",
+        "Seconds since the archive last contained all of the cluster's changes (the current data \
+         loss in a disaster).",
     ),
-    ("rekindle_archive_standing_by", "gauge", "1 while another host writes into the archive."),
+    (
+        "rekindle_archive_standing_by",
+        "gauge",
+        "1 while this agent is on standby because another host writes to the archive.",
+    ),
     (
         "rekindle_archive_record_bytes_total",
         "counter",
-        "Bytes of records written into the log by this process.",
+        "Bytes that the current capture process has written to the archive's change log, before \
+         compression.",
     ),
-    ("rekindle_archive_stored_bytes_total", "counter", "What these take in the store."),
-    ("rekindle_archive_gap_revisions_total", "counter", "Revisions that are no restore points."),
-    ("rekindle_base_revision", "gauge", "The revision of the newest base."),
-    ("rekindle_base_time_seconds", "gauge", "When the newest base was the cluster's."),
+    (
+        "rekindle_archive_stored_bytes_total",
+        "counter",
+        "Bytes that the current capture process has written to the archive's change log, as \
+         stored after compression.",
+    ),
+    (
+        "rekindle_archive_gap_revisions_total",
+        "counter",
+        "Number of revisions that are missing from the archive's change log and cannot be \
+         restored.",
+    ),
+    ("rekindle_base_revision", "gauge", "Revision of the newest base backup."),
+    (
+        "rekindle_base_time_seconds",
+        "gauge",
+        "Time of the cluster state in the newest base backup, in seconds since the Unix epoch.",
+    ),
     (
         "rekindle_base_proven_revision",
         "gauge",
-        "The newest revision found equal to a snapshot of the cluster.",
+        "Latest revision at which the archive was verified to match a snapshot of the cluster.",
     ),
-    ("rekindle_bases_total", "counter", "Bases that were made, by how they ended."),
-    ("rekindle_job_runs_total", "counter", "Runs of a job by this agent, by how they ended."),
-    ("rekindle_job_running", "gauge", "1 while it runs."),
-    ("rekindle_job_success_time_seconds", "gauge", "When a job last succeeded."),
-    ("rekindle_job_next_time_seconds", "gauge", "When its next run is due."),
-    ("rekindle_job_period_seconds", "gauge", "How far its runs lie apart."),
-    ("rekindle_job_duration_seconds", "gauge", "How long its last run took."),
-    ("rekindle_job_bytes", "gauge", "Bytes that its last run has written."),
+    ("rekindle_bases_total", "counter", "Number of base backups attempted, by result."),
+    ("rekindle_job_runs_total", "counter", "Number of runs of the job on this agent, by result."),
+    ("rekindle_job_running", "gauge", "1 while the job is running."),
+    (
+        "rekindle_job_success_time_seconds",
+        "gauge",
+        "Time of the job's last successful run, in seconds since the Unix epoch.",
+    ),
+    (
+        "rekindle_job_next_time_seconds",
+        "gauge",
+        "Time of the job's next scheduled run, in seconds since the Unix epoch.",
+    ),
+    (
+        "rekindle_job_period_seconds",
+        "gauge",
+        "Interval between the job's scheduled runs, in seconds.",
+    ),
+    ("rekindle_job_duration_seconds", "gauge", "Duration of the job's last run, in seconds."),
+    ("rekindle_job_bytes", "gauge", "Bytes written by the job's last run."),
     (
         "rekindle_restore_seconds",
         "gauge",
-        "How long the restore of the last drill took, until etcd answered or it was checked without one.",
+        "Duration of the last drill's restore, in seconds, until etcd responded or the data was \
+         verified without etcd.",
     ),
     (
         "rekindle_archive_forks",
         "gauge",
-        "Parts of an archive's log that its last verification found written in two ways.",
+        "Number of change-log ranges with conflicting contents for the same revisions, as found \
+         by the archive's last verification.",
     ),
-    ("rekindle_check_time_seconds", "gauge", "When the members were looked at last."),
-    ("rekindle_voting_members", "gauge", "Members that vote."),
-    ("rekindle_serving_members", "gauge", "Of these, those that have answered a read as of then."),
-    ("rekindle_quorum_members", "gauge", "So many of them have to serve."),
-    ("rekindle_member_serves", "gauge", "Whether a member has answered a read as of then."),
-    ("rekindle_member_read_seconds", "gauge", "How long that took."),
-    ("rekindle_member_revision", "gauge", "The last revision that it has."),
+    (
+        "rekindle_check_time_seconds",
+        "gauge",
+        "Time of the last health check of the members, in seconds since the Unix epoch.",
+    ),
+    ("rekindle_voting_members", "gauge", "Number of voting members in the cluster."),
+    (
+        "rekindle_serving_members",
+        "gauge",
+        "Number of voting members that answered a linearizable read in the last health check.",
+    ),
+    ("rekindle_quorum_members", "gauge", "Number of voting members required for a quorum."),
+    (
+        "rekindle_member_serves",
+        "gauge",
+        "1 if the member answered a linearizable read in the last health check.",
+    ),
+    (
+        "rekindle_member_read_seconds",
+        "gauge",
+        "Duration of the linearizable read from the member in the last health check, in seconds.",
+    ),
+    ("rekindle_member_revision", "gauge", "Current revision of the member."),
     (
         "rekindle_member_unapplied_entries",
         "gauge",
-        "Entries of its raft log that its database has not yet.",
+        "Number of raft log entries that the member has not yet applied to its database.",
     ),
-    ("rekindle_member_db_bytes", "gauge", "Size of its database."),
-    ("rekindle_member_db_in_use_bytes", "gauge", "What is in use of that."),
-    ("rekindle_member_db_quota_bytes", "gauge", "What it may have; etcd says so from 3.6 on."),
+    ("rekindle_member_db_bytes", "gauge", "Size of the member's database file, in bytes."),
+    ("rekindle_member_db_in_use_bytes", "gauge", "Bytes in use in the member's database file."),
+    (
+        "rekindle_member_db_quota_bytes",
+        "gauge",
+        "Database quota of the member, in bytes. Reported by etcd 3.6 and later.",
+    ),
     (
         "rekindle_member_clock_ahead_seconds",
         "gauge",
-        "Its clock is ahead of the agent's by so much.",
+        "Seconds by which the member's clock is ahead of the agent's clock.",
     ),
     (
         "rekindle_member_certificate_expiry_time_seconds",
         "gauge",
-        "When the certificate that it serves with expires.",
+        "Expiry time of the member's server certificate, in seconds since the Unix epoch.",
     ),
     (
         "rekindle_certificate_expiry_time_seconds",
         "gauge",
-        "When a certificate among the host's files expires.",
+        "Earliest expiry time of the certificates in a backed-up host file, in seconds since the \
+         Unix epoch.",
     ),
 ];
 
@@ -262,7 +350,7 @@ fn escaped(value: &str) -> String {
 /// The table of metrics, for people.
 #[must_use]
 pub fn reference() -> String {
-    let mut page = "\n## Metrics\n\n| metric | kind | what it is |\n|---|---|---|\n".to_owned();
+    let mut page = "\n## Metrics\n\n| Metric | Type | Description |\n|---|---|---|\n".to_owned();
     for (name, kind, help) in METRICS {
         let _ = writeln!(page, "| `{name}` | {kind} | {help} |");
     }

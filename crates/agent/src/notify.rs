@@ -167,7 +167,7 @@ fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) ->
             let about: Vec<_> = about.into_iter().filter(|it| !it.is_empty()).collect();
             let about = about.join(", ");
             let text = match is_over {
-                true => format!("Over: {name} ({about})"),
+                true => format!("Resolved: {name} ({about})"),
                 false => format!("{name} ({about}): {summary}. What to do: {remedy}"),
             };
             json!({ "text": text })
@@ -188,7 +188,7 @@ fn listener<T: Clone + Send + 'static>(
     let (messages, waiting) = sync_channel(waiting);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let to = whom.clone();
-    std::thread::Builder::new().name("tells".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("notify".to_owned()).spawn(move || {
         let mut http = Http { runtime, client: None };
         let env = |name: &str| std::env::var(name).ok();
         send_all(&waiting, &log, |message| {
@@ -239,14 +239,14 @@ fn send_all(
             Ok(Message::Alarm(notification)) => outbox.add(notification, Instant::now()),
             Ok(Message::Alive) => {
                 if let Err(cause) = send(&Message::Alive) {
-                    warn(format!("the heartbeat was not taken: {cause}"));
+                    warn(format!("heartbeat request failed: {cause}"));
                 }
             }
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
                 match outbox.attempt(Instant::now(), |it| send(&Message::Alarm(it.clone()))) {
                     Some(Problem::Failed { alert: (name, ..), cause }) => warn(format!(
-                        "webhook delivery failed: {name} was not taken and will be retried: {cause}"
+                        "webhook delivery failed for alert {name} (will retry): {cause}"
                     )),
                     Some(Problem::Expired { alert: (name, ..), cause }) => warn(format!(
                         "webhook delivery failed for a day: dropped the resolved alert {name}: {cause}"
@@ -259,7 +259,9 @@ fn send_all(
 }
 
 fn send_alarm(client: &Client, webhook: &Webhook, message: &Message, env: Env<'_>) -> Request {
-    let Message::Alarm(notification) = message else { return Err("it is of no alarm".to_owned()) };
+    let Message::Alarm(notification) = message else {
+        return Err("internal error: a heartbeat was queued for an alert webhook".to_owned());
+    };
     let mut request = client.post(webhook.url.reveal(env)?);
     for (name, value) in &webhook.headers {
         request = request.header(name, value.reveal(env)?);
@@ -272,7 +274,7 @@ async fn send(request: reqwest::RequestBuilder) -> Result<(), String> {
     let answer = request.send().await.map_err(|error| told(error.without_url()))?;
     match answer.status().is_success() {
         true => Ok(()),
-        false => Err(format!("the answer was {}", answer.status())),
+        false => Err(format!("the server responded with HTTP {}", answer.status())),
     }
 }
 
@@ -501,6 +503,6 @@ mod tests {
         assert_eq!(alerts[0]["endsAt"], json!(at(7)));
         let text = told(WebhookFormat::Text, false);
         assert_eq!(text["text"], "JobFailed (prod, daily): it failed. What to do: mend it");
-        assert_eq!(told(WebhookFormat::Text, true)["text"], "Over: JobFailed (prod, daily)");
+        assert_eq!(told(WebhookFormat::Text, true)["text"], "Resolved: JobFailed (prod, daily)");
     }
 }

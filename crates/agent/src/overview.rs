@@ -14,22 +14,22 @@ use std::cmp::Reverse;
 /// An agent that has just begun does not know yet what there is.
 const BEGINS_FOR: SignedDuration = SignedDuration::from_secs(60);
 
-/// How a cluster stands, the worst first.
+/// Backup status of a cluster, ordered from most to least severe.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum Standing {
-    /// It could not be restored now.
+    /// No backup: the cluster cannot be restored now.
     Lost,
-    /// It could, and somebody has to look at once.
+    /// Critical: the cluster can be restored, but a critical alert is firing.
     Urgent,
-    /// It could, and something is to be looked at.
+    /// Warning: the cluster can be restored, but a warning alert is firing.
     Warned,
-    /// Nobody knows yet.
+    /// Unknown: the agent has just started and has not found a backup yet.
     #[default]
     Begins,
-    /// It could, and nothing is wrong.
+    /// Healthy: the cluster can be restored, and no alert is firing.
     Well,
 }
 
@@ -42,112 +42,112 @@ impl Standing {
     pub fn word(self) -> &'static str {
         match self {
             Self::Lost => "No backup",
-            Self::Urgent => "Urgent",
-            Self::Warned => "Look at it",
-            Self::Begins => "Not known yet",
-            Self::Well => "Well",
+            Self::Urgent => "Critical",
+            Self::Warned => "Warning",
+            Self::Begins => "Unknown",
+            Self::Well => "Healthy",
         }
     }
 }
 
-/// A cluster.
+/// Summary of a cluster's backups and health.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterView {
-    /// As the configuration calls it.
+    /// Name of the cluster in the configuration.
     pub name: String,
-    /// How it stands.
+    /// Backup status of the cluster.
     pub standing: Standing,
-    /// The same in a sentence.
+    /// The backup status as a sentence.
     pub verdict: String,
-    /// The newest restore point, wherever it is.
+    /// The newest restore point of all destinations.
     pub newest: Option<Newest>,
-    /// What proves that backups are good, the strongest first.
+    /// Latest successful verifications of the backups, strongest first.
     pub proofs: Vec<Proof>,
-    /// How long the last drill took to restore it.
+    /// Estimated restore time in seconds, as measured by the last drill.
     pub restore_seconds: Option<f64>,
-    /// Where its backups go.
+    /// Archives and snapshot locations that receive the cluster's backups.
     pub destinations: Vec<Destination>,
-    /// Members that vote, if they were looked at.
+    /// Counts of voting members. Null before the first health check.
     pub members: Option<Voters>,
-    /// Why nothing is done by schedule.
+    /// Reason for the pause, if scheduled jobs are paused.
     pub paused: Option<String>,
-    /// What is wrong, the urgent first.
+    /// Alerts that are firing for the cluster, critical alerts first.
     pub alarms: Vec<Alarm>,
 }
 
-/// The newest restore point of a place.
+/// The newest restore point in a destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Newest {
-    /// What comes back is the cluster as it was then.
+    /// Time of the cluster state in the restore point.
     pub at: Timestamp,
-    /// Its revision, where that is known.
+    /// Revision of the restore point, if known.
     pub revision: Option<i64>,
-    /// The archive or the file.
+    /// Path or URL of the archive or snapshot file.
     pub place: String,
 }
 
-/// How good something was found, the strongest first.
+/// Method by which a backup was verified, ordered from strongest to weakest.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum How {
-    /// Restored, and an etcd started on it.
+    /// The backup was restored, and etcd started on the restored data.
     Drilled,
-    /// Put together, and its HashKV compared.
+    /// The backup was reconstructed, and its HashKV matched.
     Proven,
-    /// The newest base is what a snapshot of the cluster is.
+    /// The newest base backup matched a snapshot of the cluster.
     Compared,
-    /// Every byte was read.
+    /// Every byte of the backup was read.
     Read,
-    /// All objects are there.
+    /// All objects of the backup exist.
     Listed,
 }
 
-/// What proves that a backup is good.
+/// A successful verification of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Proof {
-    /// How.
+    /// Verification method.
     pub how: How,
-    /// When.
+    /// Time of the verification.
     pub at: Timestamp,
-    /// Of which archive.
+    /// Path or URL of the verified archive.
     pub place: String,
-    /// In words.
+    /// The result as a sentence.
     pub words: String,
 }
 
-/// Where backups go.
+/// An archive or snapshot location that receives backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Destination {
-    /// As the configuration calls it.
+    /// Name of the archive or of the snapshot job.
     pub name: String,
-    /// Where it is.
+    /// Path or URL of the destination.
     pub place: String,
-    /// Whether it is an archive, and not a snapshot file.
+    /// True for an archive, false for snapshot files.
     pub is_archive: bool,
-    /// The newest restore point that it has.
+    /// The newest restore point in the destination.
     pub newest: Option<Newest>,
-    /// Another host writes into it now.
+    /// Whether this agent is on standby because another host writes to the archive.
     pub stands_by: bool,
-    /// Why it cannot be read or written now.
+    /// Error message, if the destination cannot be read or written.
     pub failure: Option<String>,
-    /// Bytes that are in it.
+    /// Size of the archive or of the last snapshot, in bytes.
     pub stored_bytes: Option<u64>,
 }
 
-/// Members that vote.
+/// Counts of a cluster's voting members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Voters {
-    /// Those that serve.
+    /// Number of voting members that are available.
     pub serving: u32,
-    /// Of so many.
+    /// Total number of voting members.
     pub voters: u32,
-    /// So many have to.
+    /// Number of voting members required for a quorum.
     pub quorum: u32,
 }
 
@@ -175,15 +175,17 @@ pub fn headline(standings: &[Standing]) -> String {
     let worst = standings.iter().min().copied().unwrap_or(Standing::Begins);
     let count = standings.iter().filter(|it| **it == worst).count();
     match worst {
-        _ if all == 0 => "No cluster is guarded yet.".to_owned(),
+        _ if all == 0 => "No clusters are configured yet.".to_owned(),
         Standing::Lost if all == 1 => "The cluster cannot be restored now.".to_owned(),
-        Standing::Urgent if all == 1 => "The cluster needs somebody now.".to_owned(),
-        Standing::Warned if all == 1 => "The cluster can be restored. It wants a look.".to_owned(),
+        Standing::Urgent if all == 1 => "The cluster has a critical alert.".to_owned(),
+        Standing::Warned if all == 1 => "The cluster can be restored, but has warnings.".to_owned(),
         Standing::Well if all == 1 => "The cluster can be restored.".to_owned(),
         Standing::Lost => format!("{count} of {all} clusters cannot be restored now."),
-        Standing::Urgent => format!("{count} of {all} clusters need somebody now."),
-        Standing::Warned => format!("All {all} clusters can be restored. {count} want a look."),
-        Standing::Begins => "The agent has just begun to look.".to_owned(),
+        Standing::Urgent => format!("Critical alerts are firing for {count} of {all} clusters."),
+        Standing::Warned => {
+            format!("All {all} clusters can be restored. Warnings are firing for {count} of them.")
+        }
+        Standing::Begins => "The agent has just started and is checking the backups.".to_owned(),
         Standing::Well => format!("All {all} clusters can be restored."),
     }
 }
@@ -216,7 +218,7 @@ pub fn view(name: &str, state: &ClusterState, board: &Board, now: Timestamp) -> 
     ClusterView {
         name: name.to_owned(),
         standing,
-        verdict: verdict(standing, &alarms, has_failed).to_owned(),
+        verdict: verdict(standing, &alarms, has_failed),
         newest,
         proofs: proofs(state),
         restore_seconds: drilled.and_then(|record| output(record, "seconds")?.as_f64()),
@@ -227,23 +229,27 @@ pub fn view(name: &str, state: &ClusterState, board: &Board, now: Timestamp) -> 
     }
 }
 
-fn verdict(standing: Standing, alarms: &[Alarm], has_failed: bool) -> &'static str {
+fn verdict(standing: Standing, alarms: &[Alarm], has_failed: bool) -> String {
     let has = |names: &[&str]| alarms.iter().any(|alarm| names.contains(&alarm.name));
-    match standing {
-        Standing::Lost if has_failed => "It cannot be restored now: no backup can be read.",
-        Standing::Lost => "It cannot be restored: there is no backup yet.",
-        Standing::Begins => "The agent has just begun to look.",
-        Standing::Urgent if has(&["NoQuorum"]) => "The cluster is down. It can be brought back.",
+    let text = match standing {
+        Standing::Lost if has_failed => "Not restorable: no backup can be read.",
+        Standing::Lost => "Not restorable: no backup exists yet.",
+        Standing::Begins => "The agent has just started and is checking the backups.",
+        Standing::Urgent if has(&["NoQuorum"]) => {
+            "The cluster is down. It can be restored from a backup."
+        }
         Standing::Urgent if has(&["BaseContradicts", "MembersDiffer"]) => {
-            "It can be restored, but what was saved is in doubt."
+            "Restorable, but the backup may contain inconsistent data."
         }
         Standing::Urgent if has(&["ArchiveBehind", "NotFollowed", "NotGuarded"]) => {
-            "It can be restored, but not to what it is now."
+            "Restorable, but the latest changes are not backed up."
         }
-        Standing::Urgent => "It can be restored, but something is urgent.",
-        Standing::Warned => "It can be restored. Something wants a look.",
-        Standing::Well => "It can be restored.",
-    }
+        Standing::Urgent => "Restorable, but a critical alert is firing.",
+        Standing::Warned if alarms.len() == 1 => "Restorable, with 1 warning.",
+        Standing::Warned => return format!("Restorable, with {} warnings.", alarms.len()),
+        Standing::Well => "Restorable, with no alerts.",
+    };
+    text.to_owned()
 }
 
 fn destinations(state: &ClusterState) -> Vec<Destination> {
@@ -319,19 +325,20 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
         if let Some((at, last)) = job("drill").and_then(|job| Some((job.succeeded?, done(job)))) {
             let booted = last.and_then(|last| output(last, "booted")?.as_bool());
             let revision = last.and_then(|last| output(last, "revision")?.as_i64());
-            let of = revision.map(|it| format!(" revision {}", grouped(it))).unwrap_or_default();
+            let of =
+                revision.map_or(" a backup".to_owned(), |it| format!(" revision {}", grouped(it)));
             match booted {
                 Some(false) => {
-                    add(How::Proven, at, format!("restored{of}, and its HashKV is right"));
+                    add(How::Proven, at, format!("a drill restored{of} with the correct HashKV"));
                 }
-                _ => add(How::Drilled, at, format!("restored{of}, and an etcd served it")),
+                _ => add(How::Drilled, at, format!("a drill restored{of} and started etcd on it")),
             }
         }
         if let Some((at, last)) = job("verify").and_then(|job| Some((job.succeeded?, done(job)))) {
             let (how, what) = match last.and_then(|last| output(last, "level")?.as_str()) {
-                Some("proven") => (How::Proven, "put together, with the right HashKV"),
-                Some("listed") => (How::Listed, "there, in all their parts"),
-                _ => (How::Read, "read, every byte of them"),
+                Some("proven") => (How::Proven, "reconstructed with the correct HashKV"),
+                Some("listed") => (How::Listed, "checked for missing objects"),
+                _ => (How::Read, "read in full"),
             };
             let good = last.and_then(|last| output(last, "restorePointsGood")?.as_i64());
             let points = good.map_or("all restore points".to_owned(), |good| {
@@ -344,7 +351,10 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
             add(
                 How::Compared,
                 at,
-                format!("equal to a snapshot of revision {}", grouped(revision)),
+                format!(
+                    "the archive matched a snapshot of the cluster at revision {}",
+                    grouped(revision)
+                ),
             );
         }
     }
@@ -405,21 +415,26 @@ mod tests {
 
     #[test]
     fn the_verdict_says_the_worst() {
-        let lost = "It cannot be restored: there is no backup yet.";
-        check(&state(), &[], 59, (Standing::Begins, "The agent has just begun to look."));
+        let lost = "Not restorable: no backup exists yet.";
+        check(
+            &state(),
+            &[],
+            59,
+            (Standing::Begins, "The agent has just started and is checking the backups."),
+        );
         check(&state(), &[], 60, (Standing::Lost, lost));
-        check(&written(), &[], 100, (Standing::Well, "It can be restored."));
+        check(&written(), &[], 100, (Standing::Well, "Restorable, with no alerts."));
         let warned = alarm("OneDestination", Severity::Warning);
-        let look = "It can be restored. Something wants a look.";
+        let look = "Restorable, with 1 warning.";
         check(&written(), std::slice::from_ref(&warned), 100, (Standing::Warned, look));
         let down = [warned, alarm("NoQuorum", Severity::Critical)];
-        let back = "The cluster is down. It can be brought back.";
+        let back = "The cluster is down. It can be restored from a backup.";
         check(&written(), &down, 100, (Standing::Urgent, back));
         check(&state(), &down, 100, (Standing::Lost, lost));
         let mut unread = state();
         let holding = unread.holdings.entry("/a".to_owned()).or_default();
         holding.failure = Some((at(1), "denied".to_owned()));
-        let read = "It cannot be restored now: no backup can be read.";
+        let read = "Not restorable: no backup can be read.";
         check(&unread, &[], 2, (Standing::Lost, read));
     }
 
@@ -453,8 +468,8 @@ mod tests {
         assert_eq!(
             told,
             [
-                (How::Drilled, "restored revision 5, and an etcd served it"),
-                (How::Read, "3 restore points were read, every byte of them"),
+                (How::Drilled, "a drill restored revision 5 and started etcd on it"),
+                (How::Read, "3 restore points were read in full"),
             ]
         );
     }

@@ -37,31 +37,31 @@ pub struct BasePoint {
     pub erased: bool,
 }
 
-/// A time of which every second can be brought back.
+/// A time range in which the cluster can be restored to any second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Span {
-    /// From then.
+    /// Start of the time range.
     pub from: Timestamp,
-    /// Until then.
+    /// End of the time range.
     pub to: Timestamp,
-    /// The revision at its beginning.
+    /// Revision at the start of the time range.
     pub first: i64,
-    /// And at its end.
+    /// Revision at the end of the time range.
     pub last: i64,
 }
 
-/// What objects take in a store, in bytes, by their kinds.
+/// Stored bytes of an archive, by object type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Stored {
-    /// Records that were written in bulk, with bases.
+    /// Bytes of packs, which hold the key versions of base backups.
     pub packs: u64,
-    /// The log.
+    /// Bytes of change log segments.
     pub log: u64,
-    /// What bases say of them.
+    /// Bytes of base backup objects, which list the key versions that they use.
     pub bases: u64,
-    /// All else: keys, witnesses, files of hosts, records of runs.
+    /// Bytes of all other objects, such as member hashes.
     pub others: u64,
 }
 
@@ -84,17 +84,17 @@ impl Stored {
     }
 }
 
-/// What a moment can be brought back as.
+/// The restore point that a requested time resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restorable {
-    /// What comes back is the cluster as it was then: at the moment that was asked for, or before it.
+    /// Time of the cluster state that will be restored: the requested time or an earlier time.
     pub at: Timestamp,
-    /// Its revision, or one between these two: a restore says which.
+    /// Lowest revision that the restore point can have. A restore reports the exact revision.
     pub revision: i64,
-    /// See there.
+    /// Highest revision that the restore point can have.
     pub revision_max: i64,
-    /// Each second around it can be brought back.
+    /// Whether the cluster can be restored to any second around this time.
     pub continuous: bool,
 }
 

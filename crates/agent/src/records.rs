@@ -34,19 +34,19 @@ pub fn now() -> Timestamp {
     Timestamp::from_millisecond(now.as_millisecond()).unwrap_or(now)
 }
 
-/// How a run ended.
+/// Result of a job run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Outcome {
-    /// It is done.
+    /// The job succeeded.
     Done,
-    /// It failed; another time it may not.
+    /// The job failed. A retry may succeed.
     Failed,
-    /// It was refused, or what it needs is bad: trying again makes no difference.
+    /// The job was refused for safety, or its input is invalid or corrupt. A retry will not help.
     Refused,
-    /// The cluster or a store could not be reached.
+    /// The cluster or a storage backend was unreachable.
     Away,
-    /// The agent was ended while it ran.
+    /// The agent was stopped while the job was running.
     Interrupted,
 }
 
@@ -74,37 +74,49 @@ impl Outcome {
             Self::Interrupted => "interrupted",
         }
     }
+
+    /// The result as shown to users. [`Self::name`] is the value for programs.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Done => "Succeeded",
+            Self::Failed => "Failed",
+            Self::Refused => "Refused",
+            Self::Away => "Unreachable",
+            Self::Interrupted => "Interrupted",
+        }
+    }
 }
 
-/// A run of a job.
+/// One run of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// 1; a reader refuses another.
+    /// Format version, currently 1.
     pub format: u32,
-    /// What the configuration calls the cluster.
+    /// Name of the cluster in the configuration.
     pub cluster: String,
-    /// And the job.
+    /// Name of the job.
     pub job: String,
-    /// When it was due.
+    /// Time for which the run was scheduled.
     pub slot: Timestamp,
-    /// At the how manieth try, from 1 on.
+    /// Attempt number, starting at 1.
     pub attempt: u32,
-    /// The id of the agent that did it.
+    /// ID of the agent that ran the job.
     pub agent: String,
-    /// Its host.
+    /// Name of the host that ran the job.
     pub host: String,
-    /// When it began.
+    /// Start time of the run.
     pub began: Timestamp,
-    /// When it ended.
+    /// End time of the run.
     pub ended: Timestamp,
-    /// How.
+    /// Result of the run.
     pub outcome: Outcome,
-    /// What was run, as a person would type it.
+    /// Command line that was run.
     pub command: Vec<String>,
-    /// What it said went wrong.
+    /// Error message, if the run did not succeed.
     pub reason: Option<String>,
-    /// What it printed: the JSON of `-w json`.
+    /// Output of the command, as printed with `-w json`.
     pub output: Option<Value>,
 }
 
@@ -156,13 +168,15 @@ impl Record {
         let number = |name: &str| output.get(name).and_then(Value::as_i64);
         // What a drill did not do is known of it wherever it is told of.
         let booted = output.get("booted").and_then(Value::as_bool);
-        let unbooted = if booted == Some(false) { ", no etcd was booted" } else { "" };
+        let unbooted = if booted == Some(false) { " (etcd was not started)" } else { "" };
         let revision =
             || number("revision").map(|revision| format!("revision {revision}{unbooted}"));
         let verdict = || {
             let (verdict, level) = text("verdict").zip(text("level"))?;
             let (good, all) = (number("restorePointsGood")?, number("restorePointsVerified")?);
-            Some(format!("{verdict}: {good} of {all} restore points {level}"))
+            Some(format!(
+                "{verdict}: {good} of {all} restore points passed verification (level: {level})"
+            ))
         };
         let removed = || number("removed").map(|removed| format!("removed: {removed}"));
         text("file").or_else(revision).or_else(verdict).or_else(removed)
@@ -880,13 +894,16 @@ mod tests {
         record.output = Some(json!({ "revision": 3, "newBytes": 5 }));
         assert_eq!((record.made().as_deref(), record.bytes()), (Some("revision 3"), Some(5)));
         record.output = Some(json!({ "revision": 3, "booted": false }));
-        assert_eq!(record.made().as_deref(), Some("revision 3, no etcd was booted"));
+        assert_eq!(record.made().as_deref(), Some("revision 3 (etcd was not started)"));
         record.output = Some(json!({ "removed": 2, "collectedBytes": 5 }));
         assert_eq!((record.made().as_deref(), record.bytes()), (Some("removed: 2"), None));
         record.output = Some(json!({
             "verdict": "OK", "level": "read", "restorePointsGood": 3, "restorePointsVerified": 4,
         }));
-        assert_eq!(record.made().as_deref(), Some("OK: 3 of 4 restore points read"));
+        assert_eq!(
+            record.made().as_deref(),
+            Some("OK: 3 of 4 restore points passed verification (level: read)")
+        );
     }
 
     #[test]

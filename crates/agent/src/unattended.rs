@@ -4,31 +4,31 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How it is with bringing a cluster back unasked.
+/// Status of automatic recovery for a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Standing {
-    /// In a word.
+    /// Current phase of automatic recovery.
     pub phase: Phase,
-    /// In words: what goes on, or what is missing, or asked.
+    /// Description of the current activity, the missing prerequisite or the pending decision.
     pub what: String,
-    /// What a human is to do, if anything.
+    /// Action that an administrator should take, if any.
     pub remedy: Option<String>,
-    /// Since when it is so.
+    /// Time when this status began.
     pub since: Timestamp,
 }
 
-/// See [`Standing::phase`].
+/// Phase of automatic recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Phase {
-    /// The cluster is led, and would be brought back.
+    /// The cluster has a leader, and automatic recovery is available.
     Ready,
-    /// The cluster is led, and would not be brought back.
+    /// The cluster has a leader, but automatic recovery would not be possible.
     NotReady,
-    /// It is being brought back.
+    /// Automatic recovery is in progress.
     AtWork,
-    /// Only a human can go on.
+    /// Automatic recovery is waiting for an administrator's decision.
     Asks,
 }
 

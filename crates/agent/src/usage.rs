@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 /// Days that are remembered.
 const DAYS_MAX: usize = 400;
 
-/// What an archive took at the end of a day, or takes now.
+/// Storage usage of an archive at the end of a day, or so far today.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DayUse {
-    /// Bytes in the store.
+    /// Stored bytes of the archive.
     pub stored: u64,
-    /// Bytes of the newest restore point's records, before compression.
+    /// Size of the newest base backup, in bytes before compression.
     pub size: u64,
-    /// About so many of the stored bytes are of records that no restore point has any more; none where nobody could look into
-    /// the restore points, which of a sealed archive takes an identity.
+    /// Estimated stored bytes that no restore point uses any more. Absent if the restore points
+    /// could not be read, for example in an encrypted archive without a private key.
     pub dead: Option<u64>,
 }
 

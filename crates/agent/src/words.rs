@@ -2,6 +2,19 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+/// Label of the line that gives the remedy for an error. Commands print it and job runs store it
+/// in their `reason`, so it is part of the stored format.
+pub const REMEDY_PREFIX: &str = "what to do: ";
+
+/// Splits a command's error output into the error and its remedy, if it has one.
+#[must_use]
+pub fn split_remedy(reason: &str) -> (&str, Option<&str>) {
+    match reason.split_once(&format!("\n{REMEDY_PREFIX}")) {
+        Some((error, remedy)) => (error, Some(remedy)),
+        None => (reason, None),
+    }
+}
+
 /// How long ago it was, as `http/script.js` goes on to write it.
 #[must_use]
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
@@ -98,6 +111,12 @@ mod tests {
         assert_eq!([bytes(1023), bytes(1536), bytes(5 << 40)], ["1023 B", "1.5 KiB", "5.0 TiB"]);
         assert_eq!(iso(at(0)), "1970-01-12T13:46:40Z");
         assert_eq!(took(SignedDuration::from_millis(4_250)), "4.2 s");
+    }
+
+    #[test]
+    fn a_remedy_is_split_from_its_error() {
+        assert_eq!(split_remedy("denied\nwhat to do: retry"), ("denied", Some("retry")));
+        assert_eq!(split_remedy("denied"), ("denied", None));
     }
 
     #[test]

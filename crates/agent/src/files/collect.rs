@@ -107,7 +107,7 @@ impl Collecting {
         let (what, found) = match read {
             Ok((Some(what), found)) => (what, found),
             Ok((None, _)) => {
-                let why = "it is neither a file nor a directory nor a link".to_owned();
+                let why = "not a regular file, directory or symbolic link".to_owned();
                 self.found.skipped.push((path.to_owned(), why));
                 return Ok(());
             }
@@ -155,7 +155,7 @@ impl Collecting {
                 Ok(name) => self.add(&format!("{path}/{name}"))?,
                 Err(name) => {
                     let shown = format!("{path}/{}", name.display());
-                    self.found.skipped.push((shown, "its name is no text".to_owned()));
+                    self.found.skipped.push((shown, "the file name is not valid UTF-8".to_owned()));
                 }
             }
         }
@@ -164,7 +164,10 @@ impl Collecting {
 }
 
 fn too_large(path: &str) -> String {
-    format!("with {path} it is more than {} MiB: name fewer paths", FILES_MAX >> 20)
+    format!(
+        "the host files exceed the limit of {} MiB at {path}: select fewer paths",
+        FILES_MAX >> 20
+    )
 }
 
 fn read(path: &str, found: &fs::Metadata) -> io::Result<Option<FileKind>> {

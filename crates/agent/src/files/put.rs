@@ -32,6 +32,15 @@ impl Difference {
             Self::Added => "added",
         }
     }
+
+    /// The difference as shown in tables. [`Self::word`] is the value for programs.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Rights => "permissions",
+            other => other.word(),
+        }
+    }
 }
 
 /// How files are put.
@@ -88,14 +97,17 @@ pub enum PutFault {
 pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
     let Putting { root, replace, aside } = putting;
     let told = |path: &Path, error: &io::Error| {
-        PutFault::Failed(format!("putting {}: {error}", path.display()))
+        PutFault::Failed(format!("restoring {}: {error}", path.display()))
     };
     let mut found = Vec::new();
     for entry in &files.entries {
         let path = below(root, &entry.path);
         if let Some(link) = link_out(root, &path) {
-            let what =
-                format!("{} is a link, and may lead out of {}", link.display(), root.display());
+            let what = format!(
+                "{} is a symbolic link, which could point outside {}",
+                link.display(),
+                root.display()
+            );
             return Err(PutFault::InTheWay(format!("{what}; nothing was written")));
         }
         let is = difference(entry, &path).map_err(|error| told(&path, &error))?;
@@ -105,11 +117,11 @@ pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
     let ways: Vec<_> = found.iter().filter(|(_, _, is)| in_the_way(is)).collect();
     if let (Some((_, path, _)), false) = (ways.first(), replace) {
         let others = match ways.len() {
-            1 => " is".to_owned(),
-            count => format!(" and {} others are", count - 1),
+            1 => " already exists".to_owned(),
+            count => format!(" and {} more already exist", count - 1),
         };
         let what =
-            format!("{}{others} there with another content; nothing was written", path.display());
+            format!("{}{others} with different content; nothing was written", path.display());
         return Err(PutFault::InTheWay(what));
     }
     // What was seen below something that is moved aside was seen through it.
@@ -379,7 +391,7 @@ mod tests {
         for replace in [false, true] {
             let refused = scene.put(replace).unwrap_err();
             assert!(
-                matches!(&refused, PutFault::InTheWay(what) if what.contains("is a link")),
+                matches!(&refused, PutFault::InTheWay(what) if what.contains("is a symbolic link")),
                 "{refused:?}"
             );
         }

@@ -56,10 +56,10 @@ fn look(ward: &Ward) -> Option<Next> {
                 ward.state(|state| state.health.hear(report, now(), times));
                 return Some(next);
             }
-            Err(_) if ended.too_long => "it hangs".to_owned(),
+            Err(_) if ended.too_long => "`rekindle check` timed out".to_owned(),
             Err(error) => reason(&ended.said).unwrap_or_else(|| error.to_string()),
         },
-        Err(error) => format!("starting it: {error}"),
+        Err(error) => format!("cannot start `rekindle check`: {error}"),
     };
     ward.state(|state| state.health.fail(fault, now()));
     None
@@ -79,7 +79,9 @@ impl Repairing<'_> {
             return;
         }
         let hindrance = match next.step.as_deref() {
-            _ if self.ward.state(|state| state.paused.is_some()) => Some("it is paused".to_owned()),
+            _ if self.ward.state(|state| state.paused.is_some()) => {
+                Some("automatic repair is paused".to_owned())
+            }
             _ if self.failed.is_some_and(|at| at.elapsed() < REPAIR_EVERY) => return,
             Some("restart") => self.restart(),
             Some("replace") => self.replace(),
@@ -91,7 +93,9 @@ impl Repairing<'_> {
     fn restart(&mut self) -> Option<String> {
         self.restarts.retain(|at| at.elapsed() < REPAIR_EVERY);
         if self.restarts.len() >= RESTARTS_MAX {
-            return Some(format!("it was started {RESTARTS_MAX} times within an hour"));
+            return Some(format!(
+                "etcd was already restarted {RESTARTS_MAX} times in the last hour"
+            ));
         }
         self.restarts.push(Instant::now());
         self.make(&self.run_of(now()), &["on-host", "start"])
@@ -100,7 +104,10 @@ impl Repairing<'_> {
     /// One agent at a time, and none where nobody can be asked.
     fn replace(&mut self) -> Option<String> {
         let Some(archive) = self.ward.cluster.archives.first() else {
-            return Some("there is no archive in which agents could agree on it".to_owned());
+            return Some(
+                "automatic member replacement requires an archive, which agents use to coordinate"
+                    .to_owned(),
+            );
         };
         let claimed = self.ward.open(archive).and_then(|archive| {
             self.claim(archive.store(), now()).map_err(|fault| fault.to_string())
@@ -108,7 +115,7 @@ impl Repairing<'_> {
         match claimed {
             Ok(Ok(run)) => self.make(&run, &["replace", "--yes"]),
             Ok(Err(why)) => Some(why),
-            Err(fault) => Some(format!("other agents cannot be asked: {fault}")),
+            Err(fault) => Some(format!("cannot coordinate with the other agents: {fault}")),
         }
     }
 
@@ -124,16 +131,22 @@ impl Repairing<'_> {
             }
             for attempt in of_slot.into_values().filter(|it| it.claimed > hour_before) {
                 if attempt.agent == *own {
-                    return Ok(Err("this host's member was replaced within the hour".to_owned()));
+                    return Ok(Err(
+                        "the member on this host was already replaced in the last hour".to_owned(),
+                    ));
                 }
                 if attempt.ended.is_none() {
-                    let why = format!("agent {} replaces a member", attempt.agent);
+                    let why = format!("agent {} is already replacing a member", attempt.agent);
                     return Ok(Err(why));
                 }
             }
         }
         let is_ours = run.claim(store, &self.ward.agent, now)?;
-        Ok(if is_ours { Ok(run) } else { Err("another agent was faster".to_owned()) })
+        Ok(if is_ours {
+            Ok(run)
+        } else {
+            Err("another agent started a member replacement first".to_owned())
+        })
     }
 
     fn run_of(&self, slot: Timestamp) -> Run {
@@ -143,7 +156,11 @@ impl Repairing<'_> {
     /// Does it, and keeps the record; why it failed.
     fn make(&mut self, run: &Run, words: &[&str]) -> Option<String> {
         let (ward, began) = (self.ward, now());
-        ward.say(Level::Warning, Some(JOB), format!("rekindle {}", words.join(" ")));
+        ward.say(
+            Level::Warning,
+            Some(JOB),
+            format!("starting automatic repair: rekindle {}", words.join(" ")),
+        );
         let words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
         let program = ward.program.plain();
         let heard = Arc::clone(ward);
@@ -165,11 +182,11 @@ impl Repairing<'_> {
         keeping::keep(ward, &record);
         if outcome == Outcome::Failed || outcome == Outcome::Refused {
             self.failed = Some(Instant::now());
-            let why = why.unwrap_or_else(|| "it said nothing of why".to_owned());
+            let why = why.unwrap_or_else(|| "no error message was printed".to_owned());
             ward.say(Level::Warning, Some(JOB), &*why);
-            return Some(format!("it has failed: {why}"));
+            return Some(format!("automatic repair failed: {why}"));
         }
-        ward.say(Level::Info, Some(JOB), outcome.name());
+        ward.say(Level::Info, Some(JOB), format!("automatic repair ended: {}", outcome.label()));
         None
     }
 }

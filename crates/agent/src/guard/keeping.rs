@@ -68,7 +68,7 @@ impl Away {
 /// Keeps a record on this host and in each archive; what an archive does not take now it gets later.
 pub(super) fn keep(ward: &Ward, record: &Record) {
     if let Err(fault) = records::put(&ward.own, record) {
-        let text = format!("the record was not kept on this host: {fault}");
+        let text = format!("cannot save the job run in the local job history: {fault}");
         ward.say(Level::Warning, Some(&record.job), text);
     }
     for archive in &ward.cluster.archives {
@@ -77,7 +77,10 @@ pub(super) fn keep(ward: &Ward, record: &Record) {
         });
         if let Err(fault) = kept {
             ward.owed.add(&archive.place, record.slot);
-            let text = format!("the record is in {} later: {fault}", archive.place);
+            let text = format!(
+                "cannot save the job run in archive {} (will retry): {fault}",
+                archive.place
+            );
             ward.say(Level::Info, Some(&record.job), text);
         }
     }
@@ -143,7 +146,11 @@ fn deliver(ward: &Ward) {
         if let Ok(copied) = records::copy_missing(&ward.own, archive.store(), cluster, slot) {
             ward.owed.remove(&place, slot);
             if copied > 0 {
-                ward.say(Level::Info, None, format!("{place} has got {copied} records late"));
+                ward.say(
+                    Level::Info,
+                    None,
+                    format!("copied delayed job runs to archive {place}: {copied}"),
+                );
             }
         }
     }
@@ -168,10 +175,18 @@ fn tidy(ward: &Ward, now: Timestamp, keep: SignedDuration) {
         }
     }
     if let Err(error) = ward.requests.tidy(SystemTime::now()) {
-        ward.say(Level::Info, None, format!("looking after requests: {error}"));
+        ward.say(
+            Level::Info,
+            None,
+            format!("cannot remove old replies to run-now requests: {error}"),
+        );
     }
     if let Err(fault) = tidied {
-        ward.say(Level::Info, None, format!("looking after records: {fault}"));
+        ward.say(
+            Level::Info,
+            None,
+            format!("cannot synchronize or clean up the job history: {fault}"),
+        );
     }
 }
 
@@ -189,7 +204,7 @@ pub(super) fn hear(ward: &Ward, record: Record) {
     let is_known = ward.state(|state| match state.jobs.get_mut(&record.job) {
         Some(job) => {
             let reason = record.reason.as_deref().and_then(|why| why.lines().next());
-            let reason = reason.map(|why| format!("{why} (says {})", record.host));
+            let reason = reason.map(|why| format!("{why} (reported by {})", record.host));
             let told = Record { reason, command: Vec::new(), ..record.clone() };
             job.hear(told.not_later_than(now), false);
             true

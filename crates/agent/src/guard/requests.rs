@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(
             requests.first(|_| true).unwrap().1.asked,
             at(2),
-            "that one is to be answered still"
+            "an unanswered request must be kept"
         );
     }
 

@@ -97,28 +97,31 @@ impl Refusal {
     pub(super) fn words(self) -> (String, &'static str) {
         match self {
             Self::Host => (
-                "this agent is not called that".to_owned(),
-                "ask for localhost, or name the host in http.hosts of the configuration",
+                "the host name in the request is not allowed".to_owned(),
+                "connect to localhost, or add the host name to http.allowedHosts in the \
+                 configuration",
             ),
             Self::Origin => (
-                "another page asks in your name".to_owned(),
-                "open the dashboard by itself and do it there",
+                "cross-origin requests are not allowed".to_owned(),
+                "open the dashboard directly and repeat the action",
             ),
             Self::Elsewhere => (
-                "from other machines it takes TLS, and somebody who may".to_owned(),
-                "set http.tls and http.access in the configuration; or tunnel: ssh -L 8379:127.0.0.1:8379 HOST",
+                "remote access requires TLS and a configured user".to_owned(),
+                "set http.tls and http.access in the configuration, or use an SSH tunnel: ssh -L \
+                 8379:127.0.0.1:8379 HOST",
             ),
             Self::Unknown => (
-                "nobody knows who you are".to_owned(),
-                "show a token of http.access in the configuration: Authorization: Bearer TOKEN",
+                "authentication is required".to_owned(),
+                "send a token from http.access in the header `Authorization: Bearer TOKEN`",
             ),
             Self::Nameless => (
-                "what is inside is shown only to people whom the configuration names".to_owned(),
-                "name yourself there, and sign in: http: {access: [{name: ME, token: 16 CHARACTERS OR MORE}]}",
+                "only users listed in http.access can view the contents of backups".to_owned(),
+                "add a user with a token of at least 16 characters to the configuration, then \
+                 sign in: http: {access: [{name: NAME, token: TOKEN}]}",
             ),
             Self::Role(role) => (
-                format!("this takes the role {}", role.name()),
-                "whoever keeps the configuration can give it in http.access",
+                format!("permission denied: this request requires the role {}", role.name()),
+                "add the role to your user under http.access in the configuration",
             ),
         }
     }
@@ -154,12 +157,13 @@ impl Rules {
             let token = match token.as_ref().map(|token| token.reveal(env)) {
                 Some(Ok(token)) if token.len() >= TOKEN_MIN => Some(blake3::hash(token.as_bytes())),
                 Some(Ok(_)) => {
-                    faults
-                        .push(format!("the token of {name} has less than {TOKEN_MIN} characters"));
+                    faults.push(format!(
+                        "the token of user {name} is shorter than {TOKEN_MIN} characters"
+                    ));
                     None
                 }
                 Some(Err(fault)) => {
-                    faults.push(format!("the token of {name}: {fault}"));
+                    faults.push(format!("cannot read the token of user {name}: {fault}"));
                     None
                 }
                 None => None,

@@ -31,154 +31,155 @@ const AHEAD: SignedDuration = SignedDuration::from_secs(60);
 
 type Answer = Result<Reply, Reply>;
 
-/// The agent, and how many clusters stand how.
+/// Status of the agent, with the number of clusters in each state.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Status {
-    /// Of this program.
+    /// Rekindle version of the agent.
     pub version: &'static str,
-    /// On which it runs.
+    /// Name of the agent's host.
     pub host: String,
-    /// When it began.
+    /// Start time of the agent.
     pub began: Timestamp,
-    /// Clusters, by how they stand.
+    /// Number of clusters in each state.
     pub clusters: BTreeMap<Standing, usize>,
-    /// All that is wrong.
+    /// All alerts that are firing.
     pub alarms: Vec<Alarm>,
 }
 
-/// What an archive can bring back.
+/// Restore points of one archive.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct PointsView {
-    /// As the configuration calls it.
+    /// Name of the archive in the configuration.
     pub archive: String,
-    /// Where it is.
+    /// Path or URL of the archive.
     pub place: String,
-    /// When it was listed; what was written since then is among it.
+    /// Time when the archive was last listed. Changes captured since then are included.
     pub listed: Timestamp,
     /// The newest restore point.
     pub newest: Option<Restorable>,
-    /// Times of which each second can be brought back.
+    /// Time ranges in which the cluster can be restored to any second.
     pub spans: Vec<Span>,
-    /// Times between them.
+    /// Gaps between those time ranges.
     pub gaps: Vec<Gap>,
-    /// Single restore points, the newest last.
+    /// Base backups in the requested time range, oldest first.
     pub bases: Vec<BaseView>,
-    /// There are older ones in that time.
+    /// Whether `limit` excluded older base backups in the requested time range.
     pub more: bool,
 }
 
-/// A time of which not every second can be brought back.
+/// A time range without a change log. Only its base backups can be restored.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Gap {
-    /// The last moment before it.
+    /// Last restorable time before the gap.
     pub from: Timestamp,
-    /// The first one behind it.
+    /// First restorable time after the gap.
     pub to: Timestamp,
 }
 
-/// A base.
+/// A base backup.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct BaseView {
-    /// When the cluster was so.
+    /// Time of the cluster state in the base backup.
     pub at: Timestamp,
-    /// Its revision.
+    /// Revision of the base backup.
     pub revision: i64,
-    /// Bytes of its records, before compression.
+    /// Size of the key versions in the base backup, in bytes before compression.
     pub size: u64,
-    /// Bytes that were written for it.
+    /// Bytes that the base backup added to the archive.
     pub new_bytes: u64,
-    /// Records were erased from it on demand.
+    /// Whether keys were removed from the base backup by `rekindle archive forget`.
     pub erased: bool,
 }
 
-/// A moment, and what brings it back.
+/// The restore point for a requested time, and the commands that restore it.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct MomentView {
-    /// What comes back.
+    /// The restore point that would be restored.
     pub restorable: Restorable,
-    /// What to type.
+    /// Commands that use this restore point.
     pub commands: Vec<Command>,
 }
 
-/// How members are.
+/// Health of a cluster's members.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MembersView {
-    /// When they were looked at.
+    /// Time of the last health check.
     pub at: Option<Timestamp>,
-    /// Why they could not be.
+    /// Error message, if the health check could not run.
     pub failure: Option<String>,
-    /// Each of them.
+    /// Health of each member.
     pub members: Vec<Member>,
-    /// When they were last asked whether all have the same keys and values, and what came of it.
+    /// Time and result of the last comparison of the members' HashKV values.
     pub compared: Option<(Timestamp, String)>,
-    /// What is to be done about them.
+    /// Recommended action, if one is needed.
     pub next: Option<Next>,
 }
 
-/// A job.
+/// Status of a scheduled job.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct JobView {
-    /// What it is called.
+    /// Name of the job.
     pub name: String,
-    /// It runs since.
+    /// Start time of the current run, if the job is running.
     pub running: Option<Timestamp>,
-    /// When it is due.
+    /// Time of the next scheduled run.
     pub next: Option<Timestamp>,
-    /// When it last succeeded.
+    /// Time of the last successful run.
     pub succeeded: Option<Timestamp>,
-    /// How its last run ended.
+    /// Result of the last run.
     pub outcome: Option<Outcome>,
-    /// And why it was not done.
+    /// Error message of the last run, if it did not succeed.
     pub reason: Option<String>,
 }
 
-/// Runs of jobs.
+/// A page of the job history.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct RecordsView {
-    /// The newest first.
+    /// Job runs, newest first.
     pub records: Vec<Record>,
-    /// There are older ones.
+    /// Whether older job runs also match the request.
     pub more: bool,
 }
 
-/// What an archive takes.
+/// Storage usage of one archive.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct StorageView {
-    /// As the configuration calls it.
+    /// Name of the archive in the configuration.
     pub archive: String,
-    /// Where it is.
+    /// Path or URL of the archive.
     pub place: String,
-    /// Bytes in the store.
+    /// Stored bytes, by object type.
     pub stored: Stored,
-    /// Bytes of the newest restore point, before compression.
+    /// Size of the newest base backup, in bytes before compression.
     pub size: u64,
-    /// Bytes of records that the log has got each hour, by this agent, since its capture began.
+    /// Average bytes per hour, before compression, that this agent wrote to the change log since
+    /// its capture process started.
     pub log_bytes_per_hour: Option<u64>,
-    /// What it took on each day, and what was written with its bases; the newest last.
+    /// Storage usage and base backups per day, oldest first.
     pub days: Vec<Day>,
 }
 
-/// A day.
+/// Storage usage of an archive on one day.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Day {
-    /// In UTC.
+    /// The date in UTC, as YYYY-MM-DD.
     pub day: String,
-    /// Its bases.
+    /// Number of base backups created on the day.
     pub bases: usize,
-    /// Bytes that were written with them.
+    /// Bytes that the day's base backups added to the archive.
     pub new_bytes: u64,
-    /// Bytes of the last restore point's records, before compression.
+    /// Size of the day's last base backup, in bytes before compression.
     pub size: u64,
-    /// Bytes in the store at its end; none of days on which this agent did not look.
+    /// Stored bytes at the end of the day. Null if this agent did not list the archive on that day.
     pub stored: Option<u64>,
-    /// About so many of them of records that no restore point has any more; none where that is not known.
+    /// Estimated stored bytes that no restore point uses any more. Null if unknown.
     pub dead: Option<u64>,
 }
 
@@ -192,7 +193,11 @@ impl Server {
         let name = asked.cluster.as_deref().unwrap_or_default();
         let board = self.shared.board();
         board.clusters.get(name).map(|state| look(name, state)).ok_or_else(|| {
-            Reply::fault(404, format!("there is no cluster {name}"), "/api/v1/clusters has all")
+            Reply::fault(
+                404,
+                format!("cluster {name} not found"),
+                "see /api/v1/clusters for the list of clusters",
+            )
         })
     }
 
@@ -208,7 +213,7 @@ impl Server {
                     let holding = state.holdings.get(&archive.place);
                     let why =
                         holding.and_then(|it| it.failure.as_ref()).map(|(_, why)| why.clone());
-                    Err(why.unwrap_or_else(|| "it was not listed yet".to_owned()))
+                    Err(why.unwrap_or_else(|| "the first listing has not finished yet".to_owned()))
                 }
             });
             let newest = |it: &Result<(_, _, Points), _>| {
@@ -229,12 +234,14 @@ impl Server {
             Some(Ok(found)) => Ok(found),
             Some(Err(why)) => Err(Reply::fault(
                 503,
-                format!("the archive cannot be listed: {why}"),
-                "it is tried again by itself; the reason says what to mend",
+                format!("cannot list the archive: {why}"),
+                "fix the reported error, if any; the agent retries automatically",
             )),
-            None => {
-                Err(Reply::fault(404, "there is no such archive", "the cluster's page has all"))
-            }
+            None => Err(Reply::fault(
+                404,
+                "archive not found",
+                "see the cluster's overview page for its archives",
+            )),
         }
     }
 
@@ -249,7 +256,7 @@ impl Server {
             outcome: asked.parsed(
                 "outcome",
                 outcome,
-                "done, failed, refused, away or interrupted",
+                "one of done, failed, refused, away or interrupted",
             )?,
             from: asked.time("from")?.unwrap_or_else(|| {
                 let month = SignedDuration::from_hours(31 * 24);
@@ -263,8 +270,8 @@ impl Server {
         let (records, more) = found.map_err(|fault| {
             Reply::fault(
                 503,
-                format!("records cannot be read: {fault}"),
-                "look at the agent's disk",
+                format!("cannot read the job history: {fault}"),
+                "check the agent's state directory and its disk",
             )
         })?;
         Ok(RecordsView { records, more })
@@ -359,8 +366,13 @@ pub(super) fn moment_of(
 pub(super) fn moment(server: &Server, asked: &Asked) -> Answer {
     let (archive, _, points) = server.points(asked)?;
     let at = asked.time("at")?;
-    let nothing =
-        || Reply::fault(404, "nothing was kept of then, or before", "choose a later moment");
+    let nothing = || {
+        Reply::fault(
+            404,
+            "no restore point exists at or before the requested time",
+            "choose a later time",
+        )
+    };
     let found = moment_of(server, asked, &archive, &points, at)?;
     found.map(|found| Reply::json(&found)).ok_or_else(nothing)
 }
@@ -406,12 +418,12 @@ pub(super) fn is_asked_for(job: &str) -> bool {
     ASKED_FOR.iter().any(|begin| job.starts_with(begin))
 }
 
-/// What was asked for.
+/// An accepted request to run a job now.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct RunView {
-    /// The job.
+    /// Name of the job.
     pub job: String,
-    /// When it was asked for: its record has that as its slot.
+    /// Time of the request. The resulting job run has this time as its `slot`.
     pub asked: Timestamp,
 }
 
@@ -422,16 +434,25 @@ pub(super) fn run_now(server: &Server, asked: &Asked) -> Result<RunView, Reply> 
         state.jobs.get(&job).map(|job| (name.to_owned(), job.running.is_some()))
     })?;
     let Some((name, runs)) = found.filter(|_| is_asked_for(&job)) else {
-        let remedy = "bases, snapshots, verifications and drills may be asked for: see its jobs";
-        return Err(Reply::fault(404, "there is no such job that could be asked for", remedy));
+        let remedy = "choose a base backup, snapshot, verification or drill job from the cluster's list of \
+             jobs";
+        return Err(Reply::fault(404, "the job does not exist or cannot be run on demand", remedy));
     };
     if runs {
-        return Err(Reply::fault(409, "it runs already", "look at the records when it has ended"));
+        return Err(Reply::fault(
+            409,
+            "the job is already running",
+            "wait for the job to finish, then check the job history",
+        ));
     }
     let request = Request { asked: records::now(), job: Some(job.clone()) };
     let state = server.settings.state.join("clusters").join(name);
     request.ask(&state).map_err(|error| {
-        Reply::fault(503, format!("it cannot be asked for: {error}"), "look at the agent's disk")
+        Reply::fault(
+            503,
+            format!("cannot queue the job: {error}"),
+            "check the agent's state directory and its disk",
+        )
     })?;
     Ok(RunView { job, asked: request.asked })
 }

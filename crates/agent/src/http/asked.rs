@@ -56,11 +56,16 @@ impl Asked {
         &self,
         name: &str,
         parse: impl FnOnce(&str) -> Option<T>,
-        want: &'static str,
+        want: &str,
     ) -> Result<Option<T>, Reply> {
         let Some(text) = self.field(name) else { return Ok(None) };
-        let wrong =
-            || Reply::fault(400, format!("{name} is not {want}"), "look at /api/openapi.json");
+        let wrong = || {
+            Reply::fault(
+                400,
+                format!("invalid parameter {name}: expected {want}"),
+                "see /api/openapi.json for the valid parameters",
+            )
+        };
         parse(text).map(Some).ok_or_else(wrong)
     }
 
@@ -73,7 +78,7 @@ impl Asked {
     /// One that says how many.
     pub(super) fn number(&self, name: &str, max: usize) -> Result<Option<usize>, Reply> {
         let parse = |text: &str| text.parse().ok().filter(|it| (1..=max).contains(it));
-        self.parsed(name, parse, "a number that makes sense here")
+        self.parsed(name, parse, &format!("an integer from 1 to {max}"))
     }
 }
 

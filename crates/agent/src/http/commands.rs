@@ -10,12 +10,12 @@ use std::path::Path;
 /// What stands for something that only whoever types it knows.
 const IDENTITY: &str = "IDENTITY-FILE";
 
-/// A command, and what it does.
+/// A command line with its description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(super) struct Command {
-    /// What comes of it.
+    /// Description of what the command does.
     pub does: &'static str,
-    /// For a shell.
+    /// The command line, quoted for a shell.
     pub command: String,
 }
 
@@ -42,18 +42,26 @@ impl Source<'_> {
         recover.extend(hosts.iter().map(|host| &**host));
         let look = [&*recover, &["--dry-run"]].concat();
         vec![
-            whole("Look first: what going back would do, and lose. Nothing is changed.", &look),
-            whole("Bring the whole cluster back. It says what it will do and asks once.", &recover),
             whole(
-                "Bring back what somebody has deleted: all of a namespace, or only what is named (deploy/web). The rest stays.",
+                "Preview the recovery and the data that would be lost. This changes nothing.",
+                &look,
+            ),
+            whole(
+                "Recover the entire cluster. The command prints its plan and asks for \
+                 confirmation.",
+                &recover,
+            ),
+            whole(
+                "Restore deleted Kubernetes objects: an entire namespace, or only named objects \
+                 such as deploy/web. Other objects are not changed.",
                 &["put-back", &point, "--namespace", "NAMESPACE"],
             ),
             whole(
-                "Restore one member's data into a directory, to start an etcd on.",
+                "Restore one member's data directory, from which etcd can start.",
                 &["restore", &point, "--data-dir", "DIRECTORY"],
             ),
             whole(
-                "Write that moment as a snapshot file, for etcdutl or for a look inside.",
+                "Export this restore point as a snapshot file, for etcdutl or for inspection.",
                 &["archive", "export", &point, "snapshot.db"],
             ),
         ]

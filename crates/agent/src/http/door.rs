@@ -137,7 +137,11 @@ pub(super) fn tls(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
     let certificates = |path: &Path| {
         let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
         let read: Vec<CertificateDer<'static>> = read.map_err(|error| fault(path, &error))?;
-        if read.is_empty() { Err(fault(path, &"there is no certificate in it")) } else { Ok(read) }
+        if read.is_empty() {
+            Err(fault(path, &"the file contains no PEM certificate"))
+        } else {
+            Ok(read)
+        }
     };
     let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|it| fault(&files.key, &it))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());

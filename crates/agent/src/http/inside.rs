@@ -11,7 +11,7 @@ use crate::child::{Ended, OUTPUT_MAX, reason};
 use crate::config::{Archive, Role};
 use crate::guard::{Level, kept};
 use crate::jobs::{What, jobs_of};
-use crate::words::iso;
+use crate::words::{iso, split_remedy};
 use jiff::Timestamp;
 use rekindle_k8s::ObjectKey;
 use schemars::JsonSchema;
@@ -32,142 +32,143 @@ const KUBERNETES: &str = "/registry";
 
 type Answer = Result<Reply, Reply>;
 
-/// What lies below a prefix: how much, and how much below each of its own.
+/// Number and size of the keys under a prefix and under each of its direct sub-prefixes.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Prefixes {
-    /// The revision that was looked at.
+    /// Revision of the inspected restore point.
     pub revision: i64,
-    /// The prefix itself, and those below it, the largest first.
+    /// The requested prefix and its sub-prefixes, largest first.
     pub levels: Vec<Prefix>,
 }
 
-/// A prefix that ends with a slash.
+/// Totals for one key prefix that ends with a slash.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Prefix {
-    /// The prefix.
+    /// The key prefix.
     pub prefix: String,
-    /// How deep it lies below what was asked for.
+    /// Number of levels below the requested prefix; 0 for the requested prefix itself.
     pub depth: u32,
-    /// Keys that begin so.
+    /// Number of keys with this prefix.
     pub keys: u64,
-    /// Bytes of these and their values.
+    /// Total size of the keys and values with this prefix, in bytes.
     pub bytes: u64,
 }
 
-/// Keys as etcdctl has them in JSON, without their values.
+/// A list of keys in etcdctl's JSON format, without values.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Keys {
-    /// Each key.
+    /// The listed keys.
     pub kvs: Vec<Key>,
-    /// There are more.
+    /// Whether `limit` excluded further keys.
     pub more: bool,
 }
 
-/// A key.
+/// Metadata of one key.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Key {
-    /// Its name in base64.
+    /// The key, in base64.
     pub key: String,
-    /// At which it was written.
+    /// Revision of the key's last modification.
     pub mod_revision: i64,
-    /// How often it was written since it came.
+    /// Number of writes to the key since it was created.
     pub version: i64,
-    /// Of its name and its value.
+    /// Size of the key and its value, in bytes.
     pub bytes: u64,
 }
 
-/// What became of a key.
+/// Change history of one key.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct History {
-    /// The oldest first.
+    /// Versions of the key, oldest first.
     pub versions: Vec<Version>,
 }
 
-/// A version of a key.
+/// One version of a key.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Version {
-    /// At which it was written.
+    /// Revision at which the version was written.
     pub revision: i64,
-    /// When, as far as that is known.
+    /// Time at which the version was written, if known.
     pub time: Option<Timestamp>,
-    /// What the time is: `seen`, `reckoned`, `notAfter` or `unknown`.
+    /// Accuracy of `time`: `seen` (observed), `reckoned` (estimated), `notAfter` (upper bound) or
+    /// `unknown`.
     pub time_is: String,
-    /// It was deleted.
+    /// Whether this version is a deletion.
     pub deleted: bool,
-    /// How often it was written since it came.
+    /// Number of writes to the key since it was created.
     pub version: Option<i64>,
-    /// What changed since the version before.
+    /// Fields that changed since the previous version.
     #[serde(default)]
     pub changes: Vec<Change>,
 }
 
-/// A field that changed.
+/// A changed field of a value.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Change {
-    /// Which; empty where it is the whole value.
+    /// Path of the field. Empty if the change applies to the entire value.
     pub field: String,
-    /// As it was.
+    /// Value before the change.
     pub before: Option<Value>,
-    /// As it became.
+    /// Value after the change.
     pub after: Option<Value>,
 }
 
-/// What two moments differ in.
+/// Differences between two restore points.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Differences {
-    /// Those of the moments.
+    /// Revisions of the two restore points.
     pub revisions: [i64; 2],
-    /// Added up for each kind and namespace of Kubernetes, and else by prefix.
+    /// Totals per Kubernetes resource and namespace, and per prefix for other keys.
     pub sums: Vec<Sum>,
-    /// Each key that differs.
+    /// All keys that differ.
     pub keys: Vec<Difference>,
 }
 
-/// What differs of a kind.
+/// Number of differing keys for one Kubernetes resource and namespace, or for one prefix.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Sum {
-    /// Keys that came.
+    /// Number of keys created.
     pub added: u64,
-    /// Keys that went.
+    /// Number of keys deleted.
     pub removed: u64,
-    /// Keys that were written.
+    /// Number of keys modified.
     pub changed: u64,
-    /// Of Kubernetes' objects, what they are.
+    /// Resource type, for Kubernetes objects.
     pub resource: Option<String>,
-    /// And where.
+    /// Namespace, for namespaced Kubernetes objects.
     pub namespace: Option<String>,
-    /// What other keys begin with.
+    /// Key prefix, for keys that are not Kubernetes objects.
     pub prefix: Option<String>,
 }
 
-/// A key that differs.
+/// A key that differs between two restore points.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Difference {
-    /// Its name.
+    /// The etcd key.
     pub key: String,
-    /// `added`, `removed` or `changed`.
+    /// Type of change: `added`, `removed` or `changed`.
     pub change: String,
 }
 
-/// What a prune would do.
+/// Plan of the next prune.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct PrunePlan {
-    /// Each restore point, and what becomes of it.
+    /// Every restore point, with the decision to keep or delete it.
     pub restore_points: Vec<Fate>,
 }
 
-/// What would become of a restore point.
+/// The decision of a prune for one restore point.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Fate {
-    /// Of when it is.
+    /// Time of the restore point.
     pub time: Timestamp,
-    /// Its revision.
+    /// Revision of the restore point.
     pub revision: i64,
-    /// Whether it stays.
+    /// Whether the restore point will be kept.
     pub stays: bool,
-    /// Why.
+    /// Reason why the restore point will be kept or deleted.
     pub reason: String,
 }
 
@@ -216,7 +217,11 @@ impl<'a> Inside<'a> {
 
     pub(super) fn differences(&self, prefix: &str) -> Result<String, Reply> {
         if self.asked.field("from").is_none() {
-            return Err(Reply::fault(400, "from says nothing", "say since when"));
+            return Err(Reply::fault(
+                400,
+                "missing parameter: from",
+                "set `from` to the start time of the comparison",
+            ));
         }
         let (from, to) = (self.source("from")?, self.source("to")?);
         self.ask(&["diff", "--write-out=json"], &[&from, &to, prefix])
@@ -237,8 +242,9 @@ impl<'a> Inside<'a> {
         let jobs = cluster.map(|cluster| jobs_of(&cluster).unwrap_or_default());
         let job = jobs.into_iter().flatten().find(|job| job.name == name);
         let Some(What::Commands(commands)) = job.map(|job| job.what) else {
-            let remedy = "all stays; prune: {} of the archive in the configuration changes that";
-            return Err(Reply::fault(404, "nothing is pruned by schedule", remedy));
+            let remedy = "add `prune: {}` to the archive in the configuration; without it, all restore \
+                 points are kept";
+            return Err(Reply::fault(404, "this archive has no scheduled prune job", remedy));
         };
         let words = commands.iter().flatten().map(|word| match &**word {
             "--yes" => "--dry-run",
@@ -254,16 +260,17 @@ impl<'a> Inside<'a> {
         match (self.asked.field("secrets") == Some("shown"), who.may(Role::SeeSecrets)) {
             (true, false) => Err(Reply::refused(Refusal::Role(Role::SeeSecrets))),
             (true, true) => {
-                let (name, from) = (who.name.as_deref().unwrap_or("somebody"), self.asked.from);
-                let text = format!("{name} at {from}, as seeSecrets: {key:?}");
+                let (name, from) = (who.name.as_deref().unwrap_or("anonymous"), self.asked.from);
+                let text =
+                    format!("user {name} at {from} used role {}: {key:?}", Role::SeeSecrets.name());
                 self.server.say(Level::Info, self.asked.cluster.clone(), text);
                 Ok(true)
             }
             (false, _) if object(key).is_some() => Ok(false),
             (false, _) => Err(Reply::fault(
                 403,
-                "nobody knows whether that is a secret",
-                "whoever has the role seeSecrets sees it with secrets=shown",
+                "the value is hidden: it is not a Kubernetes object, so it may contain a secret",
+                "sign in as a user with the role readSecrets, and add secrets=shown to the request",
             )),
         }
     }
@@ -273,8 +280,8 @@ impl<'a> Inside<'a> {
         if operands.iter().any(|it| it.contains('\0')) {
             return Err(Reply::fault(
                 400,
-                "no key has such a name here",
-                "leave out what is no text",
+                "invalid key or prefix: it contains a NUL byte",
+                "remove the NUL byte from the request",
             ));
         }
         let config = kept(&self.server.settings.state).display().to_string();
@@ -284,13 +291,21 @@ impl<'a> Inside<'a> {
         let ended = (self.server.settings.run)(&words.collect::<Vec<_>>());
         match ended {
             Ok(ended) if ended.code == Some(0) && ended.stdout.len() as u64 >= OUTPUT_MAX => {
-                Err(Reply::fault(413, "that is more than fits here", "ask for a longer prefix"))
+                Err(Reply::fault(
+                    413,
+                    "the result is too large",
+                    "use a longer prefix to select fewer keys",
+                ))
             }
             Ok(ended) if ended.code == Some(0) => Ok(ended.stdout),
             Ok(ended) => Err(failed(&ended)),
             Err(error) => {
-                let what = format!("no command can be started: {error}");
-                Err(Reply::fault(503, what, "look at the agent's host"))
+                let what = format!("cannot start a rekindle process to read the archive: {error}");
+                Err(Reply::fault(
+                    503,
+                    what,
+                    "check the rekindle binary and the resource limits on the agent's host",
+                ))
             }
         }
     }
@@ -304,7 +319,11 @@ pub(super) fn object(key: &str) -> Option<ObjectKey> {
 /// Why a command failed, as it says so itself: `crates/cli/src/failure.rs` has its exit codes.
 fn failed(ended: &Ended) -> Reply {
     if ended.too_long {
-        return Reply::fault(503, "it took too long", "type it on the agent's host: rekindle keys");
+        return Reply::fault(
+            503,
+            "reading the archive timed out",
+            "run the command, such as `rekindle keys`, on the agent's host instead",
+        );
     }
     let status = match ended.code {
         Some(2) => 400,
@@ -313,17 +332,22 @@ fn failed(ended: &Ended) -> Reply {
         Some(6) => 404,
         _ => 503,
     };
-    let said = reason(&ended.said).unwrap_or_else(|| "it ended without a word".to_owned());
-    let (what, remedy) =
-        said.split_once("\nwhat to do: ").unwrap_or((&said, "look at the archive"));
-    Reply::fault(status, what, remedy)
+    let said = reason(&ended.said)
+        .unwrap_or_else(|| "the rekindle process failed without an error message".to_owned());
+    let (what, remedy) = split_remedy(&said);
+    Reply::fault(status, what, remedy.unwrap_or("check the archive with `rekindle archive verify`"))
 }
 
 /// What a command has printed, to be drawn.
 pub(super) fn read<T: DeserializeOwned>(printed: &str) -> Result<T, Reply> {
     serde_json::from_str(printed).map_err(|error| {
-        let what = format!("what the command printed makes no sense: {error}");
-        Reply::fault(500, what, "the agent's program was exchanged: restart it")
+        let what = format!("cannot parse the output of the rekindle process: {error}");
+        Reply::fault(
+            500,
+            what,
+            "restart the agent; the rekindle binary was probably replaced while the agent was \
+             running",
+        )
     })
 }
 
@@ -336,7 +360,9 @@ fn text(printed: String) -> Reply {
 }
 
 fn key(asked: &Asked) -> Result<&str, Reply> {
-    asked.field("key").ok_or_else(|| Reply::fault(400, "key says nothing", "name a key"))
+    asked
+        .field("key")
+        .ok_or_else(|| Reply::fault(400, "missing parameter: key", "set `key` to an etcd key"))
 }
 
 fn prefix(asked: &Asked) -> &str {

@@ -44,14 +44,22 @@ pub(super) fn page_of(asked: &Asked) -> Option<(Uri, Option<String>)> {
 
 pub(super) fn begin(server: Arc<Server>, asked: Asked) -> Reply {
     let Some((uri, _)) = page_of(&asked) else {
-        return Reply::fault(400, "of is no page", "open the dashboard by itself");
+        return Reply::fault(
+            400,
+            "invalid parameter of: expected the path of a dashboard page",
+            "open the dashboard directly",
+        );
     };
     let (route, cluster) = match routes::find(&Method::GET, uri.path()) {
         Ok(found) => found,
         Err(reply) => return reply,
     };
     let Ok(place) = Arc::clone(&server.live).try_acquire_owned() else {
-        return Reply::fault(503, "too many look at it already", "reload the page now and then");
+        return Reply::fault(
+            503,
+            "too many clients are receiving live updates",
+            "reload the page to see current data",
+        );
     };
     let known = asked.field("known").unwrap_or_default().split('.').map(str::to_owned).collect();
     let drawn = asked.time("drawn").ok().flatten().unwrap_or(asked.now);

@@ -116,7 +116,7 @@ pub fn start(settings: Settings, shared: Shared) -> io::Result<SocketAddr> {
     });
     let router = Router::new().fallback(serve).with_state(server);
     let service = router.into_make_service_with_connect_info::<Peer>();
-    std::thread::Builder::new().name("serves".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async { axum::serve(Door::open(listener, tls)?, service).await })
     })?;
     Ok(own)
@@ -157,7 +157,7 @@ async fn answer(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         Err(reply) => return reply,
     };
     let Ok(body) = to_bytes(body, BODY_MAX).await else {
-        return Reply::fault(413, "that is too much", "send no more than 16 KiB");
+        return Reply::fault(413, "the request body is too large", "send at most 16 KiB");
     };
     let cookie = text(&head.headers, "cookie").map(str::to_owned);
     let asked = Asked::new(&head.uri, &body, cluster, who);
@@ -212,7 +212,11 @@ impl Server {
         if !Arc::ptr_eq(&known.0, &http) {
             let (rules, faults) = Rules::new(&http, self.own, &|name| std::env::var(name).ok());
             for fault in faults {
-                self.say(Level::Warning, None, format!("http.access: {fault}: nobody has it now"));
+                self.say(
+                    Level::Warning,
+                    None,
+                    format!("http.access: {fault}; this token is disabled"),
+                );
             }
             *known = (http, Arc::new(rules));
         }
@@ -254,9 +258,9 @@ impl Server {
     /// Who sees secrets, and who has something done, is said.
     fn audit(&self, route: &Route, asked: &Asked) {
         if let Needs::Role(role @ (Role::Operate | Role::SeeSecrets)) = route.needs {
-            let name = asked.who.name.as_deref().unwrap_or("somebody");
+            let name = asked.who.name.as_deref().unwrap_or("anonymous");
             let (from, verb, path) = (asked.from, route.verb.name(), &asked.path);
-            let text = format!("{name} at {from}, as {}: {verb} {path}", role.name());
+            let text = format!("user {name} at {from} used role {}: {verb} {path}", role.name());
             self.say(Level::Info, asked.cluster.clone(), text);
         }
     }
@@ -265,7 +269,11 @@ impl Server {
     /// others come from the same address.
     fn say_wrong(&self, from: IpAddr, now: Instant) {
         if locked(&self.wrong).take(from, now).is_ok() {
-            self.say(Level::Warning, None, format!("{from} has shown a token that nobody has"));
+            self.say(
+                Level::Warning,
+                None,
+                format!("authentication failed: {from} sent an invalid token"),
+            );
         }
     }
 

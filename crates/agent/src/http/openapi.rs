@@ -10,20 +10,34 @@ use serde_json::{Map, Value, json};
 
 /// The fields that requests take, what they are, and as what.
 const FIELDS: &[(&str, &str, &str)] = &[
-    ("archive", "An archive of the cluster, by its name.", "string"),
-    ("at", "A moment; without it the newest.", "date-time"),
-    ("from", "From then.", "date-time"),
-    ("to", "Until then.", "date-time"),
-    ("limit", "No more than so many, the newest.", "integer"),
-    ("job", "Of this job.", "string"),
-    ("prefix", "Of keys that begin so.", "string"),
-    ("key", "A key of etcd.", "string"),
     (
-        "secrets",
-        "With `shown` what is hidden is shown to whoever has the role seeSecrets.",
+        "archive",
+        "Name of one of the cluster's archives. Default: the archive with the newest restore \
+         point.",
         "string",
     ),
-    ("outcome", "That ended so: done, failed, refused, away or interrupted.", "string"),
+    ("at", "Point in time. Default: the newest restore point.", "date-time"),
+    ("from", "Start of the time range.", "date-time"),
+    ("to", "End of the time range.", "date-time"),
+    (
+        "limit",
+        "Maximum number of results. Base backups and job runs are limited to the newest.",
+        "integer",
+    ),
+    ("job", "Name of a job.", "string"),
+    ("prefix", "Include only keys with this prefix.", "string"),
+    ("key", "An etcd key.", "string"),
+    (
+        "secrets",
+        "Set to `shown` to include secret values. Requires the role readSecrets.",
+        "string",
+    ),
+    (
+        "outcome",
+        "Include only job runs with this result: done, failed, refused, away (the cluster or \
+         storage was unreachable) or interrupted.",
+        "string",
+    ),
 ];
 
 /// The description of the API.
@@ -49,9 +63,9 @@ pub(super) fn description() -> Value {
             "description": needs(route),
             "parameters": parameters(route),
             "responses": {
-                done: { "description": "Here it is.", "content": answer },
+                done: { "description": "The request succeeded.", "content": answer },
                 "default": {
-                    "description": "Why not, and what to do.",
+                    "description": "The error and the recommended action.",
                     "content": { "application/json": { "schema": fault } },
                 },
             },
@@ -66,7 +80,8 @@ pub(super) fn description() -> Value {
         "info": {
             "title": "Rekindle",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "What an agent knows of its clusters and their backups.",
+            "description": "Status of the etcd clusters that a Rekindle agent backs up, and of \
+                            their backups.",
         },
         "paths": paths,
         "components": {
@@ -79,9 +94,9 @@ pub(super) fn description() -> Value {
 
 fn needs(route: &Route) -> String {
     match route.needs {
-        Needs::Role(role) => format!("Takes the role {}.", role.name()),
-        Needs::Named => "Takes the role view, and a name in the configuration.".to_owned(),
-        Needs::Open | Needs::Nobody => "Whoever reaches it may have it.".to_owned(),
+        Needs::Role(role) => format!("Requires the role {}.", role.name()),
+        Needs::Named => "Requires a user who is listed in http.access.".to_owned(),
+        Needs::Open | Needs::Nobody => "Requires no authentication.".to_owned(),
     }
 }
 
@@ -89,7 +104,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     let of_path = route.path.contains("{cluster}").then(|| {
         json!({
             "name": "cluster", "in": "path", "required": true,
-            "description": "A cluster, as the configuration calls it.",
+            "description": "Name of the cluster in the configuration.",
             "schema": { "type": "string", "pattern": "^[a-z0-9-]{1,63}$" },
         })
     });

@@ -33,12 +33,12 @@ enum Content {
     Fault(Fault),
 }
 
-/// Why it was not done.
+/// An error response.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(super) struct Fault {
-    /// What is wrong.
+    /// Description of the error.
     pub error: String,
-    /// What to do.
+    /// Recommended action.
     pub remedy: String,
 }
 
@@ -73,7 +73,11 @@ impl Reply {
     }
 
     pub(super) fn broken() -> Self {
-        Self::fault(500, "the agent could not do it", "try again, and look at its log")
+        Self::fault(
+            500,
+            "internal error in the agent",
+            "retry the request, and check the agent log",
+        )
     }
 
     pub(super) fn refused(refusal: Refusal) -> Self {
@@ -87,7 +91,8 @@ impl Reply {
 
     pub(super) fn too_often(wait: Duration) -> Self {
         let seconds = wait.as_secs_f64().ceil().max(1.0);
-        Self::fault(429, "that is too often", "wait a little").with(header::RETRY_AFTER, seconds)
+        Self::fault(429, "too many requests", "wait a few seconds, then retry")
+            .with(header::RETRY_AFTER, seconds)
     }
 
     /// What is wrong, where something is.

@@ -255,7 +255,8 @@ fn secrets_are_for_those_who_may_see_them_and_ask() {
         assert_eq!([status(&sees, other), status(&sees, &shown(other))], [403, 200], "{page}");
     }
     let said = served.said.lock().unwrap();
-    let told = said.iter().filter(|line| line.text.contains("as seeSecrets: \"/app/password\""));
+    let audit = format!("used role {}: \"/app/password\"", Role::SeeSecrets.name());
+    let told = said.iter().filter(|line| line.text.contains(&audit));
     assert_eq!(told.count(), 2, "{said:?}");
 }
 
@@ -263,7 +264,7 @@ fn secrets_are_for_those_who_may_see_them_and_ask() {
 fn a_browser_signs_in_and_out() {
     let served = serve(ACCESS);
     let (status, head, page) = ask(&served, "GET", "/clusters/prod", &[], "");
-    assert!(status == 401 && page.contains("Who are you?"), "{page}");
+    assert!(status == 401 && page.contains("action=\"/sign-in\""), "{page}");
     assert!(head.contains("www-authenticate"), "{head}");
     let sign_in = |token: &str, next: &str| {
         ask(&served, "POST", "/sign-in", &[], &format!("token={token}&next={next}"))
@@ -279,7 +280,7 @@ fn a_browser_signs_in_and_out() {
     assert_eq!(ask(&served, "POST", "/sign-out", &[&cookie], "").0, 303);
     assert_eq!(ask(&served, "GET", "/clusters/prod", &[&cookie], "").0, 401);
     let said = served.said.lock().unwrap();
-    assert!(said.iter().any(|line| line.text.contains("operate at 127.0.0.1 has signed in")));
+    assert!(said.iter().any(|line| line.text.contains("operate at 127.0.0.1 signed in")));
     assert!(!said.iter().any(|line| line.text.contains("0123456789")), "{said:?}");
 }
 
@@ -301,7 +302,7 @@ fn jobs_are_asked_for_as_a_person_on_the_host_asks() {
     assert_eq!([run("prune-main").0, run("other").0, run("").0], [404; 3]);
     assert_eq!(std::fs::read_dir(&requests).unwrap().count(), 1);
     let said = served.said.lock().unwrap();
-    let audit = "operate at 127.0.0.1, as operate: POST /api/v1/clusters/prod/runs";
+    let audit = "user operate at 127.0.0.1 used role operate: POST /api/v1/clusters/prod/runs";
     assert!(said.iter().any(|line| line.text == audit), "{said:?}");
 }
 
@@ -335,13 +336,14 @@ fn a_page_is_kept_fresh() {
         severity: crate::alarms::Severity::Warning,
         cluster: "prod".to_owned(),
         subject: String::new(),
-        summary: "nothing is done: upgrade".to_owned(),
+        summary: "scheduled jobs are paused: upgrade".to_owned(),
         remedy: "resume".to_owned(),
         since: now(),
         muted: false,
     }];
     drop(board);
-    let changed = [("verdict", "wants a look"), ("alarms", "Nothing is done"), ("jobs", "paused")];
+    let changed =
+        [("verdict", "1 warning"), ("alarms", "Scheduled jobs are paused"), ("jobs", "paused")];
     for (part, what) in changed {
         let data = lines.find(|line| line.starts_with("data: {")).unwrap();
         assert!(data.contains(&format!("\"id\":\"{part}\"")) && data.contains(what), "{data}");
@@ -364,8 +366,11 @@ impl Others for Far {
     fn answer(&self, cluster: Option<&str>, request: Request<Bytes>) -> Answer {
         let said =
             format!("{cluster:?} {} {} {:?}", request.method(), request.uri(), request.body());
-        let missing =
-            Unanswered { status: 404, what: "nobody guards it".to_owned(), remedy: "wait" };
+        let missing = Unanswered {
+            status: 404,
+            what: "no agent backs up this cluster".to_owned(),
+            remedy: "wait",
+        };
         let is_gone = cluster == Some("gone");
         Box::pin(async move { if is_gone { Err(missing) } else { Ok(Response::new(said.into())) } })
     }
@@ -391,7 +396,7 @@ fn clusters_of_others_are_shown_to_who_may_see_them() {
     }
     assert_eq!(ask(&served, "GET", "/metrics", &[], "").2, "None GET /metrics b\"\"");
     let (status, _, page) = get("/clusters/gone");
-    assert!(status == 404 && page.contains("nobody guards it"), "{page}");
+    assert!(status == 404 && page.contains("no agent backs up this cluster"), "{page}");
     let run = |who: &str| ask(&served, "POST", "/clusters/far/runs", &[who], "job=base");
     assert_eq!(run(&view).0, 403);
     assert_eq!(run(&operate).2, "Some(\"far\") POST /clusters/far/runs b\"job=base\"");

@@ -43,7 +43,7 @@ fn verdict(view: &ClusterView, drawn: Timestamp) -> Markup {
                 } }
             } @else {
                 (facts(view, drawn))
-                p { a .button href=(points) { "Choose a moment to go back to" } }
+                p { a .button href=(points) { "Choose a restore point" } }
             }
         }
     }
@@ -60,34 +60,36 @@ fn facts(view: &ClusterView, drawn: Timestamp) -> Markup {
         fact("Newest restore point", age(newest.at, drawn), more)
     });
     let proven = match view.proofs.first() {
-        Some(proof) => fact("Proven", age(proof.at, drawn), html! { (proof.words) }),
-        None => fact("Proven", html! { "not yet" }, html! { "a drill would prove it" }),
+        Some(proof) => fact("Last verified", age(proof.at, drawn), html! { (proof.words) }),
+        None => {
+            fact("Last verified", html! { "never" }, html! { "run a drill to verify the backup" })
+        }
     };
     let takes = match view.restore_seconds {
-        Some(time) => (format!("{time:.1} s"), "as the last drill did"),
-        None => ("not measured".to_owned(), "until the first drill"),
+        Some(time) => (format!("{time:.1} s"), "measured by the last drill"),
+        None => ("unknown".to_owned(), "no drill has measured it yet"),
     };
     let members = view.members.map(|it| {
-        let serve = html! { (it.serving) " of " (it.voters) " serve" };
-        fact("Members", serve, html! { (it.quorum) " have to" })
+        let serve = html! { (it.serving) " of " (it.voters) " available" };
+        fact("Members", serve, html! { "quorum: " (it.quorum) })
     });
     html! {
         dl .facts {
             @if let Some(newest) = newest { (newest) }
             (proven)
-            (fact("A restore takes", html! { (takes.0) }, html! { (takes.1) }))
+            (fact("Estimated restore time", html! { (takes.0) }, html! { (takes.1) }))
             @if let Some(members) = members { (members) }
         }
     }
 }
 
 fn destinations(view: &ClusterView, drawn: Timestamp) -> Markup {
-    let head = ["Where", "Newest restore point", "Revision", "Size", "State"];
+    let head = ["Location", "Newest restore point", "Revision", "Size", "Status"];
     let state = |it: &Destination| match (&it.failure, it.stands_by, &it.newest) {
-        (Some(why), ..) => html! { span .state .bad { "Cannot be reached" } " " (why) },
-        (None, true, _) => html! { span .state .well { "Well" } " another host writes" },
-        (None, false, Some(_)) => html! { span .state .well { "Well" } },
-        (None, false, None) => html! { span .state .unknown { "Nothing yet" } },
+        (Some(why), ..) => html! { span .state .bad { "Unreachable" } " " (why) },
+        (None, true, _) => html! { span .state .well { "Healthy" } " (written by another host)" },
+        (None, false, Some(_)) => html! { span .state .well { "Healthy" } },
+        (None, false, None) => html! { span .state .unknown { "No backup yet" } },
     };
     let row = |it: &Destination| {
         vec![
@@ -98,14 +100,14 @@ fn destinations(view: &ClusterView, drawn: Timestamp) -> Markup {
             state(it),
         ]
     };
-    table("Where backups go", &head, view.destinations.iter().map(row).collect())
+    table("Backup destinations", &head, view.destinations.iter().map(row).collect())
 }
 
 fn proofs(proofs: &[Proof], drawn: Timestamp) -> Markup {
     html! {
         @if !proofs.is_empty() {
             section {
-                h2 { "What proves them" }
+                h2 { "Verification results" }
                 ul .proofs { @for proof in proofs {
                     li { (age(proof.at, drawn)) ": " (proof.words) " " code { (proof.place) } }
                 } }
@@ -116,13 +118,13 @@ fn proofs(proofs: &[Proof], drawn: Timestamp) -> Markup {
 
 fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup {
     let (drawn, may) = (asked.drawn, asked.who.may(Role::Operate));
-    let head = ["What is done", "Next", "Last done", "State"];
+    let head = ["Job", "Next run", "Last success", "Status"];
     let state = |job: &api::JobView| match (job.running, job.outcome) {
-        (Some(since), _) => html! { "runs since " (age(since, drawn)) },
-        (None, None) => html! { span .quiet { "not yet" } },
-        (None, Some(Outcome::Done)) => html! { span .state .well { "Done" } },
+        (Some(since), _) => html! { "Running, started " (age(since, drawn)) },
+        (None, None) => html! { span .quiet { "Not run yet" } },
+        (None, Some(Outcome::Done)) => html! { span .state .well { "Succeeded" } },
         (None, Some(outcome)) => html! {
-            span .state .warn { (outcome.name()) } " " (job.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or_default())
+            span .state .warn { (outcome.label()) } " " (job.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or_default())
         },
     };
     let row = |job: &api::JobView| {
@@ -137,7 +139,7 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
             html! { (state(job)) @if may && job.running.is_none() && api::is_asked_for(&job.name) {
                 form .now method="post" action={ "/clusters/" (view.name) "/runs" } {
                     input type="hidden" name="job" value=(job.name);
-                    button { "Do it now" span .unseen { ": " (job.name) } }
+                    button { "Run now" span .unseen { ": " (job.name) } }
                 }
             } },
         ]
@@ -145,9 +147,10 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
     let wanted =
         jobs.iter().find(|job| asked.field("asked") == Some(&job.name) && job.running.is_none());
     html! {
-        (table("By schedule", &head, jobs.iter().map(row).collect()))
-        @if let Some(job) = wanted { p role="status" { strong { (job.name) " was asked for." } " Its record says how it ended." } }
-        @if !may { p .quiet { "Before an upgrade, on the agent's host: " code { "rekindle agent backup-now --wait --config-cluster " (view.name) } } }
+        (table("Scheduled jobs", &head, jobs.iter().map(row).collect()))
+        @if let Some(job) = wanted { p role="status" { strong { (job.name) " was queued." } " The job history will show the result." } }
+        @if !may { p .quiet { "To take a backup before an upgrade, run this command on the \
+                               agent's host: " code { "rekindle agent backup-now --wait --config-cluster " (view.name) } } }
     }
 }
 
@@ -168,35 +171,36 @@ pub(in super::super) fn members(server: &Server, asked: &Asked) -> Result<Page, 
         section {
             h1 { "Members" }
             @match (view.at, &view.failure) {
-                (_, Some(why)) => p .wrong { "They cannot be looked at: " (why) },
-                (Some(at), None) => p .quiet { "Looked at " (age(at, asked.drawn)) },
-                (None, None) => p .quiet { "They were not looked at yet, or the configuration says not to." },
+                (_, Some(why)) => p .wrong { "Cannot check the health of the members: " (why) },
+                (Some(at), None) => p .quiet { "Last health check: " (age(at, asked.drawn)) },
+                (None, None) => p .quiet { "No health check has run yet, or health checks are \
+                                            disabled in the configuration." },
             }
             @if let Some((at, said)) = &view.compared {
-                p { "Do they have the same? " (said) ", " (age(*at, asked.drawn)) "." }
+                p { "Last consistency check (HashKV): " (said) ", " (age(*at, asked.drawn)) "." }
             }
             @if let Some(next) = view.next.as_ref().and_then(|next| next.command.as_deref()) {
-                p { "What is to be done about them:" }
+                p { "Recommended action:" }
                 (command(next))
             }
         }
     };
     let head = [
         "Name",
-        "State",
-        "etcd",
+        "Status",
+        "etcd version",
         "Revision",
-        "Entries behind",
-        "Database",
-        "In use",
-        "Read takes",
-        "Certificate expires",
+        "Unapplied entries",
+        "Database size",
+        "Size in use",
+        "Read latency",
+        "Certificate expiry",
     ];
     let rows = view.members.iter().map(|it| member(it, asked.drawn)).collect();
     let parts = vec![
         Part { id: "told", html: told },
         Part { id: "alarms", html: alarms(&wrong, asked.drawn) },
-        Part { id: "members", html: table("Each member", &head, rows) },
+        Part { id: "members", html: table("Member status", &head, rows) },
     ];
     Ok(Page { title: format!("Members of {}", findings.name), tab: Some("/members"), parts })
 }
@@ -209,13 +213,13 @@ fn member(member: &Member, drawn: Timestamp) -> Vec<Markup> {
     let in_use = member.db_size_in_use.zip(member.db_size.filter(|size| *size > 0));
     vec![
         html! { strong { @if member.name.is_empty() { "not started" } @else { (member.name) } } },
-        html! { @if member.serves { span .state .well { "Serves" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Does not serve" } } },
+        html! { @if member.serves { span .state .well { "Healthy" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Unhealthy" } } },
         html! { (member.version.as_deref().unwrap_or("–")) },
         html! { (member.revision.map_or("–".to_owned(), grouped)) },
         html! { (behind.map_or("–".to_owned(), grouped)) },
         html! { (size(member.db_size)) @if let Some(quota) = member.db_size_quota { " of " (bytes(quota)) } },
         html! { @match in_use {
-            Some((used, all)) => { meter min="0" max=(all) value=(used) aria-label="In use" {} " " (bytes(used)) }
+            Some((used, all)) => { meter min="0" max=(all) value=(used) aria-label="Size in use" {} " " (bytes(used)) }
             None => "–",
         } },
         html! { (member.read_seconds.map_or("–".to_owned(), |it| format!("{:.0} ms", it * 1000.0))) },

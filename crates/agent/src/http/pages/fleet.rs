@@ -42,9 +42,11 @@ fn summary(views: &[ClusterView], is_of_others: bool) -> Markup {
                     } }
                 }
             } @else if is_of_others {
-                p { "Make an " code { "EtcdBackupConfiguration" } "; where another operator works, ask that one." }
+                p { "To back up a cluster, create an " code { "EtcdBackupConfiguration" } ". Clusters that another operator \
+                                                                                           manages are shown on that operator's \
+                                                                                           dashboard." }
             } @else {
-                p { "Name clusters in the configuration; " code { "rekindle agent --reference" } " has all it can say." }
+                p { "Add clusters to the configuration. " code { "rekindle agent --reference" } " describes all settings." }
             }
         }
     }
@@ -54,8 +56,14 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
     if views.is_empty() {
         return html! {};
     }
-    let head =
-        ["Cluster", "State", "Newest restore point", "Proven", "A restore takes", "What is wrong"];
+    let head = [
+        "Cluster",
+        "Status",
+        "Newest restore point",
+        "Last verified",
+        "Estimated restore time",
+        "Problems",
+    ];
     let row = |view: &ClusterView| {
         let drawn = asked.drawn;
         let proof = view.proofs.iter().find(|proof| proof.how <= How::Compared);
@@ -63,12 +71,12 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
             html! { a .name href={ "/clusters/" (view.name) } { (view.name) } },
             html! { span .state .(class(view.standing)) { (view.standing.word()) } },
             html! { @match &view.newest { Some(newest) => (age(newest.at, drawn)), None => strong { "none" } } },
-            html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "not yet" } },
+            html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "never" } },
             html! { @match view.restore_seconds { Some(time) => { (format!("{time:.1} s")) }, None => "–" } },
             html! {
                 @match &*view.alarms {
                     [] if view.standing == Standing::Lost => (short(lost(view))),
-                    [] => span .quiet { "nothing" },
+                    [] => span .quiet { "none" },
                     [first, others @ ..] => {
                         (said(&short(&first.summary)))
                         @if !others.is_empty() { span .quiet { " and " (others.len()) " more" } }
@@ -77,13 +85,13 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
             },
         ]
     };
-    table("Clusters, the worst first", &head, views.iter().map(row).collect())
+    table("Clusters, most critical first", &head, views.iter().map(row).collect())
 }
 
 /// Why there is nothing to restore.
 fn lost(view: &ClusterView) -> &str {
     let failure = view.destinations.iter().find_map(|it| it.failure.as_deref());
-    failure.unwrap_or("there is no backup yet")
+    failure.unwrap_or("no backup exists yet")
 }
 
 /// A line is enough here: the cluster's page has all of it.

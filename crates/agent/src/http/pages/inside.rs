@@ -26,18 +26,19 @@ pub(in super::super) fn inside(server: &Server, asked: &Asked) -> Result<Page, R
     let prefix = asked.field("prefix").unwrap_or_default();
     let found = Inside::of(server, asked).and_then(|inside| below(&inside, prefix));
     let html = html! {
-        h1 { "What was inside" }
+        h1 { "Backup contents" }
         (moment(asked, "inside", ("prefix", prefix)))
         (path(asked, prefix))
         (found.or_else(told)?)
     };
-    Ok(page(asked, "Inside", html))
+    Ok(page(asked, "Backup contents", html))
 }
 
 /// A value, and its versions.
 pub(in super::super) fn value(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let key =
-        asked.field("key").ok_or_else(|| Reply::fault(400, "key says nothing", "name a key"))?;
+    let key = asked
+        .field("key")
+        .ok_or_else(|| Reply::fault(400, "missing parameter: key", "set `key` to an etcd key"))?;
     let inside = Inside::of(server, asked)?;
     let may = asked.who.may(Role::SeeSecrets);
     let is_shown = asked.field("secrets") == Some("shown");
@@ -54,12 +55,12 @@ pub(in super::super) fn value(server: &Server, asked: &Asked) -> Result<Page, Re
         (path(asked, key))
         (value.or_else(told)?)
         @if may && !is_shown {
-            p { a .button href=(link(asked, "value", &[("key", key), ("secrets", "shown")])) { "Show what is secret" } }
+            p { a .button href=(link(asked, "value", &[("key", key), ("secrets", "shown")])) { "Show secret values" } }
         }
         (put_back(server, &inside, key)?)
         (history.or_else(told)?)
     };
-    Ok(page(asked, "Inside", html))
+    Ok(page(asked, "Backup contents", html))
 }
 
 /// What two moments differ in.
@@ -73,15 +74,15 @@ pub(in super::super) fn differences(server: &Server, asked: &Asked) -> Result<Pa
     let field =
         |at: Option<jiff::Timestamp>| at.map(|at| at.strftime("%Y-%m-%dT%H:%M:%S").to_string());
     let html = html! {
-        h1 { "What changed" }
+        h1 { "Changes between two times" }
         form method="get" {
             (archive(asked))
             div { label for="from" { "From (UTC)" } input #from type="datetime-local" step="1" name="from" required value=[field(from)]; }
-            div { label for="to" { "Until; else the newest" } input #to type="datetime-local" step="1" name="to" value=[field(to)]; }
-            div { label for="prefix" { "Keys that begin with" } input #prefix name="prefix" value=(prefix); }
+            div { label for="to" { "To (UTC, default: newest)" } input #to type="datetime-local" step="1" name="to" value=[field(to)]; }
+            div { label for="prefix" { "Key prefix" } input #prefix name="prefix" value=(prefix); }
             button { "Compare" }
         }
-        @if from.is_some() { (found.or_else(told)?) } @else { p { "Say since when." } }
+        @if from.is_some() { (found.or_else(told)?) } @else { p { "Choose the start time of the comparison." } }
     };
     Ok(page(asked, "Changes", html))
 }
@@ -125,11 +126,11 @@ fn moment(asked: &Asked, page: &str, kept: (&str, &str)) -> Markup {
         form method="get" {
             (archive(asked))
             input type="hidden" name=(kept.0) value=(kept.1);
-            div { label for="at" { "As it was at (UTC)" } input #at type="datetime-local" step="1" name="at" value=[value]; }
-            button { "Look" }
+            div { label for="at" { "Time (UTC)" } input #at type="datetime-local" step="1" name="at" value=[value]; }
+            button { "Show" }
             @if let Some(at) = at {
-                a .button href=(link(asked, page, &[kept, ("at", "")])) { "Now" }
-                a .button href=(link(asked, "changes", &[("at", ""), ("from", &iso(at))])) { "What changed since" }
+                a .button href=(link(asked, page, &[kept, ("at", "")])) { "Show newest" }
+                a .button href=(link(asked, "changes", &[("at", ""), ("from", &iso(at))])) { "Show changes since this time" }
             }
         }
     }
@@ -165,7 +166,7 @@ fn below(inside: &Inside<'_>, prefix: &str) -> Result<Markup, Reply> {
     let keys = if is_deeper { None } else { Some(read::<Keys>(&inside.keys(prefix)?)?) };
     let asked = inside.asked;
     Ok(html! {
-        p .quiet { (count(all, "key")) " at revision " (grouped(found.revision)) " of " code { (inside.archive.place) } }
+        p .quiet { (count(all, "key")) " at revision " (grouped(found.revision)) " in archive " code { (inside.archive.place) } }
         @if !deeper.is_empty() { (prefixes(asked, prefix, &deeper)) }
         @if let Some(keys) = keys { (listed(asked, prefix, &keys)) }
     })
@@ -186,7 +187,7 @@ fn prefixes(asked: &Asked, top: &str, found: &[Prefix]) -> Markup {
             html! { meter min="0" max=(most) value=(it.bytes) aria-label="Size" {} " " (bytes(it.bytes)) },
         ]
     };
-    table("Below it", &["Prefix", "Keys", "Size"], found.iter().map(row).collect())
+    table("Sub-prefixes", &["Prefix", "Keys", "Size"], found.iter().map(row).collect())
 }
 
 fn listed(asked: &Asked, top: &str, keys: &Keys) -> Markup {
@@ -211,11 +212,12 @@ fn listed(asked: &Asked, top: &str, keys: &Keys) -> Markup {
             html! { (grouped(key.mod_revision)) },
         ])
     };
-    let head = ["Key", "Size", "Times written", "Last at revision"];
+    let head = ["Key", "Size", "Version", "Last modified (revision)"];
     let rows: Vec<_> = keys.kvs.iter().filter_map(row).collect();
     html! {
         @if !rows.is_empty() { (table("Keys", &head, rows)) }
-        @if keys.more { p .quiet { "The first " (count(keys.kvs.len() as u64, "key")) " only: a longer prefix shows the others." } }
+        @if keys.more { p .quiet { "Only the first " (count(keys.kvs.len() as u64, "key")) " are listed. Use a longer prefix to see \
+                                                                                            the others." } }
     }
 }
 
@@ -239,8 +241,8 @@ fn put_back(server: &Server, inside: &Inside<'_>, key: &str) -> Result<Markup, R
         Some(source.typed(&words))
     })?;
     Ok(html! { @if let Some(typed) = typed {
-        h2 { "Have it again as it was" }
-        p .quiet { "It says what it will do and asks once." }
+        h2 { "Restore this version" }
+        p .quiet { "The command prints its plan and asks for confirmation." }
         (command(&typed))
     } })
 }
@@ -255,7 +257,7 @@ fn versions(asked: &Asked, key: &str, history: &History) -> Markup {
     let what = |version: &Version| match (version.deleted, version.version, &*version.changes) {
         (true, ..) => html! { strong { "Deleted" } },
         (_, Some(1), _) => html! { strong { "Created" } },
-        (.., []) => html! { "Written, nothing changed" },
+        (.., []) => html! { "Rewritten with the same value" },
         (.., changes) => html! { ul .changes { @for it in changes { li { (change(it)) } } } },
     };
     let row = |version: &Version| {
@@ -267,16 +269,16 @@ fn versions(asked: &Asked, key: &str, history: &History) -> Markup {
             then(version),
             html! { (grouped(version.revision)) },
             what(version),
-            html! { @if let Some(at) = at { a href=(link(asked, "value", &[("key", key), ("at", &at)])) { "As it was then" } } },
+            html! { @if let Some(at) = at { a href=(link(asked, "value", &[("key", key), ("at", &at)])) { "View this version" } } },
         ]
     };
     let rows = history.versions.iter().rev().map(row).collect();
-    table("What became of it, the newest first", &["Time", "Revision", "What", "Value"], rows)
+    table("Key history, newest first", &["Time", "Revision", "Change", "Value"], rows)
 }
 
 fn change(change: &Change) -> Markup {
     let value = |value: &Option<Value>| match value {
-        None => html! { em { "nothing" } },
+        None => html! { em { "not set" } },
         Some(Value::String(text)) => html! { code { (short(text)) } },
         Some(value) => html! { code { (short(&value.to_string())) } },
     };
@@ -293,16 +295,26 @@ fn short(text: &str) -> String {
     }
 }
 
+/// The label for a `change` value of `rekindle diff`.
+fn change_label(change: &str) -> &str {
+    match change {
+        "added" => "Created",
+        "removed" => "Deleted",
+        "changed" => "Modified",
+        other => other,
+    }
+}
+
 fn differing(asked: &Asked, found: &Differences) -> Markup {
     if found.keys.is_empty() {
-        return html! { p { strong { "Nothing differs." } } };
+        return html! { p { strong { "No keys differ." } } };
     }
     let sum = |it: &Sum| {
         let what = match (&it.resource, &it.namespace, &it.prefix) {
             (Some(resource), Some(namespace), _) => format!("{resource} in {namespace}"),
             (Some(resource), None, _) => resource.clone(),
             (None, _, prefix) => {
-                prefix.clone().filter(|it| !it.is_empty()).unwrap_or("others".to_owned())
+                prefix.clone().filter(|it| !it.is_empty()).unwrap_or("other keys".to_owned())
             }
         };
         let number = |it: u64| html! { @if it == 0 { "–" } @else { (grouped(i64::try_from(it).unwrap_or(i64::MAX))) } };
@@ -313,15 +325,15 @@ fn differing(asked: &Asked, found: &Differences) -> Markup {
             [("key", &*it.key), ("at", if it.change == "removed" { "from" } else { "to" })];
         let at = asked.field(fields[1].1).unwrap_or_default();
         vec![
-            html! { (super::parts::said(&it.change)) },
+            html! { (change_label(&it.change)) },
             html! { a href=(link(asked, "value", &[("key", &it.key), ("at", at)])) { (it.key) } },
         ]
     };
     let [from, to] = found.revisions.map(grouped);
     html! {
-        p .quiet { "From revision " (from) " to " (to) }
-        (table("By kind", &["What", "Came", "Went", "Changed"], found.sums.iter().map(sum).collect()))
-        (table("Each key", &["What", "Key"], found.keys.iter().take(LISTED).map(row).collect()))
-        @if found.keys.len() > LISTED { p .quiet { "The first " (LISTED) " only." } }
+        p .quiet { "Changes from revision " (from) " to " (to) }
+        (table("Summary", &["Resource or prefix", "Created", "Deleted", "Modified"], found.sums.iter().map(sum).collect()))
+        (table("Changed keys", &["Change", "Key"], found.keys.iter().take(LISTED).map(row).collect()))
+        @if found.keys.len() > LISTED { p .quiet { "Only the first " (LISTED) " keys are listed." } }
     }
 }

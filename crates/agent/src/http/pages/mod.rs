@@ -65,8 +65,8 @@ fn digest(text: &str) -> String {
 const TABS: [(&str, &str); 7] = [
     ("", "Overview"),
     ("/points", "Restore points"),
-    ("/inside", "Look inside"),
-    ("/records", "Records"),
+    ("/inside", "Contents"),
+    ("/records", "Job history"),
     ("/drills", "Drills"),
     ("/members", "Members"),
     ("/storage", "Storage"),
@@ -95,7 +95,7 @@ pub(super) fn whole(server: &Server, asked: &Asked, page: Page) -> Reply {
                         span .where { (name) }
                     }
                     span .space {}
-                    span #connection .quiet role="status" { "on " (server.settings.host) }
+                    span #connection .quiet role="status" { "Agent host: " (server.settings.host) }
                     @if let Some(name) = &asked.who.name {
                         form method="post" action="/sign-out" {
                             button .plain { "Sign out " (name) }
@@ -114,7 +114,7 @@ pub(super) fn whole(server: &Server, asked: &Asked, page: Page) -> Reply {
                 @for part in &page.parts { div .part id=(part.id) { (part.html) } }
             }
             footer {
-                "Times are UTC. As of " time datetime=(iso(asked.drawn)) { (crate::words::moment(asked.drawn)) } ". "
+                "All times are UTC. Page loaded at " time datetime=(iso(asked.drawn)) { (crate::words::moment(asked.drawn)) } ". "
                 a href="/api/openapi.json" { "API" } " · " a href="/metrics" { "Metrics" }
             }
         },
@@ -136,7 +136,7 @@ fn frame(title: &str, live: Option<&str>, body: Markup) -> Markup {
                 script src={ "/assets/script.js?" (edition) } defer {}
             }
             body data-live=[live] {
-                a .skip href="#main" { "To the content" }
+                a .skip href="#main" { "Skip to content" }
                 (body)
             }
         }
@@ -150,7 +150,7 @@ pub(super) fn fault(status: u16, fault: &Fault) -> Markup {
             p .quiet { "Rekindle · " (status) }
             h1 { (parts::said(&fault.error)) }
             p { (parts::said(&fault.remedy)) }
-            p { a href="/" { "To the overview" } }
+            p { a href="/" { "Back to the overview" } }
         }
     };
     frame(&fault.error, None, body)
@@ -161,8 +161,8 @@ pub(super) fn sign_in(next: &str, was_wrong: bool) -> Markup {
     let body = html! {
         main #main .alone {
             p .quiet { "Rekindle" }
-            h1 { "Who are you?" }
-            @if was_wrong { p .wrong role="alert" { "Nobody has that token." } }
+            h1 { "Sign in" }
+            @if was_wrong { p .wrong role="alert" { "Invalid token." } }
             form method="post" action="/sign-in" {
                 input type="hidden" name="next" value=(next);
                 div { label for="token" { "Token" }
@@ -170,7 +170,9 @@ pub(super) fn sign_in(next: &str, was_wrong: bool) -> Markup {
                 button { "Sign in" }
             }
             p .quiet {
-                "Tokens are in " code { "http.access" } " of the agent's configuration; an operator's is in its Secret "
+                "Tokens are set in " code { "http.access" } " in the agent's configuration. The \
+                                                             Kubernetes operator stores its token in \
+                                                             the Secret "
                 code { "rekindle-access" } "."
             }
         }
@@ -197,7 +199,7 @@ pub(super) fn begin_session(server: &Server, asked: &Asked) -> Result<Reply, Rep
         return Ok(Reply::html(sign_in(next(asked), true)).with_status(401));
     };
     let secret = super::locked(&server.sessions).begin(&name, now).ok_or_else(Reply::broken)?;
-    let text = format!("{name} at {} has signed in", asked.from);
+    let text = format!("user {name} at {} signed in", asked.from);
     server.say(crate::guard::Level::Info, None, text);
     Ok(Reply::go(next(asked)).with(header::SET_COOKIE, cookie(&secret, asked.has_tls)))
 }

@@ -61,16 +61,16 @@ pub(super) fn command(command: &str) -> Markup {
 pub(super) fn alarms(alarms: &[Alarm], drawn: Timestamp) -> Markup {
     html! {
         @if !alarms.is_empty() {
-            section .alarms aria-label="Alarms" {
+            section .alarms aria-label="Alerts" {
                 @for alarm in alarms {
                     @let is_bad = alarm.severity == Severity::Critical;
                     article .bad[is_bad] .warn[!is_bad] {
                         h2 { (said(&alarm.summary)) }
                         p .todo { strong { "What to do: " } (alarm.remedy) }
                         p .quiet {
-                            (if is_bad { "Urgent" } else { "Look at it" }) ", " (alarm.name)
+                            (if is_bad { "Critical" } else { "Warning" }) ", " (alarm.name)
                             @if !alarm.subject.is_empty() { " " (alarm.subject) }
-                            ", since " (age(alarm.since, drawn))
+                            ", started " (age(alarm.since, drawn))
                         }
                     }
                 }

@@ -17,33 +17,35 @@ pub(in super::super) fn restore_plan(server: &Server, asked: &Asked) -> Result<P
     let plan = Inside::of(server, asked).and_then(|inside| inside.restore_plan());
     let plan = plan.map(|plan| html! { pre tabindex="0" { (plan) } });
     let html = html! {
-        h1 { "What going back would do" }
-        p { "As a new cluster of one member. Nothing was restored: the commands beside the moment do that, and say it for your own members first." }
+        h1 { "Restore plan" }
+        p { "This is a preview of a restore into a new single-member cluster. Nothing was \
+             restored. To restore, run a command from the Restore points page, which first prints \
+             the plan for your own members." }
         (plan.or_else(told)?)
     };
-    Ok(page(asked, "Plan of a restore", "/points", html))
+    Ok(page(asked, "Restore plan", "/points", html))
 }
 
 pub(in super::super) fn prune_plan(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let plan = Inside::of(server, asked).and_then(|inside| read(&inside.prune_plan()?));
     let html = html! {
-        h1 { "What the next prune would take away" }
+        h1 { "Plan of the next prune" }
         (plan.map(|plan: PrunePlan| fates(&plan)).or_else(told)?)
     };
-    Ok(page(asked, "Plan of a prune", "/storage", html))
+    Ok(page(asked, "Prune plan", "/storage", html))
 }
 
 fn page(asked: &Asked, what: &str, tab: &'static str, html: Markup) -> Page {
-    let title = format!("{what} of {}", asked.cluster.as_deref().unwrap_or_default());
+    let title = format!("{what} for {}", asked.cluster.as_deref().unwrap_or_default());
     Page { title, tab: Some(tab), parts: vec![Part { id: "plan", html }] }
 }
 
 fn fates(plan: &PrunePlan) -> Markup {
     let (stays, goes): (Vec<_>, Vec<_>) = plan.restore_points.iter().partition(|it| it.stays);
     html! {
-        @if goes.is_empty() { p { strong { "Every restore point stays." } } }
-        (listed("Go", &goes))
-        (listed("Stay", &stays))
+        @if goes.is_empty() { p { strong { "All restore points will be kept." } } }
+        (listed("Restore points to delete", &goes))
+        (listed("Restore points to keep", &stays))
     }
 }
 
@@ -53,7 +55,7 @@ fn listed(what: &str, points: &[&Fate]) -> Markup {
     let count = grouped(i64::try_from(points.len()).unwrap_or(i64::MAX));
     let newest = points.iter().rev().take(LISTED).map(row).collect();
     html! { @if !points.is_empty() {
-        (table(&format!("{what}: {count}"), &["Restore point", "Revision", "Why"], newest))
-        @if points.len() > LISTED { p .quiet { "The newest " (LISTED) " only." } }
+        (table(&format!("{what}: {count}"), &["Restore point", "Revision", "Reason"], newest))
+        @if points.len() > LISTED { p .quiet { "Only the newest " (LISTED) " restore points are listed." } }
     } }
 }

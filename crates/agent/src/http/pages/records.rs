@@ -23,20 +23,22 @@ pub(in super::super) fn records(server: &Server, asked: &Asked) -> Result<Page, 
     let older = view.records.last().filter(|_| view.more).map(|last| last.slot);
     let html = html! {
         section {
-            h1 { "Records" }
+            h1 { "Job history" }
             (filters(asked, &names))
-            @if view.records.is_empty() { p { "Nothing that fits was done." } }
+            @if view.records.is_empty() { p { "No job runs match the filters." } }
             @else { (list(&view.records)) }
             p .choices {
-                @if let Some(older) = older { a .button href=(with(asked, "to", &iso(older))) { "Older" } }
+                @if let Some(older) = older { a .button href=(with(asked, "to", &iso(older))) { "Show older runs" } }
                 a .button href={ "/api/v1/clusters/" (name) "/records.csv" (with(asked, "limit", "")) } { "Download as CSV" }
             }
-            p .quiet { "What this host did, and what it has heard of others, for 31 days unless you say more. Archives have what all hosts did: "
+            p .quiet { "This page lists the job runs of this host and the runs that other agents \
+                        reported, by default for the last 31 days. To list the runs of all hosts, \
+                        use "
                 code { "rekindle records ARCHIVE" } "." }
         }
     };
     let parts = vec![Part { id: "records", html }];
-    Ok(Page { title: format!("Records of {name}"), tab: Some("/records"), parts })
+    Ok(Page { title: format!("Job history of {name}"), tab: Some("/records"), parts })
 }
 
 /// The same request with another field.
@@ -57,45 +59,45 @@ fn filters(asked: &Asked, jobs: &[&str]) -> Markup {
     };
     html! {
         form .filters method="get" {
-            div { label for="job" { "What" }
+            div { label for="job" { "Job" }
                 select #job name="job" {
-                    option value="" { "everything" }
+                    option value="" { "All jobs" }
                     @for job in jobs { option selected[asked.field("job") == Some(job)] { (job) } }
                 } }
-            div { label for="outcome" { "How it ended" }
+            div { label for="outcome" { "Result" }
                 select #outcome name="outcome" {
-                    option value="" { "any way" }
+                    option value="" { "All results" }
                     @for outcome in OUTCOMES {
-                        option selected[asked.field("outcome") == Some(outcome.name())] { (outcome.name()) }
+                        option value=(outcome.name()) selected[asked.field("outcome") == Some(outcome.name())] { (outcome.label()) }
                     }
                 } }
             div { label for="from" { "From (UTC)" } input #from type="datetime-local" name="from" value=[time("from")]; }
-            div { label for="to" { "Until" } input #to type="datetime-local" name="to" value=[time("to")]; }
+            div { label for="to" { "To (UTC)" } input #to type="datetime-local" name="to" value=[time("to")]; }
             button { "Show" }
         }
     }
 }
 
 fn list(records: &[Record]) -> Markup {
-    let head = ["Due", "What", "Result", "Made", "Size", "Took", "Why, and the command"];
+    let head = ["Scheduled time", "Job", "Result", "Output", "Size", "Duration", "Details"];
     let row = |record: &Record| {
         let time = record.ended.duration_since(record.began);
         vec![
             when(record.slot),
-            html! { (record.job) @if record.attempt > 1 { " (try " (record.attempt) ")" } },
+            html! { (record.job) @if record.attempt > 1 { " (attempt " (record.attempt) ")" } },
             outcome(record.outcome),
             html! { (record.made().unwrap_or_else(|| "–".to_owned())) },
             html! { (record.bytes().map_or("–".to_owned(), bytes)) },
             html! { span .short { (took(time)) } },
             html! { details {
-                summary { (record.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or("more")) }
+                summary { (record.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or("Show details")) }
                 @for line in record.reason.iter().flat_map(|why| why.lines()).skip(1) { p { (line) } }
-                p .quiet { "On " (record.host) ", from " (when(record.began)) " to " (when(record.ended)) }
+                p .quiet { "Ran on host " (record.host) " from " (when(record.began)) " to " (when(record.ended)) }
                 @if !record.command.is_empty() { (command(&typed(&record.command))) }
             } },
         ]
     };
-    table("The newest first", &head, records.iter().map(row).collect())
+    table("Job runs, newest first", &head, records.iter().map(row).collect())
 }
 
 fn outcome(outcome: Outcome) -> Markup {
@@ -104,7 +106,7 @@ fn outcome(outcome: Outcome) -> Markup {
         Outcome::Failed | Outcome::Refused => "bad",
         Outcome::Away | Outcome::Interrupted => "warn",
     };
-    html! { span .state .(class) { (outcome.name()) } }
+    html! { span .state .(class) { (outcome.label()) } }
 }
 
 pub(in super::super) fn drills(server: &Server, asked: &Asked) -> Result<Page, Reply> {
@@ -115,11 +117,14 @@ pub(in super::super) fn drills(server: &Server, asked: &Asked) -> Result<Page, R
     let html = html! {
         section {
             h1 { "Drills" }
-            p { "A drill restores the newest point, and another by chance, into a throwaway etcd, and looks whether all is there." }
+            p { "A drill is a test restore. It restores the newest restore point and a random one \
+                 into a temporary etcd, and checks that the data is complete." }
             @if view.records.is_empty() {
-                p { strong { "There was none in 31 days." } " Only a drill proves that a backup comes back. Once by hand, on the agent's host:" }
+                p { strong { "No drill has run in the last 31 days." } " Only a drill verifies that a backup \
+                                                                        can really be restored. To run one now, \
+                                                                        use this command on the agent's host:" }
                 (command(&typed(&["rekindle", "drill", "ARCHIVE", "--config", &server.settings.config.display().to_string(), "--config-cluster", &name])))
-                p { "And by schedule: " code { "drill: {}" } " of the archive in the configuration." }
+                p { "To schedule drills, add " code { "drill: {}" } " to the archive in the configuration." }
             }
             @for record in &view.records { (drill(record)) }
         }
@@ -136,7 +141,7 @@ fn drill(record: &Record) -> Markup {
             h2 { (when(record.began)) " " (outcome(record.outcome)) }
             @if let Some(why) = &record.reason { p .wrong { (why) } }
             @for report in reports { (report_of(report)) }
-            details { summary { "The command" } (command(&typed(&record.command))) }
+            details { summary { "Command" } (command(&typed(&record.command))) }
         }
     }
 }
@@ -150,10 +155,10 @@ fn report_of(report: &Value) -> Markup {
     html! {
         dl .facts {
             div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::words::grouped)) } }
-            div { dt { "Verdict" } dd { (text("verdict")) ", " (text("level")) } }
+            div { dt { "Result" } dd { (text("verdict")) " (level: " (text("level")) ")" } }
             div { dt { "HashKV" } dd { (number("hash").map_or("–".to_owned(), |it| it.to_string())) } }
-            div { dt { "Restored in" } dd { (seconds("restoreSeconds").unwrap_or_default()) } }
-            div { dt { "In all" } dd { (seconds("seconds").unwrap_or_default()) } }
+            div { dt { "Restore time" } dd { (seconds("restoreSeconds").unwrap_or_default()) } }
+            div { dt { "Total duration" } dd { (seconds("seconds").unwrap_or_default()) } }
             @for probe in probes {
                 div {
                     dt { code { (probe.get("prefix").and_then(Value::as_str).unwrap_or_default()) } }

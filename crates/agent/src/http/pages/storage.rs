@@ -17,7 +17,8 @@ pub(in super::super) fn storage(server: &Server, asked: &Asked) -> Result<Page, 
     let name = asked.cluster.clone().unwrap_or_default();
     let html = html! {
         h1 { "Storage" }
-        @if views.is_empty() { p { "No archive was listed yet, or none can be: the overview says why." } }
+        @if views.is_empty() { p { "No archive has been listed yet. If an archive is unreachable, \
+                                    the Overview page shows the error." } }
         @for view in &views { (archive(view, &name, &server.settings.config.display().to_string())) }
     };
     let parts = vec![Part { id: "storage", html }];
@@ -37,26 +38,26 @@ fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
     ];
     let stored = &view.stored;
     let kinds = [
-        ("Bases' records", stored.packs),
-        ("Log", stored.log),
-        ("Bases", stored.bases),
-        ("Others", stored.others),
+        ("Base backup data", stored.packs),
+        ("Change log", stored.log),
+        ("Base backup metadata", stored.bases),
+        ("Other objects", stored.others),
     ];
     html! {
         section {
             h2 { code { (view.place) } }
             dl .facts {
-                div { dt { "In the store" } dd { (bytes(stored.total())) } }
-                div { dt { "The cluster's records" } dd { (bytes(view.size)) } dd .quiet { "before compression" } }
+                div { dt { "Stored size" } dd { (bytes(stored.total())) } }
+                div { dt { "Cluster data size" } dd { (bytes(view.size)) } dd .quiet { "before compression" } }
                 @if let Some(rate) = view.log_bytes_per_hour {
-                    div { dt { "The log grows by" } dd { (bytes(rate)) " an hour" } dd .quiet { "before compression" } }
+                    div { dt { "Change log growth" } dd { (bytes(rate)) " per hour" } dd .quiet { "before compression" } }
                 }
                 @for (kind, size) in kinds { div { dt { (kind) } dd { (bytes(size)) } } }
             }
             (over_time(&view.days))
-            p { a .button href={ "prune-plan?archive=" (view.archive) } { "What the next prune would take away" } }
-            details { summary { "Day by day" } (written(&view.days)) }
-            h3 { "What dead records take, and what each age does" }
+            p { a .button href={ "prune-plan?archive=" (view.archive) } { "Preview the next prune" } }
+            details { summary { "Daily usage" } (written(&view.days)) }
+            h3 { "Show unused data and storage usage by age" }
             (command(&typed(&stats)))
         }
     }
@@ -77,8 +78,8 @@ fn over_time(days: &[Day]) -> Markup {
     };
     let (width, now) = (days.len().max(1) * 10, days.last());
     let about = now.map(|day| {
-        let stored = day.stored.map(|stored| format!(", {} in the store", bytes(stored)));
-        let dead = day.dead.map(|dead| format!(", {} of it dead", bytes(dead)));
+        let stored = day.stored.map(|stored| format!(", {} stored", bytes(stored)));
+        let dead = day.dead.map(|dead| format!(", {} unused", bytes(dead)));
         format!(
             "{}: {}{}",
             day.day,
@@ -88,7 +89,7 @@ fn over_time(days: &[Day]) -> Markup {
     });
     html! {
         @if days.len() > 1 {
-            h3 { "The last " (days.len()) " days" }
+            h3 { "Last " (days.len()) " days" }
             svg .days viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=[about] {
                 @for (number, day) in days.iter().enumerate() {
                     @if let Some(stored) = day.stored { (bar("span", number, stored, height(stored))) }
@@ -97,9 +98,9 @@ fn over_time(days: &[Day]) -> Markup {
                 }
             }
             ul .legend {
-                li { i .span {} " in the store" }
-                li { i .dead {} " of it records that no restore point has any more, about" }
-                li { i .size {} " the cluster's records, before compression" }
+                li { i .span {} " Stored size" }
+                li { i .dead {} " Data that no restore point uses (estimate)" }
+                li { i .size {} " Cluster data size before compression" }
             }
         }
     }
@@ -117,13 +118,13 @@ fn written(days: &[Day]) -> Markup {
         vec![
             html! { (day.day) },
             html! { (grouped(i64::try_from(day.bases).unwrap_or(i64::MAX))) },
-            html! { meter min="0" max=(most) value=(day.new_bytes) aria-label="Written" {} " " (bytes(day.new_bytes)) },
+            html! { meter min="0" max=(most) value=(day.new_bytes) aria-label="Data added" {} " " (bytes(day.new_bytes)) },
             html! { (bytes(day.size)) },
             html! { (size(day.stored)) },
             html! { (size(day.dead)) },
         ]
     };
     let head =
-        ["Day", "Bases", "Written with them", "The cluster's records", "In the store", "Dead"];
-    html! { @if !days.is_empty() { (table("What bases took", &head, days.iter().rev().map(row).collect())) } }
+        ["Day", "Base backups", "Data added", "Cluster data size", "Stored size", "Unused data"];
+    html! { @if !days.is_empty() { (table("Base backups and storage per day", &head, days.iter().rev().map(row).collect())) } }
 }

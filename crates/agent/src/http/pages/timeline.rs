@@ -10,7 +10,7 @@ use crate::config::Archive;
 use crate::overview::Destination;
 use crate::points::{Points, column};
 use crate::records::Outcome;
-use crate::words::{ago, bytes, grouped, iso, length, moment};
+use crate::words::{bytes, grouped, iso, length, moment};
 use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, R
         // What is wrong with it is said where the others can still be chosen.
         Err(reply) => {
             let why = reply.why().map(|fault| &*fault.error);
-            let html = html! { section .verdict .bad { h1 { "Restore points cannot be listed now." } @if let Some(why) = why { p { (why) } } } };
+            let html = html! { section .verdict .bad { h1 { "Cannot list the restore points." } @if let Some(why) = why { p { (why) } } } };
             let others =
                 Part { id: "archives", html: archives(&view.destinations, asked.field("archive")) };
             return Ok(Page {
@@ -87,7 +87,11 @@ fn window(asked: &Asked, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp)
     });
     let begin = from.unwrap_or_else(|| end.checked_sub(width).unwrap_or(Timestamp::MIN));
     if begin >= end {
-        return Err(Reply::fault(400, "from is not before to", "choose another time"));
+        return Err(Reply::fault(
+            400,
+            "invalid time range: `from` must be earlier than `to`",
+            "choose a different time range",
+        ));
     }
     Ok((begin, end))
 }
@@ -161,15 +165,15 @@ impl Shown<'_> {
         let choice = choice.clamp(self.from, self.to);
         html! {
             section .timeline {
-                h1 { "What can be brought back" }
-                nav .choices aria-label="How much of time" {
+                h1 { "Restore points" }
+                nav .choices aria-label="Time range" {
                     @for (name, seconds) in WIDTHS {
                         a data-soft href=(self.zoomed(seconds)) aria-current=[(seconds == width).then_some("true")] { (name) }
                     }
                 }
                 (self.drawn(drills))
                 form method="get" data-moment {
-                    input #slider type="range" hidden aria-label="Moment" min=(self.from.as_second())
+                    input #slider type="range" hidden aria-label="Point in time" min=(self.from.as_second())
                         max=(self.to.as_second()) step=((width / 1000).max(1)) value=(choice.as_second());
                     div .axis aria-hidden="true" { @for part in 0..=4 { (self.tick(part)) } }
                     div .choose {
@@ -179,7 +183,7 @@ impl Shown<'_> {
                         }
                         input type="hidden" name="from" value=(iso(self.from));
                         input type="hidden" name="to" value=(iso(self.to));
-                        label for="at" { "Moment (UTC)" }
+                        label for="at" { "Time (UTC)" }
                         input #at type="datetime-local" step="1" name="at"
                             value=(choice.strftime("%Y-%m-%dT%H:%M:%S").to_string());
                         button { "Show" }
@@ -196,14 +200,14 @@ impl Shown<'_> {
             self.points.gaps().filter(|(from, to)| *to >= self.from && *from <= self.to).collect();
         html! {
             ul .legend {
-                li { i .span {} " every second can be brought back" }
-                li { i .base {} " a single restore point" }
-                li { i .drill {} " a drill: restored and tried" }
-                @if has_failed { li { i .drill .failed {} " a drill that failed" } }
-                @if !gaps.is_empty() { li { i .gap {} " a gap: single restore points only" } }
+                li { i .span {} " Restorable to any second" }
+                li { i .base {} " Base backup" }
+                li { i .drill {} " Successful drill" }
+                @if has_failed { li { i .drill .failed {} " Failed drill" } }
+                @if !gaps.is_empty() { li { i .gap {} " Gap: only base backups can be restored" } }
             }
             @for (from, to) in gaps {
-                p .gap { "Gap from " (when(from)) " to " (when(to)) ", "
+                p .gap { "Gap in the change log from " (when(from)) " to " (when(to)) ", "
                     (length(to.duration_since(from).as_secs().unsigned_abs())) "." }
             }
         }
@@ -220,11 +224,8 @@ impl Shown<'_> {
         };
         let bases = self.points.columns(self.from, self.to, COLUMNS);
         let count = self.points.within(self.from, self.to).len();
-        let about = format!(
-            "{count} single restore points from {} to {}",
-            moment(self.from),
-            moment(self.to)
-        );
+        let about =
+            format!("{count} base backups from {} to {}", moment(self.from), moment(self.to));
         html! {
             svg viewBox="0 0 1200 72" preserveAspectRatio="none" role="img" aria-label=(about) {
                 rect .all x="0" y="10" width="1200" height="42" {}
@@ -257,16 +258,17 @@ impl Shown<'_> {
     fn moment(&self, found: Option<&MomentView>) -> Markup {
         let Some(found) = found else {
             return html! { section .moment {
-                h2 { "Nothing was kept of then, or before." }
-                @if let Some(oldest) = self.points.oldest() { p { "The oldest restore point is of " (when(oldest)) "." } }
-                @else { p { "The archive has no restore point yet: the first one comes with the first base." } }
+                h2 { "No restore point exists at or before this time." }
+                @if let Some(oldest) = self.points.oldest() { p { "The oldest restore point is from " (when(oldest)) "." } }
+                @else { p { "The archive has no restore point yet. The first base backup will \
+                             create one." } }
             } };
         };
         let it = &found.restorable;
         let revision = match it.revision == it.revision_max {
             true => format!("revision {}", grouped(it.revision)),
             false => format!(
-                "between revision {} and {}",
+                "a revision between {} and {}",
                 grouped(it.revision),
                 grouped(it.revision_max)
             ),
@@ -275,30 +277,33 @@ impl Shown<'_> {
             section .moment {
                 @match self.at {
                     None => {
-                        h2 { "The newest restore point" }
-                        p { "The cluster as it was at " (when(it.at)) ", " (revision) "." }
+                        h2 { "Newest restore point" }
+                        p { "The cluster will be restored to its state at " (when(it.at)) ", " (revision) "." }
                     }
                     Some(at) if it.continuous || it.at == at => {
-                        h2 { "Back to " (when(at)) }
-                        p { "The cluster comes back as it was in that second, " (revision) "." }
+                        h2 { "Restore to " (when(at)) }
+                        p { "The cluster will be restored to its state at exactly this second, " (revision) "." }
                     }
                     Some(at) => {
-                        h2 { "Back to " (when(at)) }
-                        p { "That second was not kept. What comes back is of " (when(it.at)) ", "
-                            (ago(it.at, at).replace(" ago", " before")) ", " (revision) "." }
+                        h2 { "Restore to " (when(at)) }
+                        p { "This exact time cannot be restored. The closest earlier restore \
+                             point is from " (when(it.at)) ", "
+                            (length(at.duration_since(it.at).as_secs().unsigned_abs())) " earlier, " (revision) "." }
                     }
                 }
                 p .choices {
-                    a .button href=(self.then("restore-plan", "at")) { "What going back would do" }
-                    a .button href=(self.then("inside", "at")) { "Look inside" }
-                    @if self.at.is_some() { a .button href=(self.then("changes", "from")) { "What changed since" } }
+                    a .button href=(self.then("restore-plan", "at")) { "Preview the restore" }
+                    a .button href=(self.then("inside", "at")) { "Browse the contents" }
+                    @if self.at.is_some() { a .button href=(self.then("changes", "from")) { "Show changes since this time" } }
                 }
                 @for one in &found.commands {
                     h3 { (one.does) }
                     (command(&one.command))
                 }
-                p .quiet { "Nothing is restored from here: these are typed on a host of the cluster. "
-                    code { "rekindle runbook" } " prints all of it for paper." }
+                p .quiet { "The dashboard does not restore anything. Run these commands on one of \
+                            the cluster's hosts. "
+                    code { "rekindle runbook" } " prints recovery instructions that you can keep \
+                                                 on paper." }
             }
         }
     }
@@ -306,9 +311,9 @@ impl Shown<'_> {
     fn bases(&self, listed: Timestamp) -> Markup {
         let within = self.points.within(self.from, self.to);
         let last = within.get(within.len().saturating_sub(LISTED)..).unwrap_or_default();
-        let head = ["Time", "Revision", "Size", "Written for it"];
+        let head = ["Time", "Revision", "Size", "Data added"];
         let row = |base: &crate::points::BasePoint| {
-            let erased = if base.erased { " (erased on demand)" } else { "" };
+            let erased = if base.erased { " (some keys were erased)" } else { "" };
             vec![
                 html! { a data-soft href=(self.link(self.from, self.to, Some(base.at))) { (when(base.at)) } (erased) },
                 html! { (grouped(base.revision)) },
@@ -318,12 +323,13 @@ impl Shown<'_> {
         };
         let number = i64::try_from(within.len()).unwrap_or(i64::MAX);
         html! {
-            @if last.is_empty() { p { "No single restore point lies in this time." } }
-            @else { (table("Single restore points", &head, last.iter().rev().map(row).collect())) }
+            @if last.is_empty() { p { "This time range has no base backups." } }
+            @else { (table("Base backups", &head, last.iter().rev().map(row).collect())) }
             p .quiet {
-                @if within.len() > last.len() { "The newest " (LISTED) " of " (grouped(number)) ". " }
-                "Listed " (age(listed, self.asked.drawn)) " from " code { (self.archive.place) }
-                @if self.points.unreadable > 0 { "; " (self.points.unreadable) " objects cannot be read: rekindle archive verify" }
+                @if within.len() > last.len() { "Showing the newest " (LISTED) " of " (grouped(number)) ". " }
+                "Last listed " (age(listed, self.asked.drawn)) " from " code { (self.archive.place) }
+                @if self.points.unreadable > 0 { "; " (self.points.unreadable) " objects are unreadable: run `rekindle \
+                                                                                archive verify` for details" }
             }
         }
     }
