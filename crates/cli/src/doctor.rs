@@ -37,16 +37,17 @@ const WITNESSES: usize = 50;
 /// As much as etcd's log writes at a time, about.
 const SYNC_BYTES: usize = 2048;
 
-/// Find what is wrong: with the cluster, its member on this host, its certificates and its backups; with the evidence, and
-/// what to do next.
+/// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
-/// What it can look at it looks at: a member's host says more than another one, and root sees more than others. Beside the data
-/// directory some bytes are written, to see how fast its disk is; nothing else is changed. Exit code 0: nothing urgent; 10:
-/// something is.
+/// Each finding comes with evidence and a suggested fix. For the most complete result, run the
+/// command as root on a member's host. It writes a small temporary file next to the data directory
+/// to measure disk latency, and changes nothing else.
+///
+/// Exit codes: 0 no critical problem; 10 at least one critical problem.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DoctorArgs {
-    /// Most time for all members' answers.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "4s")]
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
     pub timeout: Duration,
     #[command(flatten)]
     pub member: MemberArgs,
@@ -98,7 +99,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), Failure> {
 }
 
 fn urgent(name: &'static str, what: String) -> Finding {
-    let remedy = "look at --endpoints, --cacert, --cert and --key";
+    let remedy = "check --endpoints, --cacert, --cert and --key";
     Finding { name, severity: Severity::Urgent, member: None, what, remedy }
 }
 
@@ -189,7 +190,7 @@ fn look(here: &Here, manifest: Option<&Manifest>) -> Result<DataDir, Failure> {
 
 /// An etcd that was started on the data directory.
 fn orphan(here: &Here) -> Option<u32> {
-    process(&here.place.data_dir, &Claim::default())?.who.rsplit(' ').next()?.parse().ok()
+    process(&here.place.data_dir, &Claim::default()).map(|process| process.pid)
 }
 
 /// The etcd of this host, where its data are of a newer one.
@@ -235,7 +236,7 @@ fn said(
             Claim { who: manifest.path.display().to_string(), flags: flags.collect() }
         }
         None => Claim {
-            who: "what this command was told".to_owned(),
+            who: "Rekindle's flags or configuration".to_owned(),
             flags: BTreeMap::from([
                 flag("name", here.name.clone()),
                 flag("data-dir", here.place.data_dir.display().to_string()),
@@ -244,7 +245,9 @@ fn said(
         },
     };
     let mut claims = vec![own];
-    claims.extend(process(&here.place.data_dir, &claims[0]));
+    if let Some(Process { pid, flags }) = process(&here.place.data_dir, &claims[0]) {
+        claims.push(Claim { who: format!("etcd process {pid}"), flags });
+    }
     claims.extend(here.told().filter(|_| manifest.is_none()));
     let is_own = |id: Option<u64>| whose.is_some_and(|(_, own)| id == Some(own));
     if let Some(member) = observed.members.iter().find(|it| is_own(it.id)) {
@@ -255,20 +258,19 @@ fn said(
         if !member.peer_urls.is_empty() {
             flags.insert("initial-advertise-peer-urls".to_owned(), member.peer_urls.join(","));
         }
-        claims.push(Claim { who: "the cluster's list".to_owned(), flags });
+        claims.push(Claim { who: "the cluster's member list".to_owned(), flags });
     }
     claims
 }
 
 /// The etcd that runs with this data directory.
-fn process(data_dir: &Path, own: &Claim) -> Option<Claim> {
+fn process(data_dir: &Path, own: &Claim) -> Option<Process> {
     let named = own.flags.get("data-dir").cloned().unwrap_or_default();
     let is_it = |it: &Process| {
         let directory = it.flags.get("data-dir");
         directory.is_some_and(|it| Path::new(it) == data_dir || *it == named)
     };
-    let Process { pid, flags } = etcds().into_iter().find(is_it)?;
-    Some(Claim { who: format!("process {pid}"), flags })
+    etcds().into_iter().find(is_it)
 }
 
 /// The certificates that the member serves with, for clients and for peers.
@@ -456,10 +458,11 @@ fn told(found: &[Finding], is_host: bool) -> Output {
         );
     }
     if !is_host {
-        out.text += "no member of this host is known: its data, flags and disk were not looked at (--manifest, or member in the configuration)\n";
+        out.text += "note: no etcd member was found on this host, so its data, flags and disk were not \
+             checked. To check them, add --from-manifest, or set `member` in the configuration.\n";
     }
     if found.is_empty() {
-        out.text += "nothing is wrong that could be seen from here\n";
+        out.text += "No problems were found from this host.\n";
     }
     out
 }

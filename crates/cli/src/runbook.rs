@@ -30,17 +30,21 @@ const IDENTITY: &str = "IDENTITY-FILE";
 /// Where manifests go while nothing is to run.
 const STOPPED: &str = "/etc/kubernetes/stopped";
 
-/// Print how the cluster of --config is brought back, for paper: it is wanted when nothing else works.
+/// Print a disaster recovery runbook for the configured cluster, to keep on paper
 ///
-/// Names and URLs of its members, where its backups and the keys to them are, the version and digest of this program, and the
-/// commands for this very cluster. Holds no secrets. What cannot be reached now is left to be filled in. Print it anew after members,
-/// archives or keys have changed.
+/// The runbook lists the members' names and URLs, the locations of backups and keys, the version
+/// and checksum of this program, and the exact recovery commands for this cluster. It contains no
+/// secrets. Details that cannot be queried now are left blank for you to fill in. Print it again
+/// after members, archives or keys change.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RunbookArgs {}
 
 pub(crate) fn run(_: &RunbookArgs) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else {
-        return Err(Failure::usage("nothing says of which cluster").remedy("add --config FILE"));
+        return Err(Failure::usage(
+            "a runbook requires a configuration that describes the cluster",
+        )
+        .remedy("add --config FILE"));
     };
     let known = Known::of(cluster)?;
     let mut text = known.head()?;
@@ -56,13 +60,15 @@ pub(crate) fn run(_: &RunbookArgs) -> Result<(), Failure> {
 }
 
 const AFTERWARDS: &str = "
-## Afterwards
+## After the recovery
 
-- `etcdctl endpoint health --cluster` and `etcdctl endpoint hashkv --cluster`: all healthy, all equal.
-- Kubernetes: `kubectl get nodes`; restart the controllers that keep what they have seen (kube-controller-manager,
-  kube-scheduler, kubelets, operators).
-- Start the agents again (`systemctl start rekindle`), and look that they write: `rekindle records`.
-- Keep what the restore has set aside (`<data-dir>.before-...`) until everybody is content.
+- Run `etcdctl endpoint health --cluster` and `etcdctl endpoint hashkv --cluster`. All members must
+  be healthy, with equal hashes.
+- Kubernetes: run `kubectl get nodes`. Restart the components that cache cluster state
+  (kube-controller-manager, kube-scheduler, kubelets, operators).
+- Start the agents again (`systemctl start rekindle`), and check with `rekindle records` that
+  backups have resumed.
+- Keep the old data (`<data-dir>.before-...`) until you are sure that the recovery is complete.
 ";
 
 /// An archive, as far as it can be reached now.
@@ -85,7 +91,7 @@ impl<'a> Source<'a> {
         };
         add("endpoint-url", store.endpoint_url.clone());
         add("region", store.region.clone());
-        add("store-ca", store.ca.as_ref().map(|path| path.display().to_string()));
+        add("store-cacert", store.ca.as_ref().map(|path| path.display().to_string()));
         if store.virtual_host_style {
             flags += " --virtual-host-style";
         }
@@ -110,21 +116,24 @@ impl<'a> Source<'a> {
         let mut text = format!("\n## Archive {name}: `{place}`\n\n");
         let mut line = |what: &str| _ = writeln!(text, "- {what}");
         if let Some(url) = &store.endpoint_url {
-            line(&format!("Store: {url}, region {}", store.region.as_deref().unwrap_or("none")));
+            line(&format!(
+                "Storage endpoint: {url}, region {}",
+                store.region.as_deref().unwrap_or("none")
+            ));
         }
         if place.contains("://") {
             let names: Vec<_> = store.variables.keys().cloned().collect();
             let names = if names.is_empty() {
-                "the provider's variables".to_owned()
+                "the storage provider's environment variables".to_owned()
             } else {
                 names.join(", ")
             };
-            line(&format!("Credentials: {names}; kept in {BLANK}"));
+            line(&format!("Credentials: {names}. They are kept at: {BLANK}"));
         }
         let is_sealed = match &self.opened {
             Ok(opened) => {
                 line(&format!(
-                    "Id {}, fingerprint of its keys {}",
+                    "Archive ID {}, key fingerprint {}",
                     opened.id(),
                     opened.fingerprint()
                 ));
@@ -132,31 +141,35 @@ impl<'a> Source<'a> {
                     let facts = &base.header.facts;
                     let (revision, at) = (grouped(facts.last.get()), shown(facts.state));
                     line(&format!(
-                        "Newest base when this was printed: revision {revision} of {at}"
+                        "Newest base backup at the time of printing: revision {revision}, taken \
+                         at {at}"
                     ));
                 }
                 opened.is_sealed()
             }
             Err(failure) => {
-                line(&format!("**Could not be read when this was printed**: {}", failure.what));
-                line(&format!("Id {BLANK}, fingerprint of its keys {BLANK}"));
-                line(&format!("Encrypted (yes or no): {BLANK}; if it is:"));
+                line(&format!(
+                    "**The archive could not be read at the time of printing**: {}",
+                    failure.what
+                ));
+                line(&format!("Archive ID {BLANK}, key fingerprint {BLANK}"));
+                line(&format!("Encrypted (yes or no): {BLANK}. If yes, the next item applies."));
                 true
             }
         };
         if !is_sealed {
-            line("Not encrypted: whoever reads the place can restore");
+            line("Not encrypted: anyone who can read this location can restore from it");
             return text;
         }
-        line("Encrypted: without one of these identities nothing is ever restored");
+        line("Encrypted: a restore is impossible without one of these private keys");
         let owners = self.opened.clone().and_then(|it| unlock(it, &ReadKeys::default()));
         for owner in owners.as_ref().map(Archive::recipients).unwrap_or_default() {
-            let _ = writeln!(text, "  - owner {owner}: identity kept in {BLANK}");
+            let _ = writeln!(text, "  - the private key for recipient {owner} is kept at: {BLANK}");
         }
         for path in identities {
             let _ = writeln!(text, "  - on this host: `{}`", path.display());
         }
-        let _ = writeln!(text, "  - others: {BLANK}");
+        let _ = writeln!(text, "  - other copies: {BLANK}");
         text
     }
 }
@@ -195,10 +208,7 @@ impl<'a> Known<'a> {
             }
             Err(failure) if failure.code == Code::Interrupted => return Err(failure),
             Err(failure) => {
-                eprintln!(
-                    "warning: the cluster does not say who its members are: {}",
-                    failure.what
-                );
+                eprintln!("warning: cannot get the cluster's member list: {}", failure.what);
             }
         }
         Ok(this)
@@ -208,7 +218,7 @@ impl<'a> Known<'a> {
     fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
         if self.members.is_empty() {
-            missing.push("the members of the cluster".to_owned());
+            missing.push("the cluster's member list".to_owned());
         }
         for source in self.sources.iter().filter(|source| source.opened.is_err()) {
             missing.push(format!("the keys of {}", source.place()));
@@ -222,21 +232,22 @@ impl<'a> Known<'a> {
         let id = self.id.map_or_else(|| BLANK.to_owned(), |id| format!("{id:x}"));
         let version = self.version.clone().unwrap_or_else(|| BLANK.to_owned());
         let (program, digest) = program()?;
-        let mut text = format!("# How to bring {name} back\n\n");
+        let mut text = format!("# Disaster recovery runbook for {name}\n\n");
         let missing = self.missing();
         if !missing.is_empty() {
             let missing = missing.join(", ");
-            eprintln!("warning: the paper is incomplete: {missing} could not be asked");
+            eprintln!("warning: the runbook is incomplete: could not read {missing}");
             let _ = writeln!(
                 text,
-                "**This paper is incomplete**: {missing} could not be asked. Fill in what is blank, or print it \
-                 anew when they can.\n"
+                "**This runbook is incomplete**: could not read {missing}. Fill in the blanks, or \
+                 print the runbook again when everything is reachable.\n"
             );
         }
         let _ = write!(
             text,
-            "As of {now}. Cluster id {id}, etcd {version}. Program: rekindle {}, {program}, SHA-256\n{digest}.\n\
-             Whom to call: {BLANK}\n\n## Members\n\n| name | id | peers | clients |\n|---|---|---|---|\n",
+            "Printed at {now}. Cluster ID {id}, etcd {version}. Program: rekindle {}, {program}, \
+             SHA-256\n{digest}.\nEmergency contact: {BLANK}\n\n## Members\n\n| Name | ID | Peer \
+             URLs | Client URLs |\n|---|---|---|---|\n",
             env!("CARGO_PKG_VERSION"),
         );
         for member in &self.members {
@@ -250,8 +261,8 @@ impl<'a> Known<'a> {
         if self.data_dir() == DATA_DIR {
             let _ = writeln!(
                 text,
-                "\nWhere etcd has its data (what `--data-dir` or `ETCD_DATA_DIR` of the running etcd says), {DATA_DIR} \
-                 below: {BLANK}"
+                "\n{DATA_DIR} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of \
+                 the running etcd): {BLANK}"
             );
         }
         Ok(text)
@@ -262,8 +273,8 @@ impl<'a> Known<'a> {
             self.cluster.snapshots.iter().partition(|job| job.recipients.is_empty());
         let mut text = String::new();
         if !plain.is_empty() {
-            text += "\n## Plain snapshots\n\nFor `rekindle restore` and etcd's own `etcdutl snapshot restore`, without \
-                     any key:\n\n";
+            text += "\n## Plain snapshots\n\nRestore these with `rekindle restore` or `etcdutl \
+                 snapshot restore`. No key is needed.\n\n";
             plain
                 .iter()
                 .flat_map(|job| &job.to)
@@ -300,10 +311,12 @@ impl<'a> Known<'a> {
 
     /// The same commands on each host but for its name, so that the members know each other.
     fn all_members(&self) -> String {
-        let mut text = "\n## Most members are lost, or the data are wrong\n\n".to_owned();
+        let mut text = "\n## The quorum is lost, or the data is wrong\n\n".to_owned();
         text += &self.all_at_once();
-        text += "1. Stop the agents, on every host that has one: `systemctl stop rekindle`. What they have saved stays.\n";
-        text += "2. **Choose one point and use it on every host.** These tell which there are:\n\n";
+        text += "1. Stop the agent on every host that runs one: `systemctl stop rekindle`. Existing \
+             backups are kept.\n";
+        text += "2. **Choose one restore point and use it on every host.** To list the restore \
+             points:\n\n";
         for source in &self.sources {
             let (place, store) = (source.place(), source.store());
             let _ = writeln!(text, "       rekindle archive list {place}{store}");
@@ -312,12 +325,13 @@ impl<'a> Known<'a> {
             text,
             "\n   {POINT} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
         );
-        text += "3. Stop etcd on every host, and what writes into it:\n\n";
+        text += "3. On every host, stop etcd and the clients that write to it:\n\n";
         match &self.manifest {
             Some((path, _)) => self.of_manifest(&mut text, path),
             None => self.of_units(&mut text),
         }
-        text += "\nWhat was there is set aside, not deleted; `rekindle restore --help` says how an interrupted one is ended.\n";
+        text += "\nExisting data is moved aside, not deleted. If a restore is interrupted, see \
+             `rekindle restore --help` to resume or roll it back.\n";
         text
     }
 
@@ -328,8 +342,9 @@ impl<'a> Known<'a> {
         let initial = self.initial_cluster();
         let _ = write!(
             text,
-            "       mkdir -p {STOPPED}\n       mv {folder}/kube-apiserver.yaml {path} {STOPPED}/\n       pgrep -x etcd   # again, \
-             until it prints nothing\n\n4. On every host:\n\n"
+            "       mkdir -p {STOPPED}\n       mv {folder}/kube-apiserver.yaml {path} \
+             {STOPPED}/\n       pgrep -x etcd   # repeat until it prints nothing\n\n4. Restore on \
+             every host:\n\n"
         );
         self.restores(
             text,
@@ -337,8 +352,8 @@ impl<'a> Known<'a> {
         );
         let _ = write!(
             text,
-            "\n5. On every host, etcd first, then the API server:\n\n       mv {STOPPED}/{file} {path}\n       mv \
-             {STOPPED}/kube-apiserver.yaml {folder}/\n"
+            "\n5. On every host, start etcd first and then the API server:\n\n       mv \
+             {STOPPED}/{file} {path}\n       mv {STOPPED}/kube-apiserver.yaml {folder}/\n"
         );
     }
 
@@ -360,9 +375,12 @@ impl<'a> Known<'a> {
         if all.is_empty() {
             all.push(flags("NAME", "PEER-URL"));
         }
-        let _ = write!(text, "       {stop}\n\n4. On each host the line with its name:\n\n");
+        let _ = write!(
+            text,
+            "       {stop}\n\n4. On each host, run the command with that member's name:\n\n"
+        );
         self.restores(text, &all);
-        let _ = write!(text, "\n5. On every host:\n\n       {start}\n");
+        let _ = write!(text, "\n5. Start etcd on every host:\n\n       {start}\n");
     }
 
     /// The commands, for each archive: any of them may be the one that is left.
@@ -386,7 +404,7 @@ impl<'a> Known<'a> {
             }
         }
         for (number, (name, from, identity)) in all.iter().enumerate() {
-            let word = if number == 0 { "From" } else { "\n   Or, if that cannot be had, from" };
+            let word = if number == 0 { "From" } else { "\n   Or, if that is unavailable, from" };
             let word = if number == 0 { format!("   {word}") } else { word.to_owned() };
             let _ = writeln!(text, "{word} {name}:\n");
             for flags in flags {
@@ -407,8 +425,9 @@ impl<'a> Known<'a> {
             return String::new();
         }
         format!(
-            "\n## A host is lost: certificates, manifests, configuration\n\n{lines}\n\
-             Without `--host` and `--to` it lists whose there are; `--diff` instead of `--to` shows what differs.\n"
+            "\n## A host is lost: restore certificates, manifests and \
+                 configuration\n\n{lines}\nOmit `--host` and `--to` to list the hosts that have \
+                 backups. Use `--diff` instead of `--to` to show the differences.\n"
         )
     }
 }
@@ -416,7 +435,7 @@ impl<'a> Known<'a> {
 /// This program, and the digest of its file.
 fn program() -> Result<(String, String), Failure> {
     let path = std::env::current_exe()
-        .map_err(|error| Failure::io("looking for", Path::new("this program"), &error))?;
+        .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;
     let failure = |error| Failure::io("reading", &path, &error);
     let mut file = std::fs::File::open(&path).map_err(failure)?;
     let (mut digest, mut buffer) = (SnapshotDigest::new(), vec![0; 1 << 20]);

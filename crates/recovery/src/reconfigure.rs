@@ -76,11 +76,12 @@ pub enum Start {
     Refuse(String, &'static str),
 }
 
-const REPLACE: &str = "rekindle replace, on this host";
-const RECOVER: &str = "rekindle recover";
+const REPLACE: &str = "run `rekindle replace` on this host";
+const RECOVER: &str = "run `rekindle recover` to recover the cluster";
 /// Where data know more than the cluster that serves: they may be all that is left.
-pub(crate) const KEEP: &str = "do not replace it, and do not start it: copy its data directory away; rekindle recover COPY \
-                               --although-it-serves, with all hosts, brings the cluster back from that";
+pub(crate) const KEEP: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
+     `rekindle recover COPY --allow-healthy-cluster` with all hosts to restore the cluster from \
+     that copy";
 
 /// Where data of a cluster are at a higher revision than it serves: it has lost what they have, and was started with nothing
 /// or with something older. Each that joins it would differ from the others for ever.
@@ -88,7 +89,8 @@ pub(crate) const KEEP: &str = "do not replace it, and do not start it: copy its 
 pub fn ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
     Some(format!(
-        "its data are at revision {own}, and the cluster serves at {serving}: that was started empty, or from something older"
+        "the member's data is at revision {own}, but the running cluster is only at revision \
+         {serving}. The cluster was started empty or from older data"
     ))
 }
 
@@ -104,8 +106,8 @@ pub fn reconfigure(
 ) -> Start {
     match (local, answer) {
         (Local::Fenced(id), _) => Start::Refuse(
-            format!("its data directory is fenced by {id}"),
-            "finish what that was put up for, or take it back",
+            format!("the data directory is fenced by operation {id}"),
+            "finish or roll back that operation",
         ),
         (
             Local::Member { cluster, id, revision },
@@ -116,11 +118,11 @@ pub fn reconfigure(
         },
         (Local::Member { .. }, Answer::Nobody) => Start::Restart,
         (Local::Unreadable, Answer::Serves { .. }) => Start::Refuse(
-            "what is in its data directory cannot be read, and the others serve".to_owned(),
+            "the data directory is unreadable, but the other members are available".to_owned(),
             REPLACE,
         ),
         (Local::Unreadable, Answer::Nobody) => Start::Refuse(
-            "what is in its data directory cannot be read, and nobody serves".to_owned(),
+            "the data directory is unreadable, and no other member is available".to_owned(),
             RECOVER,
         ),
         (Local::Nothing, Answer::Serves { members, .. }) => of_nothing(members, peer_urls),
@@ -130,16 +132,20 @@ pub fn reconfigure(
 
 fn of_member((cluster, id): (u64, u64), theirs: u64, members: &[Listed]) -> Start {
     if cluster != theirs {
-        let why = format!("its data are of cluster {cluster:x}, and {theirs:x} serves");
+        let why = format!(
+            "cluster ID mismatch: the member's data belongs to cluster {cluster:x}, but the \
+             running cluster is {theirs:x}"
+        );
         return Start::Refuse(
             why,
-            "find out which is the right one; then rekindle replace, on the hosts of the other",
+            "find out which cluster is correct, then run `rekindle replace` on the hosts of the \
+             other cluster",
         );
     }
     match members.iter().any(|member| member.id == id) {
         true => Start::Restart,
         false => {
-            let why = format!("member {id:x} was taken out of the cluster");
+            let why = format!("member {id:x} was removed from the cluster");
             Start::Refuse(why, REPLACE)
         }
     }
@@ -149,12 +155,14 @@ fn of_nothing(members: &[Listed], peer_urls: &[String]) -> Start {
     let is_own = |it: &&Listed| it.peer_urls.iter().any(|url| peer_urls.contains(url));
     match members.iter().find(is_own) {
         Some(member) if !member.started => Start::Join,
-        Some(_) => {
-            Start::Refuse("its data are gone, and the others count on them".to_owned(), REPLACE)
-        }
+        Some(_) => Start::Refuse(
+            "the member's data is lost, but the cluster still lists it as a started member"
+                .to_owned(),
+            REPLACE,
+        ),
         None => Start::Refuse(
-            "the cluster serves, and does not know it".to_owned(),
-            "add it: rekindle replace, on this host",
+            "the running cluster does not list this member".to_owned(),
+            "run `rekindle replace` on this host",
         ),
     }
 }
@@ -164,17 +172,20 @@ fn alone(known: &Known, allow_fresh: bool) -> Start {
         Known::Nothing => Start::Fresh,
         Known::NoArchive if allow_fresh => Start::Fresh,
         Known::NoArchive => Start::Refuse(
-            "there is nothing in its data directory, and no archive to say whether there was a cluster".to_owned(),
-            "if there was none, pass --allow-fresh once; else rekindle recover",
+            "the data directory is empty, and no archive is configured to check whether a cluster \
+             existed before"
+                .to_owned(),
+            "add --allow-new-cluster once if this is a new cluster. Otherwise, run `rekindle \
+             recover`",
         ),
         Known::Away(why) => Start::Wait(format!(
-            "an archive cannot be asked, and may know more of the cluster than anybody else: {why} (where it is gone for good, \
-             name another one: rekindle reconfigure ARCHIVE)"
+            "cannot read an archive that may have the newest data of the cluster: {why} (if it is \
+             permanently lost, select another with `rekindle reconfigure ARCHIVE`)"
         )),
         Known::Cluster { gone, all } if gone >= all && *all > 0 => Start::Restore,
         Known::Cluster { gone, all } => Start::Wait(format!(
-            "there was a cluster, and the data of this host are gone; {gone} of {all} hosts say that of theirs: it waits until \
-             the others serve, or all say so"
+            "this host's data is lost, and {gone} of {all} hosts have reported lost data. Waiting \
+             until the other members are available, or until all hosts report lost data"
         )),
     }
 }
@@ -380,7 +391,10 @@ mod tests {
             let start =
                 |local| reconfigure(&local, &serves(1, true, URL), &Known::NoArchive, &[], false);
             let Start::Refuse(why, remedy) = start(of(Some(41))) else { panic!("it starts") };
-            assert!(why.contains("at revision 41, and the cluster serves at 11"), "{why}");
+            assert!(
+                why.contains("at revision 41, but the running cluster is only at revision 11"),
+                "{why}"
+            );
             assert_eq!(remedy, KEEP);
             assert_eq!(start(of(Some(11))), start(of(None)));
         }

@@ -23,34 +23,40 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Say how a cluster is: which members serve, what is wrong, and what to do.
+/// Check the health of every cluster member, and suggest fixes
 ///
-/// Each member is asked for its status, for a read as of now, which needs a quorum behind it, for its certificate and its
-/// clock. All that the cluster lists are asked, at once. Exit code 0: healthy; 10: it serves, and something urgent is wrong; 11:
-/// nobody serves; 12: nobody answers, and nobody ever has (with --state): the endpoints are wrong, or no member runs.
+/// Queries all members in parallel for their status, certificate and clock, and sends each a
+/// linearizable read, which needs a quorum.
+///
+/// Exit codes: 0 healthy; 10 available, but with a critical problem; 11 no quorum; 12 no endpoint
+/// is reachable, so the endpoints are wrong or no member is running. With --state, a cluster that
+/// was reachable in an earlier check gives 11 instead of 12.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CheckArgs {
-    /// Have each member reckon the hash of its keyspace, too, and compare: it takes no writes meanwhile.
+    /// Also compare the HashKV of all members. Each member blocks writes while it computes its hash
     #[arg(long)]
     pub deep: bool,
-    /// Look again and again, so often, and print what has changed.
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5s",
+    /// Repeat the check at this interval, and print only changes [default interval: 5s]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "5s",
           value_parser = parse_duration, conflicts_with = "deep")]
     pub watch: Option<Duration>,
-    /// Say also what each member has last said of its hash, as the first archive of --config has it: none is asked anew.
-    #[arg(long)]
+    /// Also show each member's latest HashKV as recorded in the first archive of --config, without
+    /// computing new hashes
+    #[arg(long = "show-recorded-hashes", alias = "witnesses")]
     pub witnesses: bool,
-    /// Most time for all answers.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "4s")]
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
     pub timeout: Duration,
-    /// Remember in this file what was seen: a member fails once it was seen to so often in a row, for timers.
+    /// Keep check results in this file between runs, so that a member counts as failed only after
+    /// --failure-threshold failed checks. Use it with timers
     #[arg(long, value_name = "FILE")]
     pub state: Option<PathBuf>,
-    /// How often in a row it takes, with --state or --watch.
-    #[arg(long, value_name = "N", default_value_t = Thresholds::default().fails)]
+    /// Number of consecutive failed checks before a member counts as failed (with --state or
+    /// --watch)
+    #[arg(long = "failure-threshold", alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().fails)]
     pub fails_after: u32,
-    /// And how often until it is well again.
-    #[arg(long, value_name = "N", default_value_t = Thresholds::default().well)]
+    /// Number of consecutive successful checks before a failed member counts as healthy again
+    #[arg(long = "success-threshold", alias = "well-after", value_name = "N", default_value_t = Thresholds::default().well)]
     pub well_after: u32,
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -106,10 +112,10 @@ impl CheckArgs {
 /// How it is with bringing the cluster back unasked, as this host's agent has said last.
 fn in_words(standing: &Standing) -> String {
     let what = match standing.phase {
-        Phase::Ready => "Unasked it would be brought back",
-        Phase::NotReady => "Unasked it would not be brought back",
-        Phase::AtWork => "It is being brought back unasked",
-        Phase::Asks => "It is not brought back unasked any further",
+        Phase::Ready => "Automatic recovery is ready",
+        Phase::NotReady => "Automatic recovery is not ready",
+        Phase::AtWork => "Automatic recovery is in progress",
+        Phase::Asks => "Automatic recovery needs an administrator",
     };
     let remedy = standing.remedy.as_ref().map(|it| format!("   what to do: {it}\n"));
     format!("{what}: {}\n{}", standing.what, remedy.unwrap_or_default())
@@ -187,7 +193,8 @@ fn end(health: &Health) -> Result<(), Failure> {
     let Some(worst) = health.findings.first() else {
         return Err(Failure::new(
             code,
-            "a member has failed before, and is not believed to be well yet",
+            "a member failed recently and has not yet passed enough consecutive checks \
+             (--success-threshold)",
         ));
     };
     let whose = worst.member.as_ref().map(|member| format!("{member}: ")).unwrap_or_default();
@@ -218,8 +225,18 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     let listed: Vec<_> = findings.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
     out.json.insert("findings".to_owned(), listed.into());
     let rows: Vec<_> = observed.members.iter().map(|it| row(it, *leader, history)).collect();
-    let header =
-        ["MEMBER", "ENDPOINT", "SERVES", "VERSION", "ROLE", "TERM", "APPLIED", "LAG", "DB", "CERT"];
+    let header = [
+        "MEMBER",
+        "ENDPOINT",
+        "LATENCY",
+        "VERSION",
+        "ROLE",
+        "TERM",
+        "APPLIED",
+        "LAG",
+        "DB",
+        "CERT EXPIRY",
+    ];
     out.text = output::table(&header, &rows);
     for finding in findings {
         let sign = if finding.severity == Severity::Urgent { "!!" } else { "! " };
@@ -241,11 +258,15 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     }
     let unchecked = observed.members.iter().filter(|it| it.unchecked && it.votes).count();
     out.text += &match health.verdict {
-        Verdict::Unreached => format!("{verdict}: who is in the cluster is not known\n"),
+        Verdict::Unreached => {
+            format!("unreachable: cannot get the member list from any endpoint\n")
+        }
         _ if unchecked > 0 => format!(
             "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
         ),
-        _ => format!("{verdict}: {serving} of {voters} voting members serve, {quorum} have to\n"),
+        _ => format!(
+            "{verdict}: {serving} of {voters} voting members are available (quorum: {quorum})\n"
+        ),
     };
     out
 }
@@ -257,11 +278,11 @@ fn row(member: &ObservedMember, leader: Option<u64>, history: Option<&History>) 
     let serves = match best.map(|seen| &seen.read) {
         Some(Ok(took)) => format!("{:.0} ms", took.as_secs_f64() * 1000.0),
         _ if member.unchecked => "unknown".to_owned(),
-        _ => "no".to_owned(),
+        _ => "unavailable".to_owned(),
     };
     let failing = history.map(|history| history.streak(&member.label()));
     let serves = match failing.filter(|streak| streak.fate == Fate::Fails) {
-        Some(_) => format!("{serves}, fails"),
+        Some(_) => format!("{serves}, marked as failed"),
         None => serves,
     };
     let role = match (member.votes, member.id.is_some() && member.id == leader) {

@@ -32,7 +32,8 @@ pub(super) fn next(
     thresholds: Thresholds,
 ) -> Next {
     if observed.may_serve_unseen() {
-        let why = "no member answers here, but the cluster may be serving: run rekindle check on another member's host";
+        let why = "no member is reachable from this host, but the cluster may still be available. Run \
+             `rekindle check` on another member's host";
         return Next { decision: Decision::Wait(why), is_here: false };
     }
     // While no member answers, the member list is only a remembered one: no basis for acting on this host's member.
@@ -181,17 +182,23 @@ impl Next {
         };
         match step {
             Step::Restart(name) => {
-                format!("{}start its etcd again, with the data that it has", on(name))
+                format!("{}restart etcd with its existing data", on(name))
             }
             Step::Replace(name) | Step::Finish(name) => format!("{}rekindle replace", on(name)),
             Step::Remove(name) => {
-                format!("etcdctl member remove, with the id that rekindle check says of {name}")
+                format!(
+                    "run `etcdctl member remove ID`, with the ID of {name} from `rekindle check \
+                     -w json`"
+                )
             }
             Step::Compare(name) => format!(
-                "rekindle save FILE from {name} alone, then rekindle diff ARCHIVE FILE: it is replaced only if it lacks something"
+                "run `rekindle save FILE` with only the endpoint of {name}, then `rekindle diff \
+                 ARCHIVE FILE`. Replace the member only if it lacks data"
             ),
             Step::Recover => {
-                "rekindle recover ARCHIVE --host ... (--dry-run shows what is lost)".to_owned()
+                "run `rekindle recover ARCHIVE --host ...` (add --dry-run to see the data loss \
+                 first)"
+                    .to_owned()
             }
         }
     }
@@ -200,9 +207,11 @@ impl Next {
     pub(super) fn text(&self) -> String {
         match &self.decision {
             Decision::Nothing => String::new(),
-            Decision::Wait(why) => format!("nothing is to be done yet: {why}\n"),
-            Decision::Do(step) => format!("next: {}\n", self.command(step)),
-            Decision::Ask(why, step) => format!("next, and {why}: {}\n", self.command(step)),
+            Decision::Wait(why) => format!("no action yet: {why}\n"),
+            Decision::Do(step) => format!("next step: {}\n", self.command(step)),
+            Decision::Ask(why, step) => {
+                format!("your decision is needed: {why}\nsuggested step: {}\n", self.command(step))
+            }
         }
     }
 }

@@ -28,8 +28,8 @@ struct Said {
 pub(super) fn add(out: &mut Output, observed: &Observed) -> Result<(), Failure> {
     let archive = configured::cluster().and_then(|cluster| cluster.archives.first());
     let archive = archive.ok_or_else(|| {
-        Failure::usage("nothing says where witnesses are kept")
-            .remedy("name the configuration that has the cluster's archives: --config FILE")
+        Failure::usage("--show-recorded-hashes requires a configured archive")
+            .remedy("add --config FILE with a configuration that lists the cluster's archives")
     })?;
     let said = last(&unlocked(archive)?)?;
     let of = |id: Option<u64>| id.and_then(|id| said.get(&id));
@@ -40,7 +40,8 @@ pub(super) fn add(out: &mut Output, observed: &Observed) -> Result<(), Failure> 
         }
     }
     for member in &observed.members {
-        let text = of(member.id).map_or("has never said its HashKV".to_owned(), Said::text);
+        let text =
+            of(member.id).map_or("no HashKV is recorded for this member".to_owned(), Said::text);
         out.text += &format!("{}: {text}\n", member.label());
     }
     Ok(())
@@ -85,11 +86,11 @@ impl Said {
 
     fn text(&self) -> String {
         let word = match self.is_equal {
-            Some(true) => ", as others have",
-            Some(false) => ", and others have said another",
+            Some(true) => " (matches the other members)",
+            Some(false) => " (differs from another member)",
             None => "",
         };
         let minutes = now().0.saturating_sub(self.at.0) / 60_000;
-        format!("has said its HashKV of revision {}{word}, {minutes} min ago", self.revision)
+        format!("HashKV of revision {}{word} was recorded {minutes} min ago", self.revision)
     }
 }

@@ -125,16 +125,16 @@ impl Archives {
     /// None where it has never had any. What cannot be read is not nothing.
     fn newest_of(&self, place: &str) -> Result<Option<NewestPoint>, String> {
         let archive = find(place, &self.store).map_err(|failure| failure.what)?;
-        let archive = archive.ok_or_else(|| format!("there is no archive at {place}"))?;
+        let archive = archive.ok_or_else(|| format!("no archive found at {place}"))?;
         let listing = archive.list().map_err(|error| error.to_string())?;
         if listing.bases.is_empty() {
             if let Some(error) = listing.unreadable.first() {
-                return Err(format!("what {place} has cannot be read: {error}"));
+                return Err(format!("cannot read the base backups in {place}: {error}"));
             }
             let others = archive.store().list(TIMELINES).map_err(|fault| fault.to_string())?;
             return match others.is_empty() {
                 true => Ok(None),
-                false => Err(format!("{place} knows a cluster, and has no base of it")),
+                false => Err(format!("archive {place} has data of a cluster, but no base backup")),
             };
         }
         let notes = self.meeting.notes(&archive).map_err(|fault| fault.to_string())?;
@@ -147,7 +147,9 @@ impl Archives {
             Access { store: &self.store, spool: None, keys: &self.keys, point: None, users };
         let source =
             Source::open_any(Path::new(&point), None, &access).map_err(|failure| failure.what)?;
-        let Kind::Base(base) = source.kind else { return Err(format!("{place} is no archive")) };
+        let Kind::Base(base) = source.kind else {
+            return Err(format!("{place} is not an archive"));
+        };
         Ok(Some(NewestPoint {
             archive,
             revision: base.revision().get(),
@@ -164,14 +166,17 @@ impl Archives {
         std::thread::spawn(move || {
             for place in &archives.places {
                 if let Err(why) = archives.make_amends_in(place, &own, cluster) {
-                    eprintln!("warning: {place}: {why}");
+                    eprintln!("warning: cannot record in {place} that this host has data: {why}");
                 }
             }
             // Nobody may wait any more.
             let _ = done.send(());
         });
         if wait.recv_timeout(AMENDS_WITHIN).is_err() {
-            eprintln!("warning: an archive does not answer: what this host has said there stays");
+            eprintln!(
+                "warning: an archive did not respond in time, so this host's recorded status \
+                 there may be out of date"
+            );
         }
     }
 

@@ -55,7 +55,7 @@ pub(crate) fn has_anything(place: &Place) -> Result<bool, Failure> {
     match std::fs::read_dir(&member) {
         Ok(mut entries) => Ok(entries.next().is_some()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Failure::io("looking at", &member, &error)),
+        Err(error) => Err(Failure::io("inspecting", &member, &error)),
     }
 }
 
@@ -197,18 +197,18 @@ fn facts_of(
 ) -> Result<(SeenData, Option<String>), Failure> {
     let source = source.reading_ahead();
     let Kind::DataDir(log) = &source.kind else {
-        return Err(Failure::new(Code::BadData, "it is no data directory"));
+        return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
     };
     let Some(metadata) = log.state.metadata else {
-        return Err(Failure::new(Code::BadData, "its log does not say whose it is"));
+        return Err(Failure::new(Code::BadData, "the WAL has no cluster ID or member ID"));
     };
     let backend = Backend::open(&source).map_err(Failure::from)?;
     let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
     let facts = backend.facts().map_err(Failure::from)?;
     let (term, index) = log.state.last_entry.unwrap_or_default();
     let fault = match (status.is_sound(), log.fault()) {
-        (false, _) => Some("its database is damaged".to_owned()),
-        (true, Some(damage)) => Some(format!("its log is damaged: {damage}")),
+        (false, _) => Some("the database is corrupt".to_owned()),
+        (true, Some(damage)) => Some(format!("the WAL is corrupt: {damage}")),
         (true, None) => None,
     };
     // One that has never written to its database has applied nothing.

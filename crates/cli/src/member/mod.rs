@@ -35,7 +35,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const HEADING: &str = "This host's member";
+const HEADING: &str = "Local etcd member";
 /// How long an etcd may take to end once it was told to.
 const ENDS_WITHIN: Duration = Duration::from_secs(90);
 /// And how long it may still be heard after it was told.
@@ -52,25 +52,26 @@ const STOPPED_ANEW_AFTER: Duration = Duration::from_secs(3);
 /// The etcd member of this host. A static pod's manifest says it all; else a configuration's `member`, or flags.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct MemberArgs {
-    /// Its name.
+    /// Name of the etcd member on this host
     #[arg(long, help_heading = HEADING)]
     pub name: Option<String>,
-    /// Its data directory.
+    /// Data directory of the member
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub data_dir: Option<PathBuf>,
-    /// Its log, where that has a directory of its own.
+    /// WAL directory of the member, if it is outside the data directory
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub wal_dir: Option<PathBuf>,
-    /// Where its peers reach it, separated by commas.
+    /// Peer URLs of the member, separated by commas
     #[arg(long, value_name = "URLS", help_heading = HEADING)]
     pub initial_advertise_peer_urls: Option<String>,
-    /// Unit of systemd that runs it.
+    /// systemd unit that runs etcd
     #[arg(long, value_name = "UNIT", conflicts_with_all = ["start_command", "stop_command"], help_heading = HEADING)]
     pub unit: Option<String>,
-    /// Command of your own that starts it, for /bin/sh: what it is to be is in ETCD_INITIAL_CLUSTER and the like.
+    /// Shell command that starts etcd. It receives etcd's settings in ETCD_INITIAL_CLUSTER and
+    /// similar variables
     #[arg(long, value_name = "COMMAND", requires = "stop_command", help_heading = HEADING)]
     pub start_command: Option<String>,
-    /// Command of your own that stops it, and keeps whatever starts it anew from that.
+    /// Shell command that stops etcd and prevents automatic restarts
     #[arg(long, value_name = "COMMAND", requires = "start_command", help_heading = HEADING)]
     pub stop_command: Option<String>,
 }
@@ -128,8 +129,9 @@ impl MemberArgs {
             (given, _) => Ok(given),
         };
         let missing = |what: &str, flag: &str| {
-            Failure::usage(format!("nothing says {what} of this host's member"))
-                .remedy(format!("give {flag}, or member in the configuration, or --from-manifest"))
+            Failure::usage(format!("cannot determine {what} of this host's etcd member")).remedy(
+                format!("add {flag} or --from-manifest, or set `member` in the configuration"),
+            )
         };
         let name = self.name.clone().or_else(|| Some(member?.name.clone()));
         let name = text(name, "name")?.ok_or_else(|| missing("the name", "--name"))?;
@@ -155,9 +157,9 @@ impl MemberArgs {
             (None, None, Some(manifest)) => Host::StaticPod { manifest },
             (None, None, None) => {
                 return Err(Failure::usage(
-                    "nothing says what starts and stops this host's member",
+                    "cannot determine how to start and stop etcd on this host",
                 )
-                .remedy("give --unit, or --start-command and --stop-command"));
+                .remedy("add --unit, or both --start-command and --stop-command"));
             }
         };
         let peer_urls = urls.split(',').map(|url| url.trim().to_owned()).collect();
@@ -183,7 +185,7 @@ impl Here {
     pub(crate) fn told(&self) -> Option<Claim> {
         let who = match &self.host {
             Host::Systemd { unit } => unit.clone(),
-            Host::Command { .. } | Host::StaticPod { .. } => "its manifest".to_owned(),
+            Host::Command { .. } | Host::StaticPod { .. } => "the static pod manifest".to_owned(),
         };
         let mut flags = match (&self.host, &self.manifest) {
             (Host::Systemd { .. }, _) => self.host.flags()?,
@@ -200,13 +202,15 @@ impl Here {
     /// Its etcd is told to be the member that this command was told of: else it would start on other data than what is
     /// brought back, or as somebody whom the others do not know.
     pub(crate) fn check_it_is_told_so(&self) -> Result<(), Failure> {
-        const REMEDY: &str = "make them equal: member in the configuration, or this command's flags, say what its etcd is told";
+        const REMEDY: &str = "change `member` in the configuration, or this command's flags, to match etcd's own \
+             settings";
         let own = etcds().into_iter().find(|process| process.is_at(&self.peer_urls));
         if let Some(process) = own.filter(|it| it.has_other_data_than(&self.place.data_dir)) {
             let theirs = process.flags.get("data-dir").map_or("", String::as_str);
             let (name, own) = (&self.name, self.place.data_dir.display());
             let what = format!(
-                "{name}: its etcd (process {}) has its data in {theirs}, and this command was told {own}",
+                "{name}: data directory mismatch: etcd (process {}) uses {theirs}, but Rekindle \
+                 was given {own}",
                 process.pid
             );
             return Err(Failure::refused(what).remedy(REMEDY));
@@ -223,7 +227,7 @@ impl Here {
             ("initial-advertise-peer-urls", self.peer_urls.join(",")),
         ];
         let flags = own.map(|(name, value)| (name.to_owned(), value)).into();
-        let own = Claim { who: "what this command was told".to_owned(), flags };
+        let own = Claim { who: "Rekindle's flags or configuration".to_owned(), flags };
         claims(&[told, own]).into_iter().next().map_or(Ok(()), |finding| {
             Err(Failure::refused(format!("{}: {}", self.name, finding.what)).remedy(REMEDY))
         })
@@ -281,9 +285,8 @@ impl From<Fault> for Failure {
         let failure = Self::new(Code::Failed, fault.to_string());
         match fault {
             Fault::Io { path, doing, cause } => Self::io(doing, &path, &cause),
-            Fault::Command { .. } => failure.remedy(
-                "mend what it says; then run the same command again: it goes on where it was",
-            ),
+            Fault::Command { .. } => failure
+                .remedy("fix the reported problem, then run the same command again to resume"),
             Fault::Unsupported(what) => Self::refused(what).remedy(USE_COMMANDS),
             _ => failure,
         }

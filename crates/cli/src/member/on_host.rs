@@ -29,7 +29,7 @@ const STARTS_WITHIN: &str = "60s";
 const IDENTIFIED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Take one step on this host: what rekindle recover runs, here and over ssh.
+/// Run one recovery step on this host (used by `rekindle recover`, locally and over ssh)
 #[derive(Debug, ClapArgs)]
 pub(crate) struct OnHostArgs {
     #[command(subcommand)]
@@ -42,89 +42,90 @@ pub(crate) struct OnHostArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HostStep {
-    /// Say what is there, as JSON.
+    /// Print the state of this host's member as JSON
     Look {
-        /// Of this recovery.
+        /// ID of the recovery
         #[arg(long)]
         id: String,
-        /// And what its data have changed behind this revision.
+        /// Also count the keys that changed after this revision
         #[arg(long)]
         since: Option<i64>,
-        /// Where its etcd runs look at its data beside that, for a plan that stops nothing.
+        /// Inspect the data even if etcd is running, so that a plan can be shown without stopping
+        /// etcd
         #[arg(long)]
         beside_etcd: bool,
     },
-    /// Say what starting it as a member of this cluster would change of its flags, as JSON.
+    /// Print, as JSON, the etcd flags that would change for this --initial-cluster
     Compare {
         #[arg(long)]
         initial_cluster: String,
     },
-    /// Stop etcd, and fence its data directory.
+    /// Stop etcd and fence its data directory
     Fence {
         #[arg(long)]
         id: String,
     },
-    /// Read the head of what is to be restored.
+    /// Check that this host can open the backup
     Read {
-        /// Source and flags of rekindle restore.
+        /// Source and flags for `rekindle restore`
         #[arg(last = true, allow_hyphen_values = true)]
         restore: Vec<OsString>,
     },
-    /// Print the database that was set aside.
+    /// Write the member's old database to standard output, as a snapshot
     Send {
         #[arg(long)]
         id: String,
-        /// Has it apply first what only the log has.
+        /// etcd binary that first applies the entries that are only in the WAL
         #[arg(long)]
         etcd: Option<PathBuf>,
-        /// How long that may take.
-        #[arg(long, value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        /// Timeout for applying the WAL entries
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
         serves_within: Duration,
     },
-    /// Keep a database that comes in, to restore it.
+    /// Read a database from standard input, and keep it for the `stage` step
     Receive {
         #[arg(long)]
         id: String,
     },
-    /// Restore beside the fence.
+    /// Restore into a staging directory next to the fenced data directory
     Stage {
         #[arg(long)]
         id: String,
-        /// What it is restored from, in words that are compared.
+        /// Label of the restore source, used to recognise the source when a recovery resumes
         #[arg(long)]
         from: String,
         #[arg(long)]
         initial_cluster: String,
-        /// Source and flags of rekindle restore.
+        /// Source and flags for `rekindle restore`
         #[arg(last = true, allow_hyphen_values = true)]
         restore: Vec<OsString>,
     },
-    /// Put what was restored in place, and start it.
+    /// Move the restored data into place and start etcd
     Open {
         #[arg(long)]
         id: String,
         #[arg(long)]
         initial_cluster: String,
-        /// How long it may take until its process is there.
-        #[arg(long, value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        /// Timeout for the etcd process to start
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
         serves_within: Duration,
     },
-    /// Start it again with the data that it has, if they are good.
+    /// Start etcd with its existing data, if that data is intact
     Start {
-        /// How long it may take until its process is there.
-        #[arg(long, value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        /// Timeout for the etcd process to start
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
         serves_within: Duration,
     },
-    /// It serves: let those run again that read it and were stopped with it.
+    /// Restart the control-plane components that were stopped together with etcd
     Finish {
         #[arg(long)]
         id: String,
     },
-    /// Take all back.
+    /// Roll back the recovery on this host
     Undo {
         #[arg(long)]
         id: String,
-        /// What becomes of its etcd.
+        /// State of etcd after the rollback
         #[arg(long, value_enum, default_value_t)]
         then: Then,
     },
@@ -133,12 +134,12 @@ pub(crate) enum HostStep {
 /// What becomes of an etcd whose data are as they were.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Then {
-    /// It runs if it has run before.
+    /// Start etcd only if it was running before the recovery
     #[default]
     AsBefore,
-    /// It runs.
+    /// Start etcd
     Started,
-    /// It does not run, and nobody starts it.
+    /// Keep etcd stopped, and block its start
     Stopped,
 }
 
@@ -168,8 +169,9 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
         }
         HostStep::Fence { id } => {
             let why = format!(
-                "The whole cluster is being brought back. Where that was interrupted, the same rekindle recover with --id {id} \
-                 goes on with it, and with --undo, too, takes it back."
+                "A recovery of the cluster is in progress. If it was interrupted, run the same \
+                 `rekindle recover` command with `--resume {id}` to continue, or with `--resume \
+                 {id} --rollback` to roll it back."
             );
             fence(&here, id, &why)
         }
@@ -278,7 +280,7 @@ fn have_something_to_set_aside(here: &Here) -> Result<(), Failure> {
         if !path.exists() {
             let mut directory = std::fs::DirBuilder::new();
             std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
-            directory.create(path).map_err(|error| Failure::io("making", path, &error))?;
+            directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
             here.host.give(path)?;
         }
     }
@@ -442,7 +444,7 @@ fn restore_args(
             args.compact_revision.get_or_insert(0);
             Ok(args)
         }
-        _ => Err(Failure::usage("no restore")),
+        _ => Err(Failure::usage("internal error: the arguments are not a restore command")),
     }
 }
 
@@ -467,8 +469,10 @@ fn start(here: &Here, settings: &Settings, within: Duration) -> Result<(), Failu
     if start_and_identify(here, settings, within)? {
         return Ok(());
     }
-    let what = format!("{}: its etcd did not start within {within:?}", here.name);
-    Err(here.stop_if_unidentified(Failure::new(Code::Failed, what).remedy("look at its log")))
+    let what = format!("{}: etcd did not start within {within:?}", here.name);
+    Err(here.stop_if_unidentified(
+        Failure::new(Code::Failed, what).remedy("check etcd's log on that host"),
+    ))
 }
 
 /// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
@@ -490,14 +494,18 @@ pub(crate) fn start_again(here: &Here, within: Duration) -> Result<(), Failure> 
         Local::Member(_) => {}
         Local::Nothing | Local::Unreadable | Local::Fenced => {
             return Err(Failure::refused(format!(
-                "{}: it has no data to be started with",
+                "{}: cannot start etcd, because the data directory has no usable member data",
                 here.name
             )));
         }
     }
     if left_out(&here.place).exists() {
-        let what = format!("{}: its data are of another history than its cluster's", here.name);
-        return Err(Failure::refused(what).remedy("rekindle replace, on this host"));
+        let what = format!(
+            "{}: cannot start etcd, because the member's data has a different history from the \
+             cluster's",
+            here.name
+        );
+        return Err(Failure::refused(what).remedy("run `rekindle replace` on this host"));
     }
     if !local::runs(&here.place)? {
         local::check(&here.place)?;
@@ -528,8 +536,9 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
         (Then::Stopped, _) => {
             here.host.stop()?;
             let path = left_out(&here.place);
-            let why = "rekindle has left this member stopped: its data are of another history than its cluster's.\n\
-                       rekindle replace, on this host, brings it in again.\n";
+            let why = "Rekindle left this member stopped, because its data has a different history from \
+                 the cluster's.\nRun `rekindle replace` on this host to add the member to the \
+                 cluster again.\n";
             std::fs::write(&path, why).map_err(|error| Failure::io("writing", &path, &error))?;
             false
         }
@@ -554,7 +563,10 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
         // One that is started on nothing would be a cluster of its own, unless something decides before each start.
         here.host.let_go()?;
         let (_, starts) = here.host.words();
-        eprintln!("{} stays stopped, for it has no data; it is started by: {starts}", here.name);
+        eprintln!(
+            "{} was not started, because it has no data. To start it later: {starts}",
+            here.name
+        );
     }
     // Last: it tells that something is to be taken back here.
     remove(&ran_note)

@@ -23,24 +23,29 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Decide what this host's etcd is to be, before it starts: ExecStartPre of its unit.
+/// Decide how this host's etcd must start (for ExecStartPre in its systemd unit)
 ///
-/// With good data it is started as it was. With nothing it joins a cluster that serves and has added it; begins a new one
-/// where the archive has never known one; or is restored from the archive, once the hosts of all members have said in the
-/// archive's store that their data are gone. Whatever else there is, it is not started, and is told what to do. What etcd
-/// needs to know is written as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE into a file for EnvironmentFile=.
+/// A member with intact data starts unchanged. A member without data joins the running cluster if
+/// it has been added there. It starts a new cluster if the archive has never held one. It is
+/// restored from the archive once all hosts have recorded in the archive's storage that their data
+/// is lost. In every other case the command fails, so etcd does not start, and prints what to do.
+///
+/// With --env-file, ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE are written to a file for
+/// the unit's EnvironmentFile=.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ReconfigureArgs {
-    /// The archive that knows whether there was a cluster [default: all of the configuration]
+    /// Archive to check for an earlier cluster, and to restore from [default: all configured
+    /// archives]
     pub archive: Option<String>,
-    /// All members, as NAME=PEER-URL,... for a new cluster.
+    /// All members of a new or restored cluster, as NAME=PEER-URL,...
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: String,
-    /// Write what etcd is to be into this file.
-    #[arg(long, value_name = "FILE")]
+    /// Write etcd's startup settings to this environment file
+    #[arg(long = "env-file", alias = "environment", value_name = "FILE")]
     pub environment: Option<PathBuf>,
-    /// Nobody knows whether there was a cluster, and you say that there was none.
-    #[arg(long)]
+    /// Start a new, empty cluster although no archive is configured. Use it only if no cluster
+    /// existed before
+    #[arg(long = "allow-new-cluster", alias = "allow-fresh")]
     pub allow_fresh: bool,
     /// In a restore, write only the current version of each key, and mark all history as compacted.
     #[arg(long)]
@@ -49,8 +54,8 @@ pub(crate) struct ReconfigureArgs {
     /// the manifest or unit, else etcd's default of 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// Most time for the others to answer.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
+    /// Timeout for the responses of the other members
+    #[arg(long = "peer-timeout", alias = "answer-within", value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
     pub answer_within: Duration,
     #[command(flatten)]
     pub member: MemberArgs,
@@ -84,10 +89,13 @@ impl ReconfigureArgs {
 pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
     let here = args.member.find_place(&args.connect)?;
     unattended::check_it_may_start(&here)?;
-    let bad = |fault| Failure::usage(format!("--initial-cluster: {fault}"));
+    let bad = |fault| Failure::usage(format!("invalid --initial-cluster: {fault}"));
     let cluster = InitialCluster::parse(&args.initial_cluster).map_err(bad)?;
     if cluster.peer_urls(&here.name).is_none() {
-        return Err(Failure::usage(format!("--initial-cluster has no member {}", here.name)));
+        return Err(Failure::usage(format!(
+            "member {} is missing from --initial-cluster",
+            here.name
+        )));
     }
     let archives = args.archives(Meeting::of(&cluster).map_err(bad)?);
     let lies = look(&here)?;
@@ -133,11 +141,10 @@ pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
         }
         Start::Wait(why) => {
             let what = format!("{}: {why}", here.name);
-            return Err(
-                Failure::new(Code::Transient, what).remedy(
-                    "it is decided anew at the next start; where the others do not come: rekindle recover",
-                )
-            );
+            return Err(Failure::new(Code::Transient, what).remedy(
+                "wait for the next start of etcd, which repeats this check. If the other \
+                         hosts will not return, run `rekindle recover`",
+            ));
         }
         Start::Refuse(why, remedy) => {
             return Err(Failure::refused(format!("{}: {why}", here.name)).remedy(remedy));
@@ -159,7 +166,7 @@ fn look(here: &Here) -> Result<Local, Failure> {
     let database = here.place.data_dir.join("member/snap/db");
     let has_database = database.try_exists();
     let has_database =
-        has_database.map_err(|error| Failure::io("looking at", &database, &error))?;
+        has_database.map_err(|error| Failure::io("inspecting", &database, &error))?;
     let metadata = local::metadata(&local::log_directory(&here.place)).filter(|_| has_database);
     let revision = local::revision(&here.place);
     Ok(metadata.map_or(Local::Unreadable, |found| Local::Member {
@@ -206,18 +213,22 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
         return Ok(Answer::Serves { cluster, revision, members: listed.map(member).collect() });
     }
     if let (true, Some(why)) = (serves(&observed), &observed.unlisted) {
-        let what = format!("the others serve, and do not say who is in the cluster: {why}");
+        let what = format!("cannot get the member list, although the cluster is available: {why}");
         return Err(Failure::refused(what).remedy(
-            "name a user that may ask them, and the right password: --user, or the configuration",
+            "add --user with a user that may list members and the correct password, or set both \
+             in the configuration",
         ));
     }
     // Whoever answers, and refuses us, is a cluster; it must not be taken for none.
     let barred = observed.members.iter().flat_map(|member| &member.seen).find(|it| it.barred);
     match barred.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
         Some((endpoint, why)) => Err(Failure::refused(format!(
-            "{endpoint} answers, and whether its cluster serves cannot be asked: {why}"
+            "cannot determine whether the cluster is available: {endpoint} rejected the request: \
+             {why}"
         ))
-        .remedy("mend what it says: --cacert, --cert, --key, --user, or the configuration")),
+        .remedy(
+            "check --cacert, --cert, --key and --user, or the same settings in the configuration",
+        )),
         None => Ok(Answer::Nobody),
     }
 }
@@ -229,7 +240,9 @@ fn restore(
     meeting: &Meeting,
     point: Option<&NewestPoint>,
 ) -> Result<(), Failure> {
-    let Some(point) = point else { return Err(Failure::usage("no archive is named")) };
+    let Some(point) = point else {
+        return Err(Failure::usage("no archive was given to restore from"));
+    };
     let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
     words.push(point.archive.store().place().into());
     let mut add = |flag: &str, value: OsString| words.extend([OsString::from(flag), value]);
@@ -247,7 +260,7 @@ fn restore(
     words.extend(["--yes".into()]);
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Restore(mut restore) = parsed.command else {
-        return Err(Failure::usage("no restore"));
+        return Err(Failure::usage("internal error: the arguments are not a restore command"));
     };
     restore.compact = args.compact;
     restore.quota_backend_bytes = here.quota().or(args.quota_backend_bytes);
@@ -255,7 +268,10 @@ fn restore(
     meeting.say(&point.archive, &here.name, Said::Restoring(point.revision))?;
     crate::restore::run(&restore)?;
     let Local::Member { cluster, .. } = look(here)? else {
-        return Err(Failure::new(Code::Failed, format!("{}: nothing was restored", here.name)));
+        return Err(Failure::new(
+            Code::Failed,
+            format!("{}: the data directory has no member data after the restore", here.name),
+        ));
     };
     let said = Said::Restored { revision: point.revision, cluster };
     Ok(meeting.say(&point.archive, &here.name, said)?)

@@ -31,31 +31,35 @@ const CHANGES_WITHIN: Duration = Duration::from_secs(60);
 /// What the ids of our fences begin with.
 const FENCE: &str = "replace-";
 /// What whoever finds it half done may do.
-const GO_ON: &str = "rekindle replace, run again on this host, goes on where it was; as long as the cluster lists the member, \
-                     rekindle replace --undo starts it again with what it had";
+const GO_ON: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
+     member, `rekindle replace --rollback` restarts it with its old data.";
 
-/// Replace this host's etcd member by a new one, while the others serve.
+/// Replace this host's failed etcd member while the other members have a quorum
 ///
-/// Run it on the member's host. Its etcd is stopped, its data directory is set aside and fenced, the member is taken out
-/// and added again as a learner, started with nothing, and promoted once it has caught up. Nothing is deleted. Whoever is
-/// interrupted runs it again: it goes on where it was, also with a learner that somebody else has left.
+/// Run the command on the failed member's host. It stops etcd, moves the data directory aside and
+/// fences it, removes the member, and adds it again as a learner. It then starts etcd with an empty
+/// data directory, and promotes the learner when it has caught up. No data is deleted.
+///
+/// If the command is interrupted, run it again to resume. It also continues with a learner that was
+/// added by other means.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ReplaceArgs {
     #[command(flatten)]
     pub member: MemberArgs,
-    /// Most time for the new member to catch up.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+    /// Timeout for the new member to catch up with the cluster
+    #[arg(long = "catch-up-timeout", alias = "catch-up", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub catch_up: Duration,
-    /// Most time until it runs once it was started, and until it serves once it votes.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
+    /// Timeout for etcd to start, and for the member to become healthy after its promotion
+    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub serves_within: Duration,
-    /// Take one back that was interrupted: what was set aside is started again. Only as long as the cluster lists its member.
-    #[arg(long)]
+    /// Roll back an interrupted replacement and restart the member with its old data. Possible only
+    /// while the cluster still lists the old member
+    #[arg(long = "rollback", alias = "undo")]
     pub undo: bool,
-    /// Print the plan and stop.
+    /// Print the plan and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -75,7 +79,10 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let situation = replacing.look()?;
     if let (Err(Refusal::Serves), true) = (situation.plan(), replacing.here.host.is_unfinished()) {
         replacing.here.host.finish()?;
-        return output::print("it serves; whoever was stopped with it runs again\n");
+        return output::print(
+            "The member is healthy. Components that were stopped together with etcd are running \
+             again.\n",
+        );
     }
     let plan = situation.plan().map_err(|refusal| replacing.refused(refusal))?;
     output::print(&replacing.text(&situation, &plan)?)?;
@@ -83,11 +90,11 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.yes {
-        confirm("The member is replaced.")?;
+        confirm("The member will be replaced.")?;
     }
     replacing.carry_out().map_err(|failure| match &*replacing.begun.borrow() {
         Some(step) if failure.code == Code::Interrupted => {
-            failure.after(&format!("begun last: {step}\n{GO_ON}"))
+            failure.after(&format!("last step started: {step}\n{GO_ON}"))
         }
         _ => failure,
     })
@@ -110,10 +117,10 @@ impl Replacing<'_> {
         let (first, now) =
             (*self.cluster.get_or_init(|| list.header.cluster_id), list.header.cluster_id);
         if first != now {
-            let what = format!("the endpoints answer as two clusters, {first:x} and {now:x}");
-            return Err(
-                Failure::refused(what).remedy("give only this member's cluster in --endpoints")
-            );
+            let what =
+                format!("the endpoints belong to two different clusters, {first:x} and {now:x}");
+            return Err(Failure::refused(what)
+                .remedy("list only endpoints of this member's cluster in --endpoints"));
         }
         Ok(list.members)
     }
@@ -126,7 +133,8 @@ impl Replacing<'_> {
     fn look(&self) -> Result<Situation, Failure> {
         let list = self.members().map_err(|failure| match failure.code {
             Code::Transient => failure.remedy(
-                "without a quorum no member can be replaced: rekindle check says how the cluster is",
+                "run `rekindle check` to see whether the cluster has a quorum. A member cannot be \
+                 replaced without a quorum",
             ),
             _ => failure,
         })?;
@@ -166,7 +174,7 @@ impl Replacing<'_> {
         }
         let Here { name, host, .. } = &self.here;
         host.finish()?;
-        output::print(&format!("{name} is replaced, votes and serves\n"))
+        output::print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
     }
 
     /// Says it, and does it.
@@ -181,7 +189,7 @@ impl Replacing<'_> {
         let Self { here, calls, client, .. } = self;
         match step {
             Step::SetAside => {
-                here.fence(&self.fence_id()?, &format!("Its member is being replaced. {GO_ON}"))
+                here.fence(&self.fence_id()?, &format!("This member is being replaced. {GO_ON}"))
             }
             Step::Remove(id) => self.change(
                 || calls.wait(client.member_remove(id)),
@@ -250,10 +258,10 @@ impl Replacing<'_> {
             // Whoever was away while its cluster was brought back without it was fenced, and is brought in so.
             Some(id) if id.starts_with(FENCE) || id.starts_with(unattended::FENCE) => Ok(id),
             Some(id) => Err(Failure::refused(format!(
-                "{} is fenced by {id}, which is something else than a replacement",
+                "{} is fenced by another operation ({id}), which is not a member replacement",
                 self.here.place.data_dir.display()
             ))
-            .remedy("finish or take back what that was put up for first")),
+            .remedy("finish or roll back that operation first")),
             None => Ok(format!("{FENCE}{}", time::for_names())),
         }
     }
@@ -293,7 +301,7 @@ impl Replacing<'_> {
 
     fn wait_until_it_runs(&self, id: u64) -> Result<(), Failure> {
         let runs = || self.here.runs_as(self.expected(id));
-        self.wait_until(self.args.serves_within, "it did not start", runs).map_err(|failure| {
+        self.wait_until(self.args.serves_within, "etcd did not start", runs).map_err(|failure| {
             match failure.code {
                 Code::Interrupted => failure,
                 _ => self.here.stop_if_unidentified(failure),
@@ -306,20 +314,30 @@ impl Replacing<'_> {
         if self.here.identity().is_none_or(|found| found == self.expected(id)) {
             return failure;
         }
-        let why =
-            format!("Its etcd started as another member than the one that was added. {GO_ON}");
+        let why = format!(
+            "etcd started with a different identity from the member that was added. {GO_ON}"
+        );
         match self.here.fence(&format!("{FENCE}{}-wrong", time::for_names()), &why) {
             Ok(()) => failure,
-            Err(fence) => failure.and(&format!("fencing its data failed: {}", fence.what)),
+            Err(fence) => {
+                failure.and(&format!("fencing the data directory also failed: {}", fence.what))
+            }
         }
     }
 
     fn wait_until_it_serves(&self, id: u64) -> Result<(), Failure> {
-        self.wait_until(self.args.serves_within, "it was promoted, and does not serve", || {
-            // Whatever comes to it too early hangs, and what comes next is answered.
-            let observed = self.observe(PROMOTED_WITHIN)?;
-            Ok(observed.members.iter().any(|member| member.id == Some(id) && self.serves(member)))
-        })
+        self.wait_until(
+            self.args.serves_within,
+            "the promoted member did not become healthy",
+            || {
+                // Whatever comes to it too early hangs, and what comes next is answered.
+                let observed = self.observe(PROMOTED_WITHIN)?;
+                Ok(observed
+                    .members
+                    .iter()
+                    .any(|member| member.id == Some(id) && self.serves(member)))
+            },
+        )
     }
 
     fn promote(&self, id: u64) -> Result<(), Failure> {
@@ -335,10 +353,12 @@ impl Replacing<'_> {
                 Err(error) => return Err(error.into()),
             }
             if Instant::now() >= until {
-                let what = format!("the learner has not caught up within {:?}", self.args.catch_up);
-                return Err(Failure::new(Code::Transient, what).remedy(
-                    "look at its log; run the same command again: it goes on where it was",
-                ));
+                let what = format!(
+                    "the learner did not catch up with the cluster within {:?}",
+                    self.args.catch_up
+                );
+                return Err(Failure::new(Code::Transient, what)
+                    .remedy("check etcd's log, then run the same command again to resume"));
             }
             self.rest()?;
         }
@@ -354,9 +374,8 @@ impl Replacing<'_> {
         while !is_so()? {
             if Instant::now() >= until {
                 let what = format!("{}: {else_told} within {} s", self.here.name, within.as_secs());
-                return Err(Failure::new(Code::Failed, what).remedy(
-                    "look at its log; run the same command again: it goes on where it was",
-                ));
+                return Err(Failure::new(Code::Failed, what)
+                    .remedy("check etcd's log, then run the same command again to resume"));
             }
             self.rest()?;
         }
@@ -373,12 +392,18 @@ impl Replacing<'_> {
     fn refused(&self, refusal: Refusal) -> Failure {
         let name = &self.here.name;
         match refusal {
-            Refusal::Serves => Failure::refused(format!("{name} serves: there is nothing to replace"))
-                .remedy("to replace it all the same, stop its etcd first"),
-            Refusal::NoQuorum { serving, quorum } => Failure::refused(format!(
-                "{serving} other members serve, and {quorum} have to: without a quorum no member can be replaced"
+            Refusal::Serves => Failure::refused(format!(
+                "member {name} is healthy and does not need to be replaced"
             ))
-            .remedy("bring crashed members with good data back first; else rekindle recover brings the cluster back"),
+            .remedy("stop etcd on this host first if you want to replace the member anyway"),
+            Refusal::NoQuorum { serving, quorum } => Failure::refused(format!(
+                "no quorum: cannot replace a member while only {serving} other members are \
+                 available (quorum: {quorum})"
+            ))
+            .remedy(
+                "restart the crashed members that have intact data first. If that is not \
+                 possible, run `rekindle recover`",
+            ),
         }
     }
 
@@ -389,9 +414,9 @@ impl Replacing<'_> {
         let id = id.ok_or_else(|| {
             Failure::new(
                 Code::NotFound,
-                format!("{name}: nothing is set aside here by a replacement that goes on"),
+                format!("{name}: no unfinished replacement was found on this host"),
             )
-            .remedy("rekindle check says how the member is")
+            .remedy("run `rekindle check` to see the state of the member")
         })?;
         let fence = Fence::new(place, &id)?;
         let (aside, log) = (fence.set_aside(), fence.set_aside_wal());
@@ -400,31 +425,39 @@ impl Replacing<'_> {
         let own = log.and_then(|log| local::metadata(&log)).map(|found| found.member.0);
         if !self.members()?.iter().any(|member| Some(member.id) == own) {
             let what = format!(
-                "{name}: the cluster does not list whose data {} are, and would refuse it",
+                "{name}: cannot roll back, because the member whose data is in {} is no longer in \
+                 the cluster",
                 aside.display()
             );
             return Err(Failure::refused(what).remedy(
-                "rekindle replace goes on: the new member gets everything from the others",
+                "run `rekindle replace` to finish the replacement. The new member copies all data \
+                 from the other members",
             ));
         }
-        output::print(&format!("Put {} back, and start {name} again with it\n", aside.display()))?;
+        output::print(&format!(
+            "Will move {} back into place and restart {name} with that data.\n",
+            aside.display()
+        ))?;
         if self.args.dry_run {
             return Ok(());
         }
         if !self.args.yes {
-            confirm("It is put back.")?;
+            confirm("The replacement will be rolled back.")?;
         }
         fence.undo(&RealDisk)?;
         host.restore_settings()?;
         host.start(&Settings::new())?;
         self.wait_until_it_runs(own.unwrap_or_default())?;
         host.finish()?;
-        output::print(&format!("{name} runs again with what it had\n"))
+        output::print(&format!(
+            "Rolled back the replacement: {name} is running with its old data.\n"
+        ))
     }
 
     fn text(&self, situation: &Situation, plan: &[Step]) -> Result<String, Failure> {
         let Here { name, place, .. } = &self.here;
-        let mut text = format!("Replace member {name} ({}):\n", place.data_dir.display());
+        let mut text =
+            format!("Will replace member {name} ({}) in these steps:\n", place.data_dir.display());
         self.here.check_it_is_told_so()?;
         if plan.iter().any(|step| matches!(step, Step::Start(_))) {
             self.here.ensure_can_join()?;
@@ -446,22 +479,22 @@ impl Replacing<'_> {
             Step::SetAside => {
                 let id = self.fence_id()?;
                 let fence = Fence::new(&self.here.place, &id)?;
-                format!(
-                    "stop it ({stop}); what it has is set aside as {}",
-                    fence.set_aside().display()
-                )
+                format!("stop etcd ({stop}) and move its data to {}", fence.set_aside().display())
             }
-            Step::Remove(id) => format!("take member {id:x} out of the cluster"),
+            Step::Remove(id) => format!("remove member {id:x} from the cluster"),
             Step::Add => format!("add {} as a learner", self.here.peer_urls.join(",")),
             Step::Start(_) => {
                 let settings = self.settings(situation);
                 format!(
-                    "start it with nothing ({start}), initial-cluster-state {}",
+                    "start etcd with an empty data directory ({start}) and \
+                     --initial-cluster-state={}",
                     settings["initial-cluster-state"]
                 )
             }
-            Step::StartAgain(_) => format!("start it again ({start})"),
-            Step::Promote(_) => "wait until it has caught up, and let it vote".to_owned(),
+            Step::StartAgain(_) => format!("restart etcd ({start})"),
+            Step::Promote(_) => {
+                "wait for the learner to catch up, then promote it to a voting member".to_owned()
+            }
         })
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn replay(
     let parent = data.parent().unwrap_or(Path::new("/"));
     let directory = tempfile::Builder::new().prefix("rekindle-replay-").tempdir_in(parent);
     let directory =
-        directory.map_err(|error| Failure::io("making a directory in", parent, &error))?;
+        directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
     let member = if data.join("member").is_dir() { data.join("member") } else { data.to_owned() };
     let copy = directory.path().join("data");
     copy_files(&member.join("snap"), &copy.join("member/snap"))?;
@@ -86,7 +86,7 @@ fn commit_all(directory: &Path) -> Result<(), Failure> {
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(to).map_err(|error| Failure::io("making", to, &error))?;
+    std::fs::create_dir_all(to).map_err(|error| Failure::io("creating", to, &error))?;
     let entries = std::fs::read_dir(from).map_err(|error| Failure::io("listing", from, &error))?;
     for entry in entries {
         let path = entry.map_err(|error| Failure::io("listing", from, &error))?.path();
@@ -103,7 +103,9 @@ fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
 fn free_port() -> Result<u16, Failure> {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let port = port.map(|address| address.port());
-    port.map_err(|error| Failure::new(Code::Failed, format!("looking for a free port: {error}")))
+    port.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot find a free local port: {error}"))
+    })
 }
 
 fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(Etcd, [u16; 2]), Failure> {
@@ -143,11 +145,24 @@ fn wait_until_it_serves(
         if let Ok(Some(status)) = etcd.0.try_wait() {
             let said = std::fs::read_to_string(directory.join("log")).unwrap_or_default();
             let last = said.lines().last().unwrap_or_default().to_owned();
-            return Err(Failure::new(Code::Failed, format!("etcd did not start on a copy ({status}): {last}"))
-                .remedy("--etcd names one of the cluster's version; without one its database is taken as it is"));
+            return Err(Failure::new(
+                Code::Failed,
+                format!(
+                    "cannot apply the WAL: etcd failed to start on a copy of the data ({status}): \
+                     {last}"
+                ),
+            )
+            .remedy(
+                "add --etcd FILE with an etcd binary of the cluster's version. Without an \
+                     etcd binary, only the database can be restored, without the WAL entries",
+            ));
         }
         if Instant::now() >= until {
-            return Err(Failure::new(Code::Failed, "etcd does not serve on a copy"));
+            return Err(Failure::new(
+                Code::Failed,
+                "cannot apply the WAL: timed out waiting for etcd to become ready on a copy of \
+                 the data",
+            ));
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -155,8 +170,12 @@ fn wait_until_it_serves(
 
 /// As it should be ended: it writes what it has applied.
 fn end(etcd: &mut Etcd) -> Result<(), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::new(Code::Failed, format!("ending etcd: {error}"));
+    let failed = |error: std::io::Error| {
+        Failure::new(
+            Code::Failed,
+            format!("cannot stop the temporary etcd that applied the WAL: {error}"),
+        )
+    };
     let pid = i32::try_from(etcd.0.id()).ok().and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
         let told = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
@@ -165,7 +184,10 @@ fn end(etcd: &mut Etcd) -> Result<(), Failure> {
     let until = Instant::now() + ENDS_WITHIN;
     while etcd.0.try_wait().map_err(failed)?.is_none() {
         if Instant::now() >= until {
-            return Err(Failure::new(Code::Failed, "etcd does not end on a copy"));
+            return Err(Failure::new(
+                Code::Failed,
+                "timed out waiting for the temporary etcd that applied the WAL to stop",
+            ));
         }
         std::thread::sleep(LOOK_EVERY);
     }

@@ -86,7 +86,7 @@ pub(super) fn look(here: &Here, what: Look<'_>) -> Result<Seen, Failure> {
     let opened = restored_from.is_some() && fenced_by.is_none();
     let facts = if runs { local::facts_beside_etcd } else { local::facts };
     let found = match runs && !opened && !beside_etcd {
-        true => Err("its etcd runs".to_owned()),
+        true => Err("the data was not inspected, because etcd is running".to_owned()),
         false => data_of(here, &fence)
             .and_then(|(data, wal)| facts(&data, wal.as_deref(), since))
             .map_err(|failure| failure.what),
@@ -130,7 +130,10 @@ pub(super) fn ask(connect_args: &ConnectArgs) -> Result<Asked, Failure> {
         return Ok(Asked::Serves(revision));
     }
     if observed.members.iter().any(ObservedMember::serves) {
-        return Ok(Asked::Barred("it serves, and wants a password to say more".to_owned()));
+        return Ok(Asked::Barred(
+            "the cluster is available, but requires a user and password to report its status"
+                .to_owned(),
+        ));
     }
     let mut seen = observed.members.iter().flat_map(|it| &it.seen);
     let barred = seen.find(|it| it.barred).and_then(|it| it.read.clone().err());

@@ -116,9 +116,11 @@ impl Here {
         match self.host.stop() {
             Ok(()) => {
                 self.wait_until_silent();
-                failure.and("etcd was stopped again, so that no client uses it")
+                failure.and("etcd was stopped again, so that no client can use it")
             }
-            Err(fault) => failure.and(&format!("stop it now, because stopping it failed: {fault}")),
+            Err(fault) => failure.and(&format!(
+                "stop this etcd manually now, because Rekindle could not stop it: {fault}"
+            )),
         }
     }
 

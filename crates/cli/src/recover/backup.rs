@@ -45,7 +45,7 @@ pub(super) struct Backup {
 
 /// What is there as long as somebody holds it.
 #[derive(Debug)]
-#[expect(dead_code, reason = "it is held")]
+#[expect(dead_code, reason = "only held to keep the file alive")]
 enum Held {
     /// A file that was brought here from a host.
     Brought(TempPath),
@@ -145,9 +145,11 @@ impl Backup {
             return Ok(Self { words, voters, file, _held, ..Self::named(name, revision) });
         };
         if log.segments == 0 {
-            let what = format!("{name} has no log, and what only that has would be lost");
+            let what =
+                format!("no WAL found for {name}: writes that are only in the WAL would be lost");
             return Err(Failure::refused(what).remedy(
-                "name the log's directory with --source-wal-dir; where it is gone, name the database alone: DIR/member/snap/db --skip-hash-check",
+                "add --source-wal-dir DIR. If the WAL is lost, restore only the database: \
+                 DIR/member/snap/db --skip-hash-check",
             ));
         }
         let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());

@@ -19,8 +19,8 @@ const DATA_DIR: &str = "/var/lib/etcd";
 pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     let wanted = args.initial_cluster.as_deref().unwrap_or_default();
     let cluster = InitialCluster::parse(wanted).map_err(|fault| {
-        Failure::usage(format!("--initial-cluster: {fault}"))
-            .remedy("name all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
+        Failure::usage(format!("invalid --initial-cluster: {fault}"))
+            .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
     })?;
     let backup = Backup::find(args)?;
     let mut words: Vec<OsString> = vec!["rekindle".into(), "restore".into()];
@@ -38,7 +38,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     words.extend(args.allow_live_peers.then(|| "--allow-live-peers".into()));
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Restore(restored) = parsed.command else {
-        return Err(Failure::usage("no restore"));
+        return Err(Failure::usage("internal error: the arguments are not a restore command"));
     };
     restore::run(&restored)?;
     if args.dry_run {
@@ -52,7 +52,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     }
     let listed = names.iter().map(|name| folder.join(format!("{name}.txt")).display().to_string());
     output::print(&format!(
-        "what is to be typed on each host: {}\n",
+        "The commands to run on each host are in: {}\n",
         listed.collect::<Vec<_>>().join(", ")
     ))
 }
@@ -60,10 +60,9 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
 fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) -> String {
     let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).display();
     let log = args.member.wal_dir.as_deref().map(Path::display);
-    // Below the directory itself, which may be a mount point.
-    let aside = format!("{data}/member.before");
     let mut text = format!(
-        "# On the host of {name}. Take each step on all hosts before the next one. What is there is set aside, and nothing is deleted.\n"
+        "# Commands for the host of {name}. Finish each step on all hosts before you start the \
+         next.\n# Existing data is moved aside, and nothing is deleted.\n"
     );
     let mut add = |head: &str, lines: &[String]| {
         let _ = writeln!(text, "\n# {head}");
@@ -74,31 +73,24 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
     let manifests = "/etc/kubernetes/manifests";
     let pods = "etcd,kube-apiserver,kube-controller-manager,kube-scheduler";
     add(
-        "1. Stop etcd and whoever reads it. A unit of systemd:",
+        "1. Stop etcd and its clients. If etcd runs as a systemd unit:",
         &["systemctl disable --now etcd".to_owned()],
     );
     add(
-        "   or static pods, of which kube-apiserver takes half a minute:",
+        "   If etcd runs as a static pod (kube-apiserver takes about 30 seconds to stop):",
         &[
             "mkdir -p /etc/kubernetes/stopped".to_owned(),
             format!("mv {manifests}/{{{pods}}}.yaml /etc/kubernetes/stopped/"),
         ],
     );
-    add("   Neither may print anything:", &["pgrep -x etcd; pgrep -x kube-apiserver".to_owned()]);
-    let mut set_aside = vec![
-        format!("mkdir -p -m 700 {data}"),
-        format!("[ ! -e {data}/member ] || mv {data}/member {aside}"),
-    ];
-    set_aside.extend(log.iter().flat_map(|log| {
-        [
-            format!("mkdir -p -m 700 {log}/before"),
-            format!("find {log} -maxdepth 1 -name '*.wal' -exec mv {{}} {log}/before/ ';'"),
-        ]
-    }));
-    add("2. Set aside what is there, if anything is.", &set_aside);
+    add(
+        "   Check that both have stopped. This command must print nothing:",
+        &["pgrep -x etcd; pgrep -x kube-apiserver".to_owned()],
+    );
+    add("2. Move any existing data aside.", &move_aside_commands(args));
     let from = folder.join(name).join("member");
     add(
-        "3. Carry it here, from where it was restored:",
+        "3. Copy the restored data to this host. Run this on the host where it was restored:",
         &[format!("rsync -a {} root@HOST:{data}/", from.display())],
     );
     let mut give = vec![format!("chown -R --reference={data} {data}/member")];
@@ -106,11 +98,12 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
         give.push(format!("mv {data}/member/wal/* {log}/ && rmdir {data}/member/wal"));
     }
     add(
-        "   and give it to whom the directory belongs (where that is new, first: chown etcd:etcd ...):",
+        "   Give the data to the owner of the data directory (for a new directory, first run \
+         chown etcd:etcd on it):",
         &give,
     );
     add(
-        "4. Where etcd has these flags, in its unit or manifest, they have to say this:",
+        "4. If etcd's unit or manifest sets these flags, they must have these values:",
         &[
             format!("--name={name}"),
             format!("--initial-cluster={initial_cluster}"),
@@ -121,15 +114,34 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
         "5. Start etcd on all hosts.",
         &[
             "systemctl enable --now etcd".to_owned(),
-            format!("mv /etc/kubernetes/stopped/etcd.yaml {manifests}/    # of static pods"),
+            format!("mv /etc/kubernetes/stopped/etcd.yaml {manifests}/    # for a static pod"),
         ],
     );
     add(
-        "6. Look: all serve, and all have one hash. Only then the rest of Kubernetes.",
+        "6. Check that all members are healthy and have the same hash. Only then start the rest \
+         of Kubernetes.",
         &[
             "rekindle check --deep --endpoints ...".to_owned(),
             format!("mv /etc/kubernetes/stopped/*.yaml {manifests}/"),
         ],
     );
     text
+}
+
+fn move_aside_commands(args: &RecoverArgs) -> Vec<String> {
+    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).display();
+    let log = args.member.wal_dir.as_deref().map(Path::display);
+    // Below the directory itself, which may be a mount point.
+    let aside = format!("{data}/member.before");
+    let mut set_aside = vec![
+        format!("mkdir -p -m 700 {data}"),
+        format!("[ ! -e {data}/member ] || mv {data}/member {aside}"),
+    ];
+    set_aside.extend(log.iter().flat_map(|log| {
+        [
+            format!("mkdir -p -m 700 {log}/before"),
+            format!("find {log} -maxdepth 1 -name '*.wal' -exec mv {{}} {log}/before/ ';'"),
+        ]
+    }));
+    set_aside
 }

@@ -32,7 +32,9 @@ pub(super) fn check_hosts(
     }
     let what = format!("rekindle on the host of {} is too old to compact", old.join(", "));
     if args.compact {
-        return Err(Failure::refused(what).remedy("upgrade rekindle there, or remove --compact"));
+        return Err(
+            Failure::refused(what).remedy("upgrade rekindle on those hosts, or remove --compact")
+        );
     }
     if backup.is_some_and(|backup| backup.compact_revision.is_some()) {
         eprintln!("warning: {what}. All history since the base backup will be restored");

@@ -65,7 +65,7 @@ impl Reach {
         let child = command.spawn().map_err(|error| {
             Failure::new(
                 Code::Failed,
-                format!("{}: starting {:?}: {error}", self.name(), command.get_program()),
+                format!("{}: cannot run {:?}: {error}", self.name(), command.get_program()),
             )
         })?;
         self.hear(child)
@@ -87,7 +87,9 @@ impl Reach {
         }
         let failed = |why: String| Failure::new(Code::Failed, format!("{}: {why}", self.name()));
         let status = child.wait().map_err(|error| failed(error.to_string()))?;
-        let bytes = reader.join().map_err(|_| failed("reading has panicked".to_owned()))?;
+        let bytes = reader.join().map_err(|_| {
+            failed("internal error: the thread that reads the command's output panicked".to_owned())
+        })?;
         if status.success() {
             return bytes.map_err(|error| failed(error.to_string()));
         }
@@ -98,8 +100,10 @@ impl Reach {
         match (self, status.code()) {
             // ssh's own.
             (Self::There { .. }, Some(255)) => {
-                Err(Failure { code: Code::Transient, ..failed(why) }
-                    .remedy(format!("see that ssh reaches {}, without a password", self.name())))
+                Err(Failure { code: Code::Transient, ..failed(why) }.remedy(format!(
+                    "check that ssh can connect to {} without a password",
+                    self.name()
+                )))
             }
             _ => Err(failed(why)),
         }
@@ -112,9 +116,9 @@ impl Reach {
         serde_json::from_slice(last.unwrap_or_default()).map_err(|error| {
             Failure::new(
                 Code::Failed,
-                format!("{}: it says nothing of itself: {error}", self.name()),
+                format!("{}: invalid reply from `rekindle on-host`: {error}", self.name()),
             )
-            .remedy("rekindle of the same version must be installed there")
+            .remedy("install the same version of rekindle on that host")
         })
     }
 
@@ -127,7 +131,10 @@ impl Reach {
         let mut command = self.command(step);
         command.stdin(Stdio::null()).stdout(file).stderr(Stdio::piped());
         let child = command.spawn().map_err(|error| {
-            Failure::new(Code::Failed, format!("{}: starting: {error}", self.name()))
+            Failure::new(
+                Code::Failed,
+                format!("{}: cannot run `rekindle on-host`: {error}", self.name()),
+            )
         })?;
         self.hear(child).map(drop)
     }

@@ -71,8 +71,8 @@ impl Recovery<'_> {
         let mut names: Vec<_> = running.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "{} of its {voters} voting members are on none of these hosts ({}): where their etcds run, or run again, they go \
-             on writing, and there are two clusters",
+            "risk of two clusters: {} of {voters} voting members ({}) are not on the given hosts. \
+             If they are running or start again, they have a quorum and keep accepting writes",
             running.len(),
             names.join(", ")
         ));
@@ -83,13 +83,14 @@ impl Recovery<'_> {
         }
         if !self.args.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
             failure = failure.and(
-                "the database does not have the names of these members, so --without needs their peer URLs or IDs",
+                "the database does not have the names of these members, so --exclude-member \
+                      needs their peer URLs or IDs",
             );
         }
         let flags: Vec<_> =
-            names.iter().map(|name| format!("--without {}", quoted(name))).collect();
+            names.iter().map(|name| format!("--exclude-member {}", quoted(name))).collect();
         failure.remedy(format!(
-            "name their hosts with --host; or where they are off for good, pass {}",
+            "add their hosts with --host. If they are permanently off, add {}",
             flags.join(" ")
         ))
     }

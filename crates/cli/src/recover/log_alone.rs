@@ -49,12 +49,13 @@ impl Recovery<'_> {
     pub(super) fn check_it_may_be_lost(&self, log: Option<&LogAlone>) -> Result<(), Failure> {
         match log.filter(|log| log.etcd.is_none() && !self.args.allow_lost_log) {
             Some(LogAlone { entries, whose, .. }) => Err(Failure::refused(format!(
-                "{entries} entries are in the log of {whose} and not in its database, and no etcd is there to apply them: writes \
-                 that were acknowledged would be lost"
+                "acknowledged writes could be lost: {entries} entries are only in the WAL of \
+                 {whose}, and no etcd binary was found to apply them"
             ))
             .remedy(
-                "name an etcd of the cluster's version there with --etcd FILE (its release has one, and its container image); \
-                 to go on without these entries, pass --allow-lost-log",
+                "add --etcd FILE with an etcd binary of the cluster's version on that host \
+                     (from the etcd release or container image). To continue without these \
+                     entries, add --allow-wal-loss",
             )),
             None => Ok(()),
         }
@@ -65,11 +66,11 @@ impl LogAlone {
     pub(super) fn text(&self) -> String {
         let Self { entries, whose, etcd } = self;
         let fate = match etcd {
-            Some(etcd) => format!("{} applies them to a copy", etcd.display()),
-            None => {
-                "they are lost, for want of an etcd there: name one with --etcd, or allow it with --allow-lost-log".to_owned()
-            }
+            Some(etcd) => format!("{} will apply them to a copy of the data", etcd.display()),
+            None => "they will be lost, because no etcd binary was found. Add --etcd FILE to \
+                     apply them, or --allow-wal-loss to accept the loss"
+                .to_owned(),
         };
-        format!("  {entries} entries of the log of {whose} are not in its database: {fate}\n")
+        format!("  {entries} entries are in the WAL of {whose} but not in its database: {fate}\n")
     }
 }

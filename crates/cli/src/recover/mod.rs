@@ -39,21 +39,30 @@ use std::time::{Duration, Instant};
 const OBSERVE_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Bring a whole cluster back: from the data of its members where a quorum of them is good, else from what loses least.
+/// Recover the whole cluster from its members' data or from a backup, with the least data loss
 ///
-/// Looks at what each host has and at the backup, says what would be lost, and asks; where an etcd still runs, also before it is
-/// stopped to look at what it has. ARCHIVE@POINT, or a flag that says the same, goes back to that point whatever the hosts have. Then every etcd is stopped and its data directory fenced, each member is
-/// restored beside it, all are put in place and started, and looked at until they serve and have the HashKV of what was
-/// restored; kube-apiserver, controllers and schedulers of static pods are stopped with them, and run again then. What was there is set aside, and nothing is deleted. Whatever fails before the first member is put in place is taken
-/// back; later, the same command with --id goes on, or with --id and --undo takes all back.
+/// Inspects every host and the backup, shows what would be lost, and asks for confirmation. If a
+/// quorum of members has intact data, they are only restarted. The command also asks before it
+/// stops a running etcd to inspect its data. With ARCHIVE@POINT or an equivalent flag, that point
+/// is restored whatever data the hosts have.
+///
+/// Every etcd is then stopped and its data directory is fenced. Each member is restored next to its
+/// old data, moved into place and started. The command waits until all members are healthy and
+/// report the HashKV of the restored data. Static pods of kube-apiserver, kube-controller-manager
+/// and kube-scheduler are stopped with etcd, and started again at the end. Old data is moved aside,
+/// never deleted.
+///
+/// A failure before the first member is moved into place is rolled back. After that, run the same
+/// command with --resume ID to continue, or with --resume ID --rollback to return to the old data.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecoverArgs {
-    /// The backup: ARCHIVE[@POINT], or a snapshot file.
+    /// Backup to restore from: ARCHIVE[@POINT] or a snapshot file
     pub source: Option<PathBuf>,
-    /// A host of the cluster, as ssh knows it; `here` is this one. Without any it is this one alone.
+    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
+    /// [default: only this host]
     #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
     pub hosts: Vec<String>,
-    /// What reaches the others.
+    /// Command that connects to the other hosts
     #[arg(
         long,
         value_name = "COMMAND",
@@ -61,7 +70,8 @@ pub(crate) struct RecoverArgs {
         help_heading = "Hosts"
     )]
     pub ssh: String,
-    /// What is run there: its configuration has the host's member.
+    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
+    /// member
     #[arg(
         long,
         value_name = "COMMAND",
@@ -69,49 +79,50 @@ pub(crate) struct RecoverArgs {
         help_heading = "Hosts"
     )]
     pub remote_command: String,
-    /// Bring it back from this, and not from what loses least: start, backup, or a member's name.
-    #[arg(long, value_name = "WHAT")]
+    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
+    /// [default: the source that loses the least data]
+    #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
-    /// An etcd of the cluster's version, where it is on a host that is restored from: it applies to a copy what the log has
-    /// committed and the database has not [default: etcd, in PATH there]
+    /// etcd binary of the cluster's version on the source host. It applies committed entries that
+    /// are only in the WAL to a copy of the data [default: etcd in that host's PATH]
     #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// No host is reached: a directory for each member, DIR/NAME, to be carried there by hand, and DIR/NAME.txt with what is to be
-    /// typed on its host. Needs --initial-cluster.
+    /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
+    /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
     #[arg(long, value_name = "DIR", requires = "initial_cluster",
           conflicts_with_all = ["hosts", "from", "id"], help_heading = "Hosts")]
     pub members: Option<PathBuf>,
-    /// All members as NAME=PEER-URL,...: with --members.
+    /// All members as NAME=PEER-URL,... (with --members)
     #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
     pub initial_cluster: Option<String>,
-    /// Make the directories although something answers at the peer URLs: the cluster still runs, and is stopped before they are
-    /// carried there.
+    /// Create the directories of --members even if a cluster still answers at the peer URLs. Stop
+    /// that cluster before you copy them
     #[arg(long, requires = "members", help_heading = "Hosts")]
     pub allow_live_peers: bool,
-    /// Go on where no etcd is there to apply what only a log has: these entries are lost, and writes that were acknowledged may
-    /// be among them.
-    #[arg(long)]
+    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
+    /// entries are lost, and may include acknowledged writes
+    #[arg(long = "allow-wal-loss", alias = "allow-lost-log")]
     pub allow_lost_log: bool,
     /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// The log of a data directory that is the source, where it has a directory of its own.
+    /// WAL directory of the source, if the source is a data directory with a separate WAL
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Go on without a member whose host is not among these: its etcd does not run, and never will again. By its name,
-    /// peer URL or ID.
-    #[arg(long, value_name = "NAME", help_heading = "Hosts")]
+    /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
+    /// start again
+    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
     pub without: Vec<String>,
-    /// Nobody is brought back now: of these hosts, which are off for good, it is said so to those that bring the cluster back
-    /// unasked. By their members' names.
+    /// Do not recover now. Instead, declare the hosts of these members permanently off, so that
+    /// automatic recovery continues without them
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
           conflicts_with_all = ["source", "hosts", "id", "members"], help_heading = "Hosts")]
     pub declare_dead: Vec<String>,
-    /// Why they are dead: it is written down.
+    /// Reason to record for --declare-dead
     #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
     pub reason: Option<String>,
-    /// Also where it serves: what it has now is set aside.
-    #[arg(long)]
+    /// Continue even if the cluster is serving requests. Its current data is moved aside
+    #[arg(long = "allow-healthy-cluster", alias = "although-it-serves")]
     pub although_it_serves: bool,
     /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
@@ -121,19 +132,19 @@ pub(crate) struct RecoverArgs {
     /// each host's manifest or unit gives etcd; with a start command, 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// Most time until all serve.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
+    /// Timeout for all members to become healthy
+    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub serves_within: Duration,
-    /// Go on with one that was interrupted.
-    #[arg(long, value_name = "ID")]
+    /// Resume the interrupted recovery with this ID
+    #[arg(long = "resume", alias = "id", value_name = "ID")]
     pub id: Option<String>,
-    /// Take one back that was interrupted, or has failed.
-    #[arg(long, requires = "id")]
+    /// Roll back the interrupted or failed recovery that --resume names
+    #[arg(long = "rollback", alias = "undo", requires = "id")]
     pub undo: bool,
-    /// Print the plan and stop.
+    /// Print the plan and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -144,8 +155,9 @@ pub(crate) struct RecoverArgs {
     pub keys: ReadKeys,
     #[command(flatten)]
     pub point: PointArgs,
-    /// Whose users, roles and passwords come back of an archive, where those of the point could give anybody rights that he
-    /// has no more: of the point, or the latest.
+    /// Which users, roles and passwords to restore if the restore point would grant access that has
+    /// since been revoked: `point` (as at the restore point) or `latest` (as in the newest base
+    /// backup)
     #[arg(long, value_name = "WHICH", value_enum)]
     pub accept_auth_from: Option<AuthFrom>,
     #[command(flatten)]
@@ -164,7 +176,10 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     }
     let id = args.id.clone().unwrap_or_else(|| format!("recover-{}", time::for_names()));
     if id.starts_with(unattended::FENCE) {
-        let what = format!("{id} was begun by the agents of the hosts, which count on each other");
+        let what = format!(
+            "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or \
+             rolled back manually"
+        );
         return Err(Failure::refused(what).remedy(unattended::LEAVE_IT));
     }
     let hosts = args.reach()?;
@@ -221,7 +236,7 @@ impl RecoverArgs {
         let here = Reach::Here { program, words: self.member_words(), env };
         let ssh: Vec<_> = self.ssh.split_whitespace().map(str::to_owned).collect();
         if ssh.is_empty() {
-            return Err(Failure::usage("--ssh is empty"));
+            return Err(Failure::usage("--ssh must not be empty"));
         }
         let there = |target: &String| match &**target {
             "here" => here.clone(),
@@ -298,7 +313,8 @@ impl Recovery<'_> {
             let hosts = self.hosts.iter().enumerate();
             let begun: Vec<_> =
                 hosts.map(|(at, host)| threads.spawn(move || what(at, host))).collect();
-            let panicked = |_| Err(Failure::new(Code::Failed, "a thread has panicked"));
+            let panicked =
+                |_| Err(Failure::new(Code::Failed, "internal error: a worker thread panicked"));
             begun.into_iter().map(|it| it.join().unwrap_or_else(panicked)).collect::<Vec<_>>()
         });
         all.into_iter().collect()
@@ -342,8 +358,8 @@ impl Recovery<'_> {
         names.dedup();
         match names.len() == seen.len() {
             true => Ok(seen),
-            false => Err(Failure::usage("two hosts say that they have the same member")
-                .remedy("look at member in their configurations: name and peerUrls")),
+            false => Err(Failure::usage("duplicate member: two hosts report the same member name")
+                .remedy("check member.name and member.peerUrls in the configuration of each host")),
         }
     }
 
@@ -374,7 +390,10 @@ impl Recovery<'_> {
             return self.look_as(self.step(["look", "--beside-etcd"]), backup);
         }
         let names: Vec<_> = running.iter().map(|it| &*it.name).collect();
-        let question = format!("{} runs, and is stopped to look at its data.", names.join(", "));
+        let question = format!(
+            "etcd is running on {}. It will be stopped so that its data can be inspected.",
+            names.join(", ")
+        );
         if !self.args.yes {
             confirm(&question)?;
         }
@@ -386,8 +405,7 @@ impl Recovery<'_> {
     fn fence(&self) -> Result<(), Failure> {
         self.begun.store(true, Ordering::Relaxed);
         let fence = |_: usize, host: &Reach| host.take(&self.step(["fence"]), None);
-        self.or_undo(self.say_on_all("its etcd is stopped, and its data are fenced", fence))
-            .map(drop)
+        self.or_undo(self.say_on_all("stopped etcd and fenced its data directory", fence)).map(drop)
     }
 
     fn bring_back(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<(), Failure> {
@@ -404,7 +422,7 @@ impl Recovery<'_> {
         let log = self.log_alone(from, seen, backup);
         let asked = self.check_it_may_be_lost(log.as_ref()).and_then(|()| match self.args.yes {
             true => Ok(()),
-            false => confirm("The cluster is brought back so."),
+            false => confirm("The cluster will be recovered as shown above."),
         });
         asked.map_err(|failure| self.start_those_stopped(seen, failure))?;
         let began = Instant::now();
@@ -433,13 +451,14 @@ impl Recovery<'_> {
         self.opened.store(true, Ordering::Relaxed);
         let id = &self.id;
         output::print(&format!(
-            "Go on with {id}: what was restored is in place on every host, and is started where it does not run.\n"
+            "Will resume {id}: the restored data is already in place on every host. etcd will be \
+             started on the hosts where it is not running.\n"
         ))?;
         if self.args.dry_run {
             return Ok(true);
         }
         if !self.args.yes {
-            confirm("It is gone on with.")?;
+            confirm("The recovery will be resumed.")?;
         }
         let began = Instant::now();
         let from = seen.iter().find_map(|it| it.restored_from.clone()).unwrap_or_default();
@@ -519,10 +538,14 @@ impl Recovery<'_> {
             return match backup {
                 Some(backup) if backup.name == before => Ok(From::Backup),
                 _ => seen.iter().position(is_host).map(From::Host).ok_or_else(|| {
-                    Failure::refused(format!("it was begun from {before}"))
-                        .remedy(
-                            "name the same again, or no point where it is in place on every host; or --undo it",
-                        )
+                    Failure::refused(format!(
+                        "cannot resume with a different source: this recovery was started from \
+                         {before}"
+                    ))
+                    .remedy(
+                        "give the same source again, or add --rollback. If the restored data \
+                             is already in place on every host, omit the restore point",
+                    )
                 }),
             };
         }
@@ -535,24 +558,27 @@ impl Recovery<'_> {
                 // What these have is known once they are stopped.
                 _ if seen.iter().any(|it| it.runs) => Ok(From::Start),
                 _ => Err(Failure::refused(
-                    "those with good data are no quorum: started, they would wait for ever",
+                    "cannot use --from start: the members with intact data do not form a quorum",
                 )
-                .remedy("leave --from out, and what loses least is taken")),
+                .remedy("remove --from to use the source that loses the least data")),
             },
             Some("backup") => backup.map(|_| From::Backup).ok_or_else(no_backup),
             Some(name) => {
                 let at = seen.iter().position(|it| it.name == name).ok_or_else(|| {
-                    Failure::usage(format!("--from {name}: no host has a member of that name"))
+                    Failure::usage(format!(
+                        "invalid --from {name}: none of the hosts has a member with that name"
+                    ))
                 })?;
                 match (&seen[at].data, &seen[at].fault) {
                     (Some(_), None) => Ok(From::Host(at)),
                     _ if seen[at].runs => Ok(From::Host(at)),
                     (_, fault) => {
-                        let why = fault.as_deref().unwrap_or("it has none");
+                        let why = fault.as_deref().unwrap_or("the member has no data");
                         Err(Failure::refused(format!(
-                            "--from {name}: its data are not good: {why}"
+                            "cannot use --from {name}, because the member's data is not intact: \
+                             {why}"
                         ))
-                        .remedy("leave --from out, and what loses least is taken"))
+                        .remedy("remove --from to use the source that loses the least data"))
                     }
                 }
             }
@@ -600,13 +626,16 @@ impl Recovery<'_> {
                 let worst = others.or_else(|| Some(health.findings.first()?.what.clone()));
                 let worst = worst.unwrap_or_default();
                 let what = format!(
-                    "{} of {} members serve after {} s: {worst}",
+                    "timed out waiting for the cluster: {} of {} members are healthy after {} s: \
+                     {worst}",
                     health.serving,
                     seen.len(),
                     self.args.serves_within.as_secs()
                 );
-                return Err(Failure::new(Code::Failed, what)
-                    .remedy("look at the logs of those that do not; rekindle check says more"));
+                return Err(Failure::new(Code::Failed, what).remedy(
+                    "check etcd's log on the unhealthy members, and run `rekindle check` for \
+                     details",
+                ));
             }
             self.calls.wait(async {
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -620,13 +649,16 @@ impl Recovery<'_> {
 fn check_no_other_was_begun(seen: &[Seen]) -> Result<(), Failure> {
     let fenced = |it: &Seen| Some((it.name.clone(), it.fenced_by.clone()?));
     let Some((name, id)) = seen.iter().find_map(fenced) else { return Ok(()) };
-    let what = format!("{name} is fenced by {id}, which was begun there and has not ended");
+    let what = format!("{name} is fenced by another operation that has not finished ({id})");
     let remedy = match &*id {
         id if id.starts_with("replace") => {
-            "end that first: rekindle replace on its host".to_owned()
+            "finish the replacement first: run `rekindle replace` on that member's host".to_owned()
         }
         id if id.starts_with(unattended::FENCE) => unattended::LEAVE_IT.to_owned(),
-        _ => format!("go on with it: --id {id}; or take it back: --id {id} --undo"),
+        _ => format!(
+            "add `--resume {id}` to continue that recovery, or `--resume {id} --rollback` to roll \
+             it back"
+        ),
     };
     Err(Failure::refused(what).remedy(remedy))
 }
@@ -637,7 +669,7 @@ fn check_all_are_fit(seen: &[Seen]) -> Result<(), Failure> {
     match unfit.is_empty() {
         true => Ok(()),
         false => Err(Failure::refused(unfit.join("\n"))
-            .remedy("on that host, make member in the configuration say what its etcd is told")),
+            .remedy("change `member` in that host's configuration to match etcd's own settings")),
     }
 }
 
@@ -656,11 +688,12 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
         Hopeless::SeveralClusters => {
             let of = seen.iter().filter_map(|it| Some((&it.name, it.data.as_ref()?.facts())));
             let of = of.map(|(name, data)| {
-                format!("{name} of {:x} up to revision {}", data.cluster, data.revision)
+                format!("{name} has cluster {:x} up to revision {}", data.cluster, data.revision)
             });
             let of = of.collect::<Vec<_>>().join(", ");
-            Failure::refused(format!("the hosts have data of several clusters: {of}")).remedy(
-                "name the member whose data are the right ones with --from, or leave the hosts of the others out",
+            Failure::refused(format!("the hosts have data from different clusters: {of}")).remedy(
+                "select the member with the correct data with --from NAME, or omit the hosts of \
+                 the other clusters",
             )
         }
         Hopeless::LogMayKnowMore(at) => {
@@ -668,18 +701,22 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
                 seen.get(at).map(|it| (&*it.name, it.data.as_ref().map_or(0, |it| it.beyond)));
             let (name, entries) = host.unwrap_or_default();
             Failure::refused(format!(
-                "the backup is newer than the database of {name}, whose log has {entries} entries more: which of the two knows \
-                 more is not known before an etcd has applied them"
+                "cannot determine the newest source: the backup is newer than the database of \
+                 {name}, but that member's WAL has {entries} more entries that are not applied yet"
             ))
             .remedy(format!(
-                "--from {name} restores what it has (an etcd there applies its log), --from backup the backup"
+                "add `--from {name}` to restore that member's data including its WAL, or `--from \
+                 backup` to restore the backup"
             ))
         }
-        Hopeless::NothingLeft => Failure::refused("no host has good data, and no backup is named")
-            .remedy("name one: rekindle recover ARCHIVE, or a snapshot file"),
+        Hopeless::NothingLeft => Failure::refused(
+            "nothing to recover from: no host has intact data, and no backup was given",
+        )
+        .remedy("give an archive or a snapshot file: `rekindle recover ARCHIVE`"),
     }
 }
 
 fn no_backup() -> Failure {
-    Failure::usage("no backup is named").remedy("rekindle recover ARCHIVE[@POINT]")
+    Failure::usage("no backup was given to recover from")
+        .remedy("give a backup: `rekindle recover ARCHIVE[@POINT]`")
 }

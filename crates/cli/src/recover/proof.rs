@@ -28,7 +28,7 @@ impl Recovery<'_> {
                 // One that hangs, say: to wait for its answer again would take longer than all else.
                 (Some(Err(why)), _) => Err(why.clone()),
                 (_, Some(asked)) => self.has(staged, member, asked)?,
-                (_, None) => Err("it says nowhere that clients reach it".to_owned()),
+                (_, None) => Err("the member advertises no client URL".to_owned()),
             };
             match found {
                 Ok(()) => proof.proven += 1,
@@ -53,23 +53,28 @@ impl Recovery<'_> {
         let answered = (said.header.cluster_id, said.header.member_id);
         let status = member.status().map(|it| (it.header.cluster_id, it.header.member_id));
         if status.is_some_and(|expected| expected != answered) {
-            return Ok(Err(format!("{} answered as another member", asked.endpoint())));
+            return Ok(Err(format!("a different member answered at {}", asked.endpoint())));
         }
         if said.hash == staged.hash {
             return Ok(Ok(()));
         }
         if said.compact_revision != staged.compact_revision {
-            return Ok(Err(format!("it was compacted at {} meanwhile", said.compact_revision)));
+            return Ok(Err(format!(
+                "the member was compacted to revision {} after the restore, so its hash cannot be \
+                 compared",
+                said.compact_revision
+            )));
         }
         let what = format!(
-            "{} has HashKV {} at revision {}, and what was restored has {}",
+            "HashKV mismatch: {} reports {} at revision {}, but the restored data has {}",
             member.label(),
             said.hash,
             staged.revision,
             staged.hash
         );
         Err(Failure::new(Code::BadData, what).remedy(
-            "do not let anything use it: keep what was set aside, and restore from another point",
+            "keep clients away from this cluster, keep the old data (*.fenced-ID), and restore \
+             from another point",
         ))
     }
 }

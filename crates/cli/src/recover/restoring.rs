@@ -50,7 +50,7 @@ impl Recovery<'_> {
         let database = replayed.as_ref().map(|replayed| &replayed.database);
         if let Some(file) = database.or(backup.file.as_ref()) {
             let receive = |_: usize, host: &Reach| host.take(&self.step(["receive"]), Some(file));
-            self.or_undo(self.say_on_all("has what is restored", receive))?;
+            self.or_undo(self.say_on_all("received the database to restore", receive))?;
         }
         let mut words = backup.words.clone();
         words.extend(compaction::restore_flags(self.args, seen, backup));
@@ -73,7 +73,8 @@ impl Recovery<'_> {
         let mut words = self.step(["stage"]);
         words.add(["--from", from, "--initial-cluster", &initial_cluster, "--"]);
         words.0.extend(restore);
-        let staged = self.say_on_all("restored, beside the fence", |_, host| host.ask(&words));
+        let staged = self
+            .say_on_all("restored the data into a staging directory", |_, host| host.ask(&words));
         let staged = self.or_undo(staged.and_then(all_alike))?;
         self.or_undo(self.calls.go_on())?;
         // From here on it is a new cluster.
@@ -87,7 +88,7 @@ impl Recovery<'_> {
             self.note_started(last.and_then(|line| serde_json::from_slice(line).ok()));
             Ok(())
         };
-        self.or_undo(self.say_on_all("in place, and started", open))?;
+        self.or_undo(self.say_on_all("moved the restored data into place and started etcd", open))?;
         Ok(staged)
     }
 
@@ -143,7 +144,7 @@ fn all_alike(staged: Vec<Staged>) -> Result<Staged, Failure> {
     let first = staged.first().cloned();
     match first.filter(|first| staged.iter().all(|it| it == first)) {
         Some(first) => Ok(first),
-        None => Err(Failure::new(Code::BadData, "the hosts have not restored the same")),
+        None => Err(Failure::new(Code::BadData, "the restored data differs between the hosts")),
     }
 }
 

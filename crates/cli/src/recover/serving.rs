@@ -19,9 +19,10 @@ impl Recovery<'_> {
         match observed.revision().into_iter().chain(there).max() {
             Some(revision) => Ok(Some(revision)),
             None if observed.members.iter().any(ObservedMember::serves) => Err(Failure::refused(
-                "the cluster serves, and does not say at which revision: it has users, and lets none of ours ask it",
+                "the cluster is serving requests, but its revision is unknown because it requires \
+                 authentication",
             )
-            .remedy("name one, and the right password: --user, or the configuration")),
+            .remedy("add --user and the correct password, or set both in the configuration")),
             None => check_it_can_be_asked(seen, &observed).map(|()| None),
         }
     }
@@ -38,14 +39,17 @@ impl Recovery<'_> {
         let Some(revision) = self.serves(seen)? else { return Ok(()) };
         Err(match backup.filter(|backup| backup.revision > revision) {
             Some(backup) => Failure::refused(format!(
-                "the cluster serves, and is at revision {revision}, where the backup has {}: it was started empty, or from \
-                 something older",
+                "the cluster is serving requests at revision {revision}, but the backup has \
+                 revision {}. The cluster was started empty or from older data",
                 backup.revision
             ))
-            .remedy("to bring it back from the backup, pass --although-it-serves"),
-            None => Failure::refused(format!("the cluster serves, at revision {revision}")).remedy(
-                "where one member is lost, rekindle replace brings it back and loses nothing; to go back to a \
-                 backup all the same, pass --although-it-serves",
+            .remedy("add --allow-healthy-cluster to restore the cluster from the backup"),
+            None => Failure::refused(format!(
+                "the cluster is serving requests (revision {revision})"
+            ))
+            .remedy(
+                "run `rekindle replace` if only one member is lost, which loses no data. To \
+                     restore from a backup anyway, add --allow-healthy-cluster",
             ),
         })
     }
@@ -63,12 +67,14 @@ fn check_it_can_be_asked(seen: &[Seen], observed: &Observed) -> Result<(), Failu
     for it in seen.iter().filter(|it| it.runs && !has_answered(it)) {
         if let Some(Asked::Barred(why)) = &it.asked {
             return Err(Failure::refused(format!(
-                "{} runs, and whether the cluster serves cannot be asked: {why}",
+                "cannot determine whether the cluster is serving requests: etcd is running on {}, \
+                 but the query failed: {why}",
                 it.name
             ))
             .remedy(
-                "mend what it says (--cacert, --cert, --key, --user, here or in its host's configuration; rekindle doctor \
-                 says more); where nobody can ask it, pass --although-it-serves",
+                "check --cacert, --cert, --key and --user, here and in that host's \
+                     configuration (`rekindle doctor` gives details). If the cluster cannot be \
+                     queried at all, add --allow-healthy-cluster",
             ));
         }
     }

@@ -53,7 +53,7 @@ pub(super) struct Plan<'a> {
 
 impl Plan<'_> {
     pub(super) fn text(&self) -> String {
-        let mut text = format!("Bring the cluster back ({}):\n", self.id);
+        let mut text = format!("Recovery plan ({}):\n", self.id);
         for (seen, host) in self.seen.iter().zip(self.hosts) {
             let _ = writeln!(
                 text,
@@ -67,7 +67,7 @@ impl Plan<'_> {
         text += &self.of_running();
         text += &self.of_backup();
         for (flag, values) in disagreements(self.seen) {
-            let _ = writeln!(text, "  warning: --{flag} is not the same everywhere: {values}");
+            let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
         }
         match self.from {
             From::Start => return text + &self.start(),
@@ -77,14 +77,16 @@ impl Plan<'_> {
         if !self.left_out.is_empty() {
             let _ = writeln!(
                 text,
-                "  left out: {}: what they have is not looked at, and their etcds must never start again with it",
+                "  excluded members: {}. Their data was not inspected, and etcd must never start \
+                 with that data again",
                 self.left_out.join(", ")
             );
         }
         for (at, seen) in self.seen.iter().enumerate() {
             let _ = writeln!(
                 text,
-                "  {}: stopped ({}), what it has set aside, restored, started ({})",
+                "  {}: will stop etcd ({}), move the data directory aside, restore, and start \
+                 etcd ({})",
                 seen.name, seen.stops, seen.starts
             );
             for line in self.changes.get(at).into_iter().flatten() {
@@ -101,7 +103,7 @@ impl Plan<'_> {
         match names.is_empty() {
             true => String::new(),
             false => format!(
-                "  stopped first, and looked at again then, for it runs: {}\n",
+                "  etcd is running on {}. It will be stopped first, and its data inspected again\n",
                 names.join(", ")
             ),
         }
@@ -111,69 +113,84 @@ impl Plan<'_> {
         let Some(Backup { name, revision, time, .. }) = self.backup else { return String::new() };
         let age = time.map(|time| ago(now().0.saturating_sub(time.0)));
         let age = age.map(|age| format!(", {age} ago")).unwrap_or_default();
-        format!("  the backup ({name}): revision {revision}{age}\n")
+        format!("  backup ({name}): revision {revision}{age}\n")
     }
 
     fn start(&self) -> String {
-        let mut text = "Nothing is restored, and nothing is lost: those with good data are a quorum, and are started.\n".to_owned();
+        let mut text =
+            "The members with intact data form a quorum and will be started. No restore is \
+             needed, and no data will be lost.\n"
+                .to_owned();
         let all = self.seen.iter().enumerate();
         for (_, seen) in all.filter(|(at, _)| !self.fit.contains(at)) {
             if seen.data.is_some() && seen.fault.is_none() {
                 let _ = writeln!(
                     text,
-                    "  {} has data of another history: it was started empty, or from something older, and is not started",
+                    "  {} will not be started: its data has a different history, because it was \
+                     started empty or from older data",
                     seen.name
                 );
             }
-            let _ = writeln!(text, "  afterwards, on the host of {}: rekindle replace", seen.name);
+            let _ =
+                writeln!(text, "  afterwards, run `rekindle replace` on the host of {}", seen.name);
         }
         text
     }
 
     fn of_host(&self, at: usize) -> String {
         let seen = &self.seen[at];
-        let mut text = format!("All are restored from {}.\n", member(&seen.name));
+        let mut text = format!("All members will be restored from {}.\n", member(&seen.name));
         text += &self.log.as_ref().map(LogAlone::text).unwrap_or_default();
-        text += "  what others have committed without it is lost\n";
+        text += "  writes that were committed without this member will be lost\n";
         if let Some((backup, own)) = self.backup.zip(seen.data.as_ref()) {
             let lost = own.revision - backup.revision;
-            let _ = writeln!(text, "  the backup would lose {lost} revisions more{}", keys(seen));
+            let _ = writeln!(
+                text,
+                "  restoring the backup instead would lose {lost} more revisions{}",
+                keys(seen)
+            );
         }
         text
     }
 
     /// What going back to the backup costs, as far as anybody knows.
     fn loses(&self) -> String {
-        let mut text = "All are restored from the backup.\n".to_owned();
+        let mut text = "All members will be restored from the backup.\n".to_owned();
         let Some(backup) = self.backup else { return text };
         text += &self.log.as_ref().map(LogAlone::text).unwrap_or_default();
         if self.went_back {
-            text += "  the hosts have not got as far: they were started empty, or restored from something older; what they have is set aside\n";
+            text += "  the hosts' data is older than the backup, so they were started empty or \
+                 restored from older data. Their data will be moved aside\n";
         } else {
             let newest = self.seen.iter().filter(|it| it.data.is_some());
             let revision = |it: &&Seen| it.data.as_ref().map_or(0, |data| data.revision);
             match newest.max_by_key(revision) {
                 None if self.seen.iter().any(|it| it.runs) => {
-                    text += "  what came after it is lost: the hosts run, and what they have is set aside without a look\n";
+                    text += "  any writes after this backup will be lost. etcd is running, and its \
+                         data will be moved aside without inspection\n";
                 }
                 None => {
-                    text += "  what came after it is lost: no host has data to compare it with\n";
+                    text += "  any writes after this backup will be lost. Their number is unknown, \
+                         because no member has data left\n";
                 }
                 Some(seen) if revision(&seen) > backup.revision => {
                     let lost = revision(&seen) - backup.revision;
                     let name = &seen.name;
                     let _ =
-                        writeln!(text, "  {lost} revisions are lost that {name} has{}", keys(seen));
+                        writeln!(text, "  {lost} revisions on {name} will be lost{}", keys(seen));
                 }
                 Some(_) => {}
             }
         }
         if let Some(changed) = backup.changed.as_ref().filter(|changed| !changed.is_empty()) {
             let to = changed.to;
-            let _ = writeln!(text, "  the archive has more, up to revision {to}:");
+            let _ = writeln!(
+                text,
+                "  the archive has later changes, up to revision {to}, that will not be restored:"
+            );
             let sorts = [
-                ("came later, and will not be there", &changed.created),
-                ("were deleted later, and come back", &changed.deleted),
+                ("were created later and will be missing", &changed.created),
+                ("were deleted later and will exist again", &changed.deleted),
             ];
             for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
                 let count = grouped(names.len());
@@ -181,7 +198,10 @@ impl Plan<'_> {
             }
             if changed.written > 0 {
                 let count = grouped(changed.written);
-                let _ = writeln!(text, "    {count} keys were written later, and go back");
+                let _ = writeln!(
+                    text,
+                    "    {count} keys were modified later and will have their earlier values"
+                );
             }
         }
         text
@@ -192,7 +212,7 @@ impl Plan<'_> {
 fn keys(seen: &Seen) -> String {
     let newer = seen.data.as_ref().and_then(|data| data.newer.as_ref());
     let Some(Newer { created, deleted, written, kinds }) = newer else { return String::new() };
-    let counts = [(created, "came"), (deleted, "went"), (written, "were written")];
+    let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
     let counts: Vec<_> =
         counts.map(|(count, word)| format!("{} {word}", grouped(*count))).collect();
@@ -200,7 +220,9 @@ fn keys(seen: &Seen) -> String {
     match (counts.is_empty(), kinds.is_empty()) {
         (true, _) => String::new(),
         (false, true) => format!(" (keys: {})", counts.join(", ")),
-        (false, false) => format!(" (keys: {}; of these {kinds})", counts.join(", ")),
+        (false, false) => {
+            format!(" (keys: {}; created or deleted by kind: {kinds})", counts.join(", "))
+        }
     }
 }
 
@@ -212,7 +234,7 @@ fn some_kinds(kinds: &BTreeMap<String, u64>) -> String {
         most.iter().take(KINDS_SHOWN).map(|(kind, count)| format!("{} {kind}", grouped(**count)));
     let mut shown = shown.collect::<Vec<_>>().join(", ");
     if most.len() > KINDS_SHOWN {
-        let _ = write!(shown, " and {} kinds more", most.len() - KINDS_SHOWN);
+        let _ = write!(shown, " and {} more kinds", most.len() - KINDS_SHOWN);
     }
     shown
 }
@@ -249,11 +271,11 @@ fn disagreements(seen: &[Seen]) -> Vec<(&str, String)> {
 fn state(seen: &Seen) -> String {
     let fault = seen.fault.clone().unwrap_or_default();
     match (seen.opened, &seen.data) {
-        (true, _) => "restored already, and in place".to_owned(),
+        (true, _) => "already restored and in place".to_owned(),
         (false, Some(data)) if seen.fault.is_none() => {
             let facts = data.facts();
             format!(
-                "good data of cluster {:x} up to revision {}, log up to {}",
+                "intact data of cluster {:x} up to revision {}, WAL up to index {}",
                 facts.cluster, data.revision, facts.last.1
             )
         }
@@ -266,7 +288,8 @@ pub(super) fn result(observed: &Observed, health: &Health, took: f64, id: &str) 
     let Health { serving, voters, .. } = health;
     let text = told(observed, health, None).text;
     format!(
-        "{text}{serving} of {voters} members serve, after {took:.1} s; what was there is set aside as *.fenced-{id}\n"
+        "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
+             replaced data was moved to *.fenced-{id}\n"
     )
 }
 
@@ -278,9 +301,9 @@ pub(super) fn restored(staged: &Staged, proof: &Proof) -> String {
     let all = proven + unknown.len();
     let mut rows = vec![
         ("restored", format!("{keys} keys, revision {revision}, HashKV {hash}")),
-        ("proven", format!("{proven} of {all} members answer with this HashKV")),
+        ("verified", format!("{proven} of {all} members report this HashKV")),
     ];
-    rows.extend(unknown.iter().map(|why| ("not known", why.clone())));
+    rows.extend(unknown.iter().map(|why| ("not verified", why.clone())));
     let mut text = output::lines(&rows);
     let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
     if !kinds.is_empty() {

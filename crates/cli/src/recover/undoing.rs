@@ -14,37 +14,49 @@ impl Recovery<'_> {
     pub(super) fn undo(&self) -> Result<(), Failure> {
         let (id, seen) = (&self.id, self.look(None)?);
         if seen.iter().all(|it| it.ran.is_none()) {
-            let what = format!("no recovery {id} has done anything on these hosts");
-            return Err(Failure::new(Code::NotFound, what)
-                .remedy("its id is in what it has printed, and in the names of what it has set aside: *.fenced-ID"));
+            let what = format!("recovery {id} was not found on these hosts");
+            return Err(Failure::new(Code::NotFound, what).remedy(
+                "check the ID. It is in the output of the recovery, and in the names of the old \
+                 data directories (*.fenced-ID)",
+            ));
         }
         output::print(&self.undo_text(&seen))?;
         if !self.args.although_it_serves
             && let Some(revision) = self.serves(&seen)?
         {
             return Err(Failure::refused(format!(
-                "the cluster serves, at revision {revision}: what was written since it was brought back would be set aside"
+                "the cluster is serving requests (revision {revision}): a rollback would move \
+                 aside all writes since the recovery"
             ))
-            .remedy("to take it back all the same, pass --although-it-serves"));
+            .remedy("add --allow-healthy-cluster to roll back anyway"));
         }
         if self.args.dry_run {
             return Ok(());
         }
         if !self.args.yes {
-            confirm("It is taken back so.")?;
+            confirm("The recovery will be rolled back as shown above.")?;
         }
         self.take_back()
     }
 
     fn undo_text(&self, seen: &[Seen]) -> String {
-        let mut text = format!("Take {} back:\n", self.id);
+        let mut text = format!("Rollback plan ({}):\n", self.id);
         for it in seen {
             let then = match it.ran {
-                None => "nothing was done there, and nothing is",
-                Some(true) => "what was set aside is put back, and started as it was",
-                Some(false) => "what was set aside is put back; it did not run, and does not",
+                None => "nothing to roll back on this host",
+                Some(true) => {
+                    "will move the old data back and start etcd with its earlier settings"
+                }
+                Some(false) => {
+                    "will move the old data back. etcd was not running before, and will stay \
+                     stopped"
+                }
             };
-            let came = if it.opened { "stopped, and what came is set aside; " } else { "" };
+            let came = if it.opened {
+                "will stop etcd and move the restored data aside, then "
+            } else {
+                ""
+            };
             let _ = writeln!(text, "  {} ({}): {came}{then}", it.name, it.data_dir.display());
         }
         text
@@ -54,7 +66,7 @@ impl Recovery<'_> {
     pub(super) fn take_back(&self) -> Result<(), Failure> {
         let mut undo = self.step(["undo"]);
         undo.add(["--then", Then::AsBefore.word()]);
-        self.say_on_all("taken back", |_, host| host.take(&undo, None))?;
+        self.say_on_all("rolled back", |_, host| host.take(&undo, None))?;
         self.begun.store(false, Ordering::Relaxed);
         Ok(())
     }
@@ -74,16 +86,20 @@ impl Recovery<'_> {
                 Ok(None) => {}
                 Ok(Some(_)) => return Err(failure),
                 Err(unknown) => {
-                    let why = format!("nothing is taken back, for it may serve: {}", unknown.what);
+                    let why = format!(
+                        "the recovery was not rolled back, because the cluster may be serving \
+                         requests: {}",
+                        unknown.what
+                    );
                     return Err(failure.and(&why));
                 }
             }
         }
         eprintln!("{}", failure.what);
-        eprintln!("all is taken back");
+        eprintln!("rolling back all hosts");
         match self.take_back() {
-            Ok(()) => Err(failure.after("all was taken back")),
-            Err(undo) => Err(failure.after(&format!("taking it back failed, too: {}", undo.what))),
+            Ok(()) => Err(failure.after("all hosts were rolled back")),
+            Err(undo) => Err(failure.after(&format!("the rollback also failed: {}", undo.what))),
         }
     }
 
@@ -94,8 +110,13 @@ impl Recovery<'_> {
             return failure;
         }
         match self.take_back() {
-            Ok(()) => failure.after("what was stopped to look at its data runs again"),
-            Err(undo) => failure.after(&format!("starting what was stopped failed: {}", undo.what)),
+            Ok(()) => {
+                failure.after("the members that were stopped for inspection are running again")
+            }
+            Err(undo) => failure.after(&format!(
+                "restarting the members that were stopped for inspection failed: {}",
+                undo.what
+            )),
         }
     }
 
@@ -105,9 +126,11 @@ impl Recovery<'_> {
             return failure;
         }
         let done = self.done.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let done = done.map(|done| format!("done last, on every host: {done}\n"));
+        let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
         let (done, id) = (done.unwrap_or_default(), &self.id);
-        failure
-            .after(&format!("{done}--id {id} goes on with it, and --id {id} --undo takes it back"))
+        failure.after(&format!(
+            "{done}To continue, run the same command with `--resume {id}`. To roll back, use \
+             `--resume {id} --rollback`."
+        ))
     }
 }

@@ -14,9 +14,11 @@ const UNIT: &str = "etcd";
 impl Known<'_> {
     /// For each member what is typed on its host.
     pub(super) fn one_member(&self) -> String {
-        let mut text = "\n## One member is lost, the others are well\n\nNot from a backup: the others have everything. On its host the line with its \
-                        name; it says what it will do, and asks:\n\n"
-            .to_owned();
+        let mut text =
+            "\n## One member is lost, and the others are healthy\n\nNo backup is needed, because \
+             the other members have all the data. On the lost member's host, run the command with \
+             its name. It shows a plan and asks for confirmation:\n\n"
+                .to_owned();
         let connection = self.connection();
         let mut add = |flags: &str| _ = writeln!(text, "    rekindle replace{connection}{flags}");
         match &self.manifest {
@@ -38,9 +40,11 @@ impl Known<'_> {
         let data_dir = self.data_dir();
         let _ = write!(
             text,
-            "\nInterrupted, the same command goes on. Without this program: on another host `etcdctl member remove ID`, then `etcdctl \
-             member add NAME --peer-urls=URL`; move {data_dir} on the lost host aside, and start its etcd with \
-             `--initial-cluster-state=existing` and all members in `--initial-cluster`.\n"
+            "\nIf the command is interrupted, run it again to resume. To replace the member \
+             without Rekindle, run `etcdctl member remove ID` and `etcdctl member add NAME \
+             --peer-urls=URL` on another host. Then move {data_dir} aside on the lost member's \
+             host, and start etcd with `--initial-cluster-state=existing` and all members in \
+             `--initial-cluster`.\n"
         );
         text
     }
@@ -54,20 +58,25 @@ impl Known<'_> {
         }
         let own: String =
             configured::words().iter().map(|it| format!(" {}", word(it.as_ref()))).collect();
-        let mut text = "With one command, from a host whose ssh reaches all of them, where each has this program and a configuration that \
-                        names its `member`. It looks at what every disk has left, says what is lost, and asks:\n\n"
-            .to_owned();
+        let mut text =
+            "To recover with one command, run it on a host that can reach all members with ssh. \
+             Each host needs Rekindle and a configuration with its `member`. The command inspects \
+             every disk, shows what will be lost, and asks for confirmation:\n\n"
+                .to_owned();
         for source in &self.sources {
             let (place, store, identity) = (source.place(), source.store(), source.identity());
             let _ = writeln!(text, "    rekindle recover {place}{store}{identity}{own}{hosts}");
         }
         if self.sources.iter().any(|source| !source.identity().is_empty()) {
-            text += "\nEach host opens the archive itself: the identity file has to be on all of them, at the same place.\n";
+            text += "\nEach host reads the archive itself, so the private key file must exist at the \
+                 same path on every host.\n";
         }
         let _ = write!(
             text,
-            "\nWhere the data are wrong, and all serve, name the point to go back to behind the archive, `@{POINT}`, and add \
-             `--although-it-serves`. Interrupted, it says how it goes on, and how all is taken back.\n\nHost by host, where that cannot be:\n\n"
+            "\nIf the cluster is healthy but its data is wrong, append the restore point to the \
+             archive as `@{POINT}`, and add `--allow-healthy-cluster`. If the command is \
+             interrupted, it prints how to resume or roll back.\n\nIf you cannot use that \
+             command, restore host by host:\n\n"
         );
         text
     }

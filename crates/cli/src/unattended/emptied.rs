@@ -83,18 +83,24 @@ impl Host {
         let age = moment(SystemTime::now()).0.saturating_sub(emptied);
         let is_old = i64::try_from(young.as_millis()).is_ok_and(|young| age > young);
         let why = if is_old || is_used(&self.here.place.data_dir) {
-            "it has been used since, or was copied there"
+            "the new data has been used since then, or was copied there"
         } else if self.memory.marked_at.is_some_and(|known| emptied < known) {
-            "the clock of this host has gone back"
+            "this host's clock has moved backwards"
         } else if point::newest(self.cluster, pages, Some(Moment(emptied)))?.is_none() {
-            "no archive has anything from before"
+            "no archive has a restore point from before that time"
         } else {
             return Ok(false);
         };
         self.telling.say(
             Phase::Asks,
-            &format!("the data of its etcd are others since {at}, and {why}"),
-            Some("rekindle recover ARCHIVE@TIME brings back what was before; rekindle unattended --adopt keeps what is there now"),
+            &format!(
+                "etcd's data directory was replaced at {at}, and is not restored automatically \
+                 because {why}"
+            ),
+            Some(
+                "run `rekindle recover ARCHIVE@TIME` to restore the earlier data, or `rekindle \
+                  unattended --adopt` to keep the current data",
+            ),
         );
         Ok(true)
     }
@@ -108,8 +114,9 @@ pub(super) fn accept(data: &Path) -> Result<(), Failure> {
 /// Marks data as those that this host has.
 pub(super) fn mark(data: &Path) -> Result<(), Failure> {
     let mut chance = [0; 8];
-    getrandom::fill(&mut chance)
-        .map_err(|error| Failure::new(Code::Failed, format!("asking for chance: {error}")))?;
+    getrandom::fill(&mut chance).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot generate random bytes: {error}"))
+    })?;
     memory::write(&data.join(MARK), format!("{:016x}\n", u64::from_le_bytes(chance)).as_bytes())
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     match Memory::read()?.fenced {
         Some(Promise { epoch, is_kept: false }) => {
             return Err(Failure::refused(format!(
-                "{}: its cluster is being brought back, and it has voted in epoch {epoch}, which is not decided",
+                "{}: etcd must not start during automatic recovery: this host has voted in \
+                 attempt {epoch}, which is not decided yet",
                 here.name
             ))
             .remedy(super::LEAVE_IT));
@@ -62,11 +63,13 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
         };
         if !may_start(&own, &pages.seen(&settings.hosts, None)?) {
             return Err(Failure::refused(format!(
-                "{}: its cluster was brought back without it, or is being brought back",
+                "{}: etcd must not start: the cluster was recovered without this member, or a \
+                 recovery is in progress",
                 here.name
             ))
             .remedy(
-                "leave it to rekindle agent, which fences it; then rekindle replace, on this host",
+                "wait for `rekindle agent` to fence this member, then run `rekindle replace` \
+                     on this host",
             ));
         }
     }
@@ -81,7 +84,10 @@ pub(crate) fn hold() -> Result<Option<File>, Failure> {
     let hand = memory::hand()?;
     let locked = hand.lock();
     let failed = |error: std::io::Error| {
-        Failure::new(Code::Failed, format!("waiting for this host's turn: {error}"))
+        Failure::new(
+            Code::Failed,
+            format!("cannot lock out automatic recovery on this host: {error}"),
+        )
     };
     locked.map_err(failed).map(|()| Some(hand))
 }
@@ -110,10 +116,14 @@ pub(crate) fn check_there_was_none(here: &Here) -> Result<(), Failure> {
     match pages.clusters().first() {
         None => Ok(()),
         Some(known) => Err(Failure::refused(format!(
-            "{}: a cluster {known:x} is known, and a new one would be empty",
+            "{}: refusing to start a new, empty cluster, because cluster {known:x} existed on \
+             these hosts",
             here.name
         ))
-        .remedy("rekindle check says what has become of it; rekindle recover brings it back")),
+        .remedy(
+            "run `rekindle check` to see the state of that cluster, and `rekindle recover` to \
+             recover it",
+        )),
     }
 }
 
@@ -123,12 +133,14 @@ pub(crate) fn check_nobody_else_restores(here: &Here) -> Result<(), Failure> {
         true => Err(Failure::new(
             Code::Transient,
             format!(
-                "{}: the data of all hosts are gone, and its agent brings the cluster back",
+                "{}: the data of all hosts is lost, and the agents will recover the cluster \
+                 automatically",
                 here.name
             ),
         )
         .remedy(
-            "see that rekindle agent runs on all hosts: rekindle check says what they wait for",
+            "make sure that `rekindle agent` is running on all hosts. `rekindle check` shows \
+                 what the agents are waiting for",
         )),
         false => Ok(()),
     }
@@ -136,9 +148,12 @@ pub(crate) fn check_nobody_else_restores(here: &Here) -> Result<(), Failure> {
 
 fn not_yet(here: &Here, failure: Failure) -> Failure {
     let what = format!(
-        "{}: after a boot it is asked whether its cluster has gone on without it, and that cannot be known: {}",
+        "{}: cannot check whether the cluster was recovered without this member while the host \
+         was off: {}",
         here.name, failure.what
     );
-    Failure::new(Code::Transient, what)
-        .remedy("it is asked anew at the next start; where that store is gone for good, take unattended out of the configuration")
+    Failure::new(Code::Transient, what).remedy(
+        "wait for the next start of etcd, which repeats this check. If that storage is \
+         permanently lost, remove `autoRecovery` from the configuration",
+    )
 }

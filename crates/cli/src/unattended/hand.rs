@@ -34,17 +34,20 @@ fn open() -> Result<(&'static Unattended, Ledger, Pages, Epoch), Failure> {
 pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<(), Failure> {
     let (settings, mut ledger, pages, epoch) = open()?;
     if reason.trim().is_empty() {
-        return Err(Failure::usage("the reason is empty")
-            .remedy("say why: whoever finds the hosts reads it"));
+        return Err(Failure::usage("--reason must not be empty")
+            .remedy("give a reason for the administrator who finds these hosts later"));
     }
     for name in names {
         let host = settings.hosts.iter().find(|host| host.name == *name);
         let host = host.ok_or_else(|| {
-            Failure::usage(format!("{name} is none of the configuration's hosts"))
+            Failure::usage(format!(
+                "unknown host {name}: it is not in autoRecovery.hosts in the configuration"
+            ))
         })?;
         if pages.page(epoch).is_some_and(|page| page.has_voted(name)) {
             return Err(Failure::refused(format!(
-                "{name} is there, and has said what its disk holds"
+                "cannot declare {name} dead: it has already reported its data in this recovery \
+                 attempt"
             )));
         }
         check_it_is_off(host)?;
@@ -52,28 +55,38 @@ pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<
     check_nobody_answers(names, settings, &mut ledger, epoch)?;
     let all = names.join(", ");
     print(&format!(
-        "{all}: what their disks have is given up, and the cluster goes on without it. Their etcds must never start again with \
-         it: where rekindle reconfigure does not stand before each start, empty their disks before they are switched on.\n"
+        "The data on {all} will be abandoned, and the cluster will continue without it. etcd must \
+         never start with that data again. Unless `rekindle reconfigure` runs before every start \
+         of etcd, erase the data before you switch these hosts on.\n"
     ))?;
     if !yes {
-        confirm(&format!("{all}: off, and dead."))?;
+        confirm(&format!("{all} will be declared permanently off."))?;
     }
     for name in names {
         ledger.say(&format!("{:05}/dead/{name}", epoch.0), &Dead { reason: reason.to_owned() })?;
     }
-    print(&format!("said: {all} dead, in epoch {}\n", epoch.0))
+    print(&format!("Declared {all} dead in recovery attempt {}.\n", epoch.0))
 }
 
 fn check_it_is_off(host: &UnattendedHost) -> Result<(), Failure> {
     for url in &host.peer_urls {
         let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
         let mut found = address.trim_end_matches('/').to_socket_addrs().map_err(|error| {
-            Failure::refused(format!("whether {} is off cannot be seen: {url}: {error}", host.name))
-                .remedy("mend the names first, or write its address into the configuration")
+            Failure::refused(format!(
+                "cannot check whether {} is off: cannot resolve {url}: {error}",
+                host.name
+            ))
+            .remedy("fix name resolution, or use the host's IP address in the configuration")
         })?;
         if found.any(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok()) {
-            return Err(Failure::refused(format!("{} is not off: {url} answers", host.name))
-                .remedy("switch it off first: what is called dead must not write any more"));
+            return Err(Failure::refused(format!(
+                "cannot declare {} dead: {url} still accepts connections",
+                host.name
+            ))
+            .remedy(
+                "switch the host off first. A host that is declared dead must not accept any \
+                     more writes",
+            ));
         }
     }
     Ok(())
@@ -93,15 +106,24 @@ fn check_nobody_answers(
         ledger.say(&format!("{:05}/called/{name}/{number:05}", epoch.0), &Call {})?;
     }
     let patience = ANSWERS_WITHIN.min(settings.within.0);
-    eprintln!("asking in the store whether they are there, for {} s", patience.as_secs());
+    eprintln!(
+        "waiting up to {} s to see whether the agents on these hosts respond through the \
+         archive's storage",
+        patience.as_secs()
+    );
     let until = Instant::now() + patience;
     while Instant::now() < until {
         std::thread::sleep(LOOKS_EVERY);
         let pages = ledger.read()?;
         let answers = |name: &&String| last(&pages, name).is_some_and(|(_, answered)| answered);
         if let Some(name) = names.iter().find(answers) {
-            return Err(Failure::refused(format!("{name} is not off: its agent answers"))
-                .remedy("switch it off first: what is called dead must not write any more"));
+            return Err(Failure::refused(format!(
+                "cannot declare {name} dead: its agent still responds"
+            ))
+            .remedy(
+                "switch the host off first. A host that is declared dead must not accept any \
+                     more writes",
+            ));
         }
     }
     Ok(())
@@ -114,8 +136,8 @@ pub(crate) fn brought_back(connect_args: &ConnectArgs) {
     }
     if let Err(failure) = adopt(connect_args) {
         eprintln!(
-            "warning: those that bring it back unasked do not know of it yet: {}; what to do: rekindle unattended --adopt, on a host \
-             that serves",
+            "warning: cannot register the recovered cluster for automatic recovery: {}. Run \
+             `rekindle unattended --adopt` on a host with a healthy member",
             failure.what
         );
     }
@@ -136,20 +158,27 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
     if is_newest {
         // It may have begun with nothing, and that was meant.
         emptied::accept(&here.place.data_dir)?;
-        return print(&format!("cluster {cluster:x} is the one that counts already\n"));
+        return print(&format!(
+            "Cluster {cluster:x} is already registered for automatic recovery.\n"
+        ));
     }
     // One that has begun with nothing may have an id that it had before.
     let is_emptied = Memory::read()?.emptied.is_some();
     let is_known = pages.descent(cluster) != Descent::Unknown;
     if is_known && !is_emptied && pages.successions().next().is_some() {
-        return Err(Failure::refused(format!("cluster {cluster:x} was replaced by another one"))
-            .remedy("stop it: rekindle check says who serves; rekindle replace brings its hosts into the cluster that there is"));
+        return Err(Failure::refused(format!(
+            "cannot adopt cluster {cluster:x}: a recovery has replaced it with a newer cluster"
+        ))
+        .remedy(
+            "stop the members of the old cluster (`rekindle check` lists them), then run \
+                 `rekindle replace` on their hosts to join the current cluster",
+        ));
     }
     let is_fenced =
         |host: &UnattendedHost| pages.page(epoch).is_some_and(|page| page.has_voted(&host.name));
     if let Some(host) = settings.hosts.iter().find(|host| is_fenced(host)) {
         return Err(Failure::refused(format!(
-            "{} has voted on how the cluster is brought back",
+            "cannot adopt the cluster: {} has already voted in an automatic recovery attempt",
             host.name
         ))
         .remedy(super::LEAVE_IT));
@@ -162,11 +191,14 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
         true => {
             emptied::accept(&here.place.data_dir)?;
             print(&format!(
-                "{}: cluster {cluster:x} is the one that counts, since epoch {}\n",
+                "{}: registered cluster {cluster:x} for automatic recovery, as of attempt {}.\n",
                 here.name, epoch.0
             ))
         }
-        false => Err(Failure::refused("something else was decided meanwhile")
-            .remedy("look again: rekindle check")),
+        false => Err(Failure::refused(
+            "cannot adopt the cluster: another host has just recorded a different recovery \
+             decision",
+        )
+        .remedy("run `rekindle check` to see the current state")),
     }
 }

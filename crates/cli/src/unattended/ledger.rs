@@ -28,14 +28,19 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn open(cluster: &Cluster, settings: &Unattended) -> Result<Self, Failure> {
         let archive = cluster.archives.iter().find(|archive| archive.name == settings.archive);
-        let archive =
-            archive.ok_or_else(|| Failure::usage("the archive of unattended is not configured"))?;
+        let archive = archive.ok_or_else(|| {
+            Failure::usage("autoRecovery.archive does not name a configured archive")
+        })?;
         let key = crate::archive::read_signing_key(&settings.signing_key)?;
         let mut roster = BTreeMap::new();
         for host in &settings.hosts {
             let signer = host.key.parse::<Signer>();
-            let signer = signer
-                .map_err(|fault| Failure::usage(format!("the key of {}: {fault}", host.name)))?;
+            let signer = signer.map_err(|fault| {
+                Failure::usage(format!(
+                    "invalid public key for host {} in autoRecovery.hosts: {fault}",
+                    host.name
+                ))
+            })?;
             roster.insert(host.name.clone(), signer);
         }
         let store = open_configured(archive)?.store().clone();
@@ -49,11 +54,15 @@ impl Ledger {
         match self.roster.get(own) {
             Some(signer) if *signer == self.key.public() => Ok(()),
             Some(_) => Err(Failure::usage(format!(
-                "the signing key of this host is not that of {own} in the configuration"
+                "signing key mismatch: this host's key is not the key of {own} in \
+                 autoRecovery.hosts"
             ))
-            .remedy(format!("its public part is {}", self.key.public()))),
+            .remedy(format!(
+                "use the correct signing key, or configure this host's public key, which is {}",
+                self.key.public()
+            ))),
             None => Err(Failure::usage(format!(
-                "{own}, which is this host's member, is none of the hosts"
+                "this host's member {own} is missing from autoRecovery.hosts"
             ))),
         }
     }
@@ -65,10 +74,10 @@ impl Ledger {
             probe.findings.iter().find_map(|it| Some((it.wanted.words(), it.fault.as_ref()?)));
         fault.map_or(Ok(()), |(wanted, why)| {
             Err(Failure::refused(format!(
-                "hosts cannot agree in {}: {wanted}: {why}",
+                "cannot use {} to coordinate automatic recovery: {wanted}: {why}",
                 self.store.place()
             ))
-            .remedy("name an archive in another store"))
+            .remedy("set autoRecovery.archive to an archive on a different storage backend"))
         })
     }
 
@@ -119,10 +128,11 @@ impl Ledger {
 
     fn believed(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
         let bad = |why: &str| bad(&self.store.full_name(name), why);
-        let (signer, said) = stated(name, object).ok_or_else(|| bad("it is signed by nobody"))?;
+        let (signer, said) =
+            stated(name, object).ok_or_else(|| bad("the object has no valid signature"))?;
         let mut keys = self.roster.iter().chain(self.former.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
-        let host = host.ok_or_else(|| bad("none of the configuration's hosts has signed it"))?;
+        let host = host.ok_or_else(|| bad("the object is not signed by any configured host"))?;
         // What a host says of itself nobody else can say.
         let of_itself = match *self.parts(name) {
             ["hosts", of, _]
@@ -131,7 +141,9 @@ impl Ledger {
             _ => None,
         };
         match of_itself.filter(|of| *of != host) {
-            Some(_) => Err(bad(&format!("{host} has signed it"))),
+            Some(_) => {
+                Err(bad(&format!("the object belongs to another host, but is signed by {host}")))
+            }
             None => Ok(said.to_vec()),
         }
     }
@@ -178,7 +190,7 @@ mod tests {
             assert!(want.map_or(read.is_empty(), |want| read.contains(want)), "{name}: {read}");
         };
         check(a, "00000/suspects/a/00000", Some("stuck"));
-        check(b, "00000/votes/a", Some("b has signed it"));
-        check(stranger, "00000/decision", Some("none of the configuration's hosts"));
+        check(b, "00000/votes/a", Some("signed by b"));
+        check(stranger, "00000/decision", Some("not signed by any configured host"));
     }
 }

@@ -42,8 +42,8 @@ pub(super) struct Promise {
 
 pub(super) fn directory() -> Result<PathBuf, Failure> {
     configured::state().ok_or_else(|| {
-        Failure::usage("nothing says who takes part in bringing the cluster back")
-            .remedy("name a configuration with unattended: --config FILE")
+        Failure::usage("automatic recovery is not configured")
+            .remedy("add --config FILE with a configuration that has `autoRecovery`")
     })
 }
 
@@ -52,8 +52,10 @@ impl Memory {
         let path = directory()?.join(FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-                Failure::refused(format!("{} cannot be read: {error}", path.display()))
-                    .remedy("it tells whether this host's etcd may start: put it back from a backup of the host, or ask rekindle doctor")
+                Failure::refused(format!("cannot parse {}: {error}", path.display())).remedy(
+                    "restore this file from a backup of the host, or run `rekindle doctor`. The \
+                     file records whether etcd may start on this host",
+                )
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(Failure::io("reading", &path, &error)),
@@ -88,8 +90,13 @@ pub(super) fn lock() -> Result<File, Failure> {
     let file = made.map_err(|error| Failure::io("opening", &path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(_) => Err(Failure::refused("another process of this host takes part already")
-            .remedy("the agent runs one by itself")),
+        Err(_) => Err(Failure::refused(
+            "another `rekindle unattended` process is already running on this host",
+        )
+        .remedy(
+            "do not run this command manually while the agent is running, because the agent \
+                 starts it",
+        )),
     }
 }
 

@@ -61,19 +61,28 @@ const UNSETTLED_EVERY: Duration = Duration::from_secs(2);
 /// While something goes on.
 const WORK_EVERY: Duration = Duration::from_secs(1);
 /// What is said to whoever meddles.
-pub(crate) const LEAVE_IT: &str = "leave it alone: rekindle agent brings it back; rekindle check says how far it is, and what it asks";
+pub(crate) const LEAVE_IT: &str = "do not intervene while the agents recover the cluster. Run `rekindle check` to see their \
+     progress and whether they need help";
 
-/// Bring this host's cluster back while nobody is awake, with the other hosts of the configuration's unattended.
+/// Run this host's part of automatic recovery (started by the agent)
 ///
-/// The agent runs it. Once nobody has led the cluster for long enough, all hosts stop their etcds, say in the store of an
-/// archive what their disks hold, and decide on one way back: where a quorum of disks is good they are started, and nothing is
-/// lost; else all are restored from what loses least. Where that cannot be known for sure a human is asked.
+/// The hosts are listed under `autoRecovery` in the configuration. When the cluster has had no
+/// leader for long enough, all hosts stop etcd, report their data through an archive's storage, and
+/// agree on one plan. If a quorum of members has intact data, they are restarted and nothing is
+/// lost. Otherwise, all members are restored from the source that loses the least data. If the safe
+/// choice is unclear, the agent alerts an administrator.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct UnattendedArgs {
-    /// Make the key with which this host signs, and print its public part for the configurations of all hosts.
-    #[arg(long, value_name = "FILE", conflicts_with = "adopt")]
+    /// Create this host's signing key in FILE, and print the public key for the configuration of
+    /// all hosts
+    #[arg(
+        long = "generate-key",
+        alias = "make-key",
+        value_name = "FILE",
+        conflicts_with = "adopt"
+    )]
     pub make_key: Option<PathBuf>,
-    /// A human has brought the cluster back: the one that serves now is the one that counts.
+    /// Register the running cluster as the current cluster, after a manual recovery
     #[arg(long)]
     pub adopt: bool,
     #[command(flatten)]
@@ -91,17 +100,21 @@ pub(crate) fn run(args: &UnattendedArgs) -> Result<(), Failure> {
 }
 
 fn no_settings() -> Failure {
-    Failure::usage("nothing says who takes part in bringing the cluster back")
-        .remedy("name a configuration that has unattended: --config FILE")
+    Failure::usage("automatic recovery is not configured")
+        .remedy("add --config FILE with a configuration that has `autoRecovery`")
 }
 
 /// What a host cannot read it cannot be restored from; and nobody wants to hear that in the night.
 fn check_it_can_read(cluster: &Cluster) -> Result<(), Failure> {
     for archive in cluster.archives.iter().filter(|archive| archive.identities.is_empty()) {
         if open_configured(archive).is_ok_and(|opened| opened.is_sealed()) {
-            let what = format!("this host has no identity for {}", archive.place);
+            let what = format!(
+                "no private key is configured on this host for the encrypted archive {}",
+                archive.place
+            );
             return Err(Failure::refused(what).remedy(
-                "name its file with identities of that archive, in the configurations of all hosts: the cluster may be restored from it",
+                "add the key file to that archive's `identityFiles` on all hosts. Automatic \
+                 recovery may need to restore from this archive",
             ));
         }
     }
@@ -229,7 +242,11 @@ impl Host {
     fn turn(&mut self, is_stuck: bool) -> Result<bool, Failure> {
         let hand = memory::hand()?;
         if hand.try_lock().is_err() {
-            self.telling.say(Phase::NotReady, "a human's command works on this host", None);
+            self.telling.say(
+                Phase::NotReady,
+                "a manual rekindle command is running on this host",
+                None,
+            );
             return Ok(false);
         }
         // It may have changed what was promised.
@@ -247,8 +264,8 @@ impl Host {
         if let Some((id, None)) = self.standing()? {
             self.telling.say(
                 Phase::Asks,
-                &format!("{id} has fenced this host's data"),
-                Some("end what that was put up for"),
+                &format!("this host's data directory is fenced by another operation ({id})"),
+                Some("finish or roll back that operation"),
             );
             return Ok(false);
         }
@@ -265,7 +282,7 @@ impl Host {
             self.memory.keep()?;
             on_host::start_again(&self.here, STARTS_WITHIN)?;
             self.patience.begin_anew(self.began.elapsed());
-            eprintln!("epoch {}: its etcd is started with what it has", open.0);
+            eprintln!("recovery attempt {}: started etcd with its existing data", open.0);
             return Ok(true);
         }
         self.note_service(is_stuck, open)?;
@@ -286,7 +303,7 @@ impl Host {
         }
         match self.take(&step, &pages)? {
             Some(done) => {
-                eprintln!("epoch {}: {done}", open.0);
+                eprintln!("recovery attempt {}: {done}", open.0);
                 Ok(true)
             }
             None => Ok(false),
@@ -345,17 +362,25 @@ impl Host {
             (None, None) => {
                 let mut chance = [0; 4];
                 getrandom::fill(&mut chance).map_err(|error| {
-                    Failure::new(crate::failure::Code::Failed, format!("asking for chance: {error}"))
+                    Failure::new(
+                        crate::failure::Code::Failed,
+                        format!("cannot generate random bytes: {error}"),
+                    )
                 })?;
                 let id = format!("{:08x}", u32::from_le_bytes(chance));
                 self.ledger.say("ledger", &Id { id })?;
                 Ok(true)
             }
             (_, Some(_)) => Err(Failure::refused(format!(
-                "{} is not where this host has agreed with the others before",
+                "the automatic recovery state in {} is missing, or is not the state that this \
+                 host used before",
                 self.ledger.store.place()
             ))
-            .remedy("put back what was there, below recovery/unattended; or where that is gone for good, remove unattended.json from the agent's state on all hosts, while the cluster serves")),
+            .remedy(
+                "restore the objects under recovery/unattended. If they are permanently lost, \
+                 delete unattended.json from the agent's state directory on all hosts while the \
+                 cluster is healthy",
+            )),
         }
     }
 
@@ -404,8 +429,12 @@ impl Host {
         let others = self.settings.hosts.iter().map(|host| &host.name).filter(|name| *name != own);
         if let Some(other) = others.clone().find(differs) {
             return Some(match pages.hello(other) {
-                None => format!("{other} has never taken part"),
-                Some(_) => format!("{other} has other hosts in its configuration"),
+                None => {
+                    format!("the agent on {other} has not registered for automatic recovery yet")
+                }
+                Some(_) => {
+                    format!("{other} has a different autoRecovery.hosts list in its configuration")
+                }
             });
         }
         // What cannot be fenced could not be brought back.
@@ -424,7 +453,8 @@ impl Host {
         let elections = told.map(|timeout| ELECTIONS_MIN * Duration::from_millis(timeout));
         if let Some(least) = elections.filter(|least| self.settings.after.0 < *least) {
             return Some(format!(
-                "unattended.after is shorter than {ELECTIONS_MIN} election timeouts of this etcd, {} s",
+                "autoRecovery.leaderlessTimeout must be at least {ELECTIONS_MIN} election \
+                 timeouts of this etcd ({} s)",
                 least.as_secs()
             ));
         }
@@ -434,7 +464,7 @@ impl Host {
             .or_else(|| Pause::read(state.parent()?.parent()?, now))
             .map(|pause| pause.to_string());
         if let Some(why) = self.cluster.paused.clone().or(pause) {
-            return Some(format!("it is paused: {why}"));
+            return Some(format!("the agent is paused: {why}"));
         }
         sight::why_not_yet(self.settings.after_boot.0).or_else(|| self.memory.unrest.clone())
     }

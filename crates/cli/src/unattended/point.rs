@@ -91,7 +91,7 @@ fn point_of(archive: &config::Archive, point: &str) -> Result<Point, Failure> {
     let access = Access { store: &store, spool: None, keys: &keys, point: None, users };
     let source = Source::open_any(Path::new(&format!("{place}@{point}")), None, &access)?;
     let Kind::Base(base) = source.kind else {
-        return Err(Failure::new(Code::BadData, format!("{place} is no archive")));
+        return Err(Failure::new(Code::BadData, format!("{place} is not an archive")));
     };
     let facts = &base.entry.header.facts;
     Ok(Point {
@@ -135,10 +135,12 @@ pub(super) fn publish(
     let request = BaseRequest { tables: Some(spool.directory()), followed: false, ..plain };
     let written = prepare_base(&request, &backend)?.publish(now())?;
     if let Comparison::Contradicted { contradiction, .. } = &written.comparison {
-        let what =
-            format!("the last good disk tells another history than the archive: {contradiction}");
+        let what = format!(
+            "the history of the last intact member conflicts with the archive: {contradiction}"
+        );
         return Err(Failure::refused(what).remedy(
-            "look at both, and choose: rekindle recover, with --from or a point of the archive",
+            "compare both, then run `rekindle recover` with --from MEMBER or with a restore point \
+             of the archive",
         ));
     }
     Ok(Point {

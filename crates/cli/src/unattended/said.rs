@@ -158,7 +158,7 @@ pub(super) enum Descent {
 impl Pages {
     /// Takes in what a host has said under a name, in its parts. What a later version says there is passed over.
     pub(super) fn add(&mut self, name: &[&str], said: &[u8]) -> Result<(), String> {
-        let (first, rest) = name.split_first().ok_or("it has no name")?;
+        let (first, rest) = name.split_first().ok_or("the object name is empty")?;
         match (*first, rest) {
             ("ledger", []) => self.id = Some(read::<Id>(said)?.id),
             ("hosts", [host, number]) => latest(&mut self.hellos, host, number, said)?,
@@ -284,9 +284,13 @@ impl Pages {
 
 pub(super) fn unknown_cluster(host: &str, cluster: u64) -> Failure {
     Failure::refused(format!(
-        "the data of {host} are of cluster {cluster:x}, which somebody has made since the cluster was last brought back unasked"
+        "the data of {host} belongs to unknown cluster {cluster:x}, which was created manually \
+         after the last automatic recovery"
     ))
-    .remedy("once all is well: rekindle unattended --adopt; until then a human brings it back: rekindle recover")
+    .remedy(
+        "run `rekindle unattended --adopt` when the cluster is healthy. Until then, recover \
+         manually with `rekindle recover`",
+    )
 }
 
 impl Page {
@@ -356,9 +360,11 @@ fn read<T: DeserializeOwned>(said: &[u8]) -> Result<T, String> {
 
 /// Something in the ledger that nobody can go on with.
 pub(super) fn bad(object: &str, why: &str) -> Failure {
-    Failure::new(Code::BadData, format!("{object}: {why}")).remedy(
-        "find out who writes there; until it is gone nothing is brought back unasked: rekindle recover does it by hand",
-    )
+    Failure::new(Code::BadData, format!("invalid automatic recovery state: {object}: {why}"))
+        .remedy(
+            "find out who writes to this location. Automatic recovery is blocked until the invalid \
+         object is removed; use `rekindle recover` until then",
+        )
 }
 
 #[cfg(test)]

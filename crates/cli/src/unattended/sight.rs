@@ -59,14 +59,14 @@ impl Host {
                 };
                 let coming = listed.members.iter().find(is_new).map(|member| {
                     format!(
-                        "a member was being added when somebody last led: {}",
+                        "a member ({}) was being added when the cluster last had a leader",
                         member.peer_urls.join(",")
                     )
                 });
                 let several = (versions.len() > 1).then(|| {
                     let versions = versions.into_iter().collect::<Vec<_>>();
                     format!(
-                        "etcd was being upgraded when somebody last led: {}",
+                        "etcd was being upgraded (versions {}) when the cluster last had a leader",
                         versions.join(", ")
                     )
                 });
@@ -110,7 +110,10 @@ pub(super) fn why_not_yet(after_boot: Duration) -> Option<String> {
     let text = std::fs::read_to_string(UPTIME).ok()?;
     let up = Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()?;
     let left = after_boot.checked_sub(up).filter(|left| !left.is_zero())?;
-    Some(format!("this host has just booted: {} s more", left.as_secs() + 1))
+    Some(format!(
+        "this host has just booted, and the boot grace period ends in {} s",
+        left.as_secs() + 1
+    ))
 }
 
 #[cfg(test)]

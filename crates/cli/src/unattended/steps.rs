@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// What whoever finds a fence of ours reads.
-const WHY: &str = "The agents of the cluster's hosts are bringing it back, and count on this one staying as it is. Leave it alone: \
-                   rekindle check says how far they are, and what they ask.";
+const WHY: &str = "The Rekindle agents are recovering this cluster automatically. Do not change this data \
+     directory. Run `rekindle check` to see their progress and whether they need help.";
 /// What was restored is started within this time; whether it serves is another matter.
 pub(super) const STARTS_WITHIN: Duration = Duration::from_secs(60);
 const LOOKS_EVERY: Duration = Duration::from_millis(100);
@@ -174,13 +174,13 @@ impl Host {
                     &format!("{:05}/suspects/{own}/{number:05}", epoch.0),
                     &Suspicion { stuck },
                 )?;
-                if stuck { "nobody leads the cluster" } else { "the cluster is led again" }
+                if stuck { "the cluster has no leader" } else { "the cluster has a leader again" }
                     .to_owned()
             }
             Step::Fence(epoch) => {
                 self.promise(*epoch)?;
                 on_host::fence(&self.here, &self.fence_id(*epoch), WHY)?;
-                "its etcd is stopped, and its data are fenced".to_owned()
+                "stopped etcd and fenced its data directory".to_owned()
             }
             Step::Vote(epoch) => self.vote(*epoch)?,
             Step::Publish(epoch) => self.publish(*epoch, pages)?,
@@ -191,33 +191,20 @@ impl Host {
                         && failure.code != Code::Interrupted
                         && self.has_waited() =>
                 {
-                    eprintln!("epoch {}: it cannot be restored: {}", epoch.0, failure.what);
+                    eprintln!(
+                        "recovery attempt {}: cannot restore the cluster: {}",
+                        epoch.0, failure.what
+                    );
                     self.decide(*epoch, &Decision::GiveUp, pages)?
                 }
                 decided => decided?,
             },
-            Step::Release => {
-                let epoch = self.memory.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
-                if self.standing()?.is_none() && local::runs(&self.here.place)? {
-                    // It was never stopped.
-                    self.memory.fenced = None;
-                    self.memory.keep()?;
-                    return Ok(Some("its etcd runs on with what it has".to_owned()));
-                }
-                let id = self.fence_id(epoch);
-                self.memory.resumed = Some(epoch.0 + 1);
-                let start = |host: &Self| {
-                    on_host::undo(&host.here, &id, Then::Started)?;
-                    host.wait_until_it_runs()
-                };
-                self.free(start, id.clone())?;
-                "its etcd is started with what it had".to_owned()
-            }
+            Step::Release => self.release()?,
             Step::Restore(epoch) => self.restore(*epoch, pages)?,
             Step::Begin(epoch) => {
                 let mark = read_mark(&self.where_data_are()?.0).unwrap_or_default();
                 self.ledger.say(&format!("{:05}/begun/{own}", epoch.0), &Begun { mark: mark.0 })?;
-                "it begins in the new cluster".to_owned()
+                "registered this member in the restored cluster".to_owned()
             }
             Step::Start => {
                 let epoch = self.memory.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
@@ -229,10 +216,28 @@ impl Host {
                     |host| on_host::open(&host.here, &id, &cluster, STARTS_WITHIN),
                     id.clone(),
                 )?;
-                "its etcd is started in the new cluster".to_owned()
+                "started etcd in the restored cluster".to_owned()
             }
         };
         Ok(Some(done))
+    }
+
+    fn release(&mut self) -> Result<String, Failure> {
+        let epoch = self.memory.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
+        if self.standing()?.is_none() && local::runs(&self.here.place)? {
+            // It was never stopped.
+            self.memory.fenced = None;
+            self.memory.keep()?;
+            return Ok("etcd was not stopped, and keeps running with its existing data".to_owned());
+        }
+        let id = self.fence_id(epoch);
+        self.memory.resumed = Some(epoch.0 + 1);
+        let start = |host: &Self| {
+            on_host::undo(&host.here, &id, Then::Started)?;
+            host.wait_until_it_runs()
+        };
+        self.free(start, id.clone())?;
+        Ok("started etcd with its existing data".to_owned())
     }
 
     fn vote(&mut self, epoch: Epoch) -> Result<String, Failure> {
@@ -242,9 +247,10 @@ impl Host {
         let log = wal.clone().unwrap_or_else(|| data.join("member/wal"));
         self.note_whether_emptied(&data, local::metadata(&log).is_some())?;
         let vote = match local::facts(&data, wal.as_deref(), None) {
-            _ if self.memory.emptied.is_some() => {
-                Vote { data: None, fault: Some("its etcd had begun with nothing".to_owned()) }
-            }
+            _ if self.memory.emptied.is_some() => Vote {
+                data: None,
+                fault: Some("etcd was started on an empty data directory".to_owned()),
+            },
             Ok((found, None)) => Vote { data: Some(self.disk(&found)), fault: None },
             Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault) },
             // A disk that only hangs for a while is not gone; a vote is for good.
@@ -252,9 +258,12 @@ impl Host {
             Err(failure) => Vote { data: None, fault: Some(failure.what) },
         };
         let said = match &vote.data {
-            Some(disk) => format!("its disk is good, up to revision {}", disk.revision),
+            Some(disk) => format!("this member's data is intact up to revision {}", disk.revision),
             None => {
-                format!("its disk has nothing good: {}", vote.fault.as_deref().unwrap_or_default())
+                format!(
+                    "this member has no usable data: {}",
+                    vote.fault.as_deref().unwrap_or_default()
+                )
             }
         };
         self.ledger.say(&format!("{:05}/votes/{}", epoch.0, self.here.name), &vote)?;
@@ -299,15 +308,19 @@ impl Host {
         let page = pages.page(epoch);
         let disk = page
             .and_then(|page| page.disk(own))
-            .ok_or_else(|| bad("its vote", "it has no data"))?;
+            .ok_or_else(|| bad("this host's vote", "the vote reports no data"))?;
         let archive = self.cluster.archives.iter().find(|it| it.name == self.settings.archive);
-        let archive =
-            archive.ok_or_else(|| Failure::usage("the archive of unattended is not configured"))?;
+        let archive = archive.ok_or_else(|| {
+            Failure::usage("autoRecovery.archive does not name a configured archive")
+        })?;
         let etcd = self.settings.etcd.clone().or_else(|| in_path(Path::new("etcd")));
         let point =
             point::publish(&self.here, &self.fence_id(epoch), disk, etcd.as_deref(), archive)?;
         self.ledger.say(&format!("{:05}/published/{own}", epoch.0), &point)?;
-        Ok(format!("what its disk has lies in {}, up to revision {}", point.place, point.revision))
+        Ok(format!(
+            "saved this member's data to {}, up to revision {}",
+            point.place, point.revision
+        ))
     }
 
     fn decide(
@@ -319,23 +332,26 @@ impl Host {
         let (decided, said) = match decision {
             Decision::Resume => (
                 Decided::Resume,
-                "a quorum of disks is good: all are started with what they have".to_owned(),
+                "a quorum of members has intact data, so all members will start with their \
+                 existing data"
+                    .to_owned(),
             ),
             Decision::GiveUp => (
                 Decided::GiveUp,
-                "it was not to be brought back in time: all are started with what they have"
+                "the recovery timed out, so all members will start with their existing data"
                     .to_owned(),
             ),
             Decision::Plan(plan) => {
                 let planned = self.plan(epoch, plan, pages)?;
                 let Point { place, revision, .. } = &planned.point;
-                let said = format!("all are restored from revision {revision} of {place}");
+                let said =
+                    format!("all members will be restored from revision {revision} of {place}");
                 (Decided::Plan(planned), said)
             }
         };
         match self.ledger.say(&format!("{:05}/decision", epoch.0), &decided)? {
-            true => Ok(format!("decided: {said}")),
-            false => Ok("another host was faster to decide".to_owned()),
+            true => Ok(format!("decision: {said}")),
+            false => Ok("another host recorded the decision first".to_owned()),
         }
     }
 
@@ -353,7 +369,8 @@ impl Host {
             }
             Source::Archive | Source::Human => (None, self.newest.clone()),
         };
-        let point = point.ok_or_else(|| bad("the plan", "there is nothing to restore from"))?;
+        let point =
+            point.ok_or_else(|| bad("the recovery plan", "no restore point is available"))?;
         // What only that member's log had may not have been applied, and then the archive has more.
         let is_newer = |it: &Point| it.cluster == point.cluster && it.revision > point.revision;
         let (member, point) = match self.newest.clone().filter(is_newer) {
@@ -371,7 +388,7 @@ impl Host {
         let log =
             fence.staged_wal_dir().unwrap_or_else(|| fence.staged_data_dir().join("member/wal"));
         let found =
-            local::metadata(&log).ok_or_else(|| bad("what was restored", "it has no log"))?;
+            local::metadata(&log).ok_or_else(|| bad("the restored data", "the WAL is missing"))?;
         let mut replaces = pages.clusters();
         replaces.insert(point.cluster);
         let succession = Succession { cluster: found.cluster.0, replaces };
@@ -417,20 +434,23 @@ impl Host {
         if restored != planned.restored {
             return Err(Failure::new(
                 Code::BadData,
-                "what was restored here is not what others have restored",
+                "the data restored on this host differs from the data restored on the other hosts",
             )
             .remedy(
-                "it is not started; rekindle archive verify says whether the archive is damaged",
+                "run `rekindle archive verify` to check the archive for corruption. etcd was \
+                     not started on this host",
             ));
         }
         let fence = self.fence_id(epoch);
         emptied::mark(&Fence::new(&self.here.place, &fence)?.staged_data_dir())?;
-        Ok(format!("restored, beside the fence: revision {}", restored.revision))
+        Ok(format!("restored revision {} into a staging directory", restored.revision))
     }
 }
 
 fn planned(pages: &Pages, epoch: Epoch) -> Result<&Planned, Failure> {
-    pages.planned(epoch).ok_or_else(|| bad(&format!("epoch {}", epoch.0), "there is no plan"))
+    pages.planned(epoch).ok_or_else(|| {
+        bad(&format!("recovery attempt {}", epoch.0), "no recovery plan is recorded")
+    })
 }
 
 fn is_passing(failure: &Failure) -> bool {

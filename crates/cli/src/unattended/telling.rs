@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-const REPLACE: &str = "rekindle replace, on this host";
+const REPLACE: &str = "run `rekindle replace` on this host";
 
 /// Whoever is about to take part does within this time.
 const SETTLES_WITHIN: SignedDuration = SignedDuration::from_mins(5);
@@ -69,7 +69,11 @@ impl Telling {
             (Code::Refused | Code::BadData | Code::Usage, false) => Phase::Asks,
             _ => Phase::AtWork,
         };
-        self.say(phase, &format!("it does not go on: {}", failure.what), failure.remedy.as_deref());
+        self.say(
+            phase,
+            &format!("the last step failed and will be retried: {}", failure.what),
+            failure.remedy.as_deref(),
+        );
     }
 
     /// What is to be done next, and why.
@@ -83,8 +87,12 @@ impl Telling {
         match step {
             Step::Ask(Question::WhyItDoesNotServe) => self.say(
                 Phase::Asks,
-                "a quorum of disks is good, all were started, and nobody leads: it is not the disks",
-                Some("look at certificates, addresses and the network: rekindle doctor on each host"),
+                "the cluster still has no leader, although a quorum of members has intact data \
+                 and was restarted",
+                Some(
+                    "check certificates, addresses and the network: run `rekindle doctor` on \
+                      each host",
+                ),
             ),
             Step::Ask(Question::WhereAre(missing)) => self.ask_for(missing, own),
             Step::Join if own.fenced.is_none() && own.is_stuck && !seen.unheard().is_empty() => {
@@ -92,20 +100,33 @@ impl Telling {
             }
             Step::Ask(Question::FromWhat) => self.say(
                 Phase::Asks,
-                "there is nothing to restore from, or members that no host of the configuration has",
-                Some("choose: rekindle agent pause, and then rekindle recover, with --from or a point of an archive"),
+                "no usable data or backup was found, or the cluster has members that are not in \
+                 autoRecovery.hosts",
+                Some(
+                    "run `rekindle agent pause`, then `rekindle recover` with --from or with a \
+                      restore point of an archive",
+                ),
             ),
-            Step::Join => self.say(Phase::Asks, "the cluster was brought back without this host's member", Some(REPLACE)),
+            Step::Join => self.say(
+                Phase::Asks,
+                "the cluster was recovered without this host's member",
+                Some(REPLACE),
+            ),
             Step::Wait if own.fenced.is_none() && !own.is_stuck => match hindrance {
                 Some(why) => self.say(Phase::NotReady, why, None),
-                None => self.say(Phase::Ready, "the cluster is led, and all hosts take part", None),
+                None => self.say(
+                    Phase::Ready,
+                    "the cluster has a leader, and all hosts are registered for automatic recovery",
+                    None,
+                ),
             },
             _ => {
                 let open = seen.open();
                 let round = seen.rounds.get(usize::from(open.0));
                 let said = |count: Option<usize>| count.unwrap_or_default();
                 let what = format!(
-                    "the cluster is being brought back: epoch {}; of {} hosts {} suspect, {} have voted",
+                    "recovering the cluster (attempt {}): of {} hosts, {} report no leader and {} \
+                     have voted",
                     open.0,
                     seen.bound().len(),
                     said(round.map(|round| round.suspects.len())),
@@ -120,13 +141,18 @@ impl Telling {
     fn ask_for(&mut self, missing: &BTreeSet<String>, own: &Own<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
         let mut remedy = format!(
-            "see that rekindle agent runs there; where they are off for good: rekindle recover --declare-dead {} --reason TEXT",
+            "make sure that `rekindle agent` is running on those hosts. If they are permanently \
+             off, run `rekindle recover --declare-dead {} --reason TEXT`",
             names.join(",")
         );
         if own.data.is_none() {
-            remedy += &format!("; where they serve, and only this host does not see it: {REPLACE}");
+            remedy +=
+                &format!(". If they are healthy and only this host cannot reach them, {REPLACE}");
         }
-        let what = format!("nobody leads, and nothing is heard of {}", names.join(", "));
+        let what = format!(
+            "the cluster has no leader, and these hosts have not reported: {}",
+            names.join(", ")
+        );
         self.say(Phase::Asks, &what, Some(&remedy));
     }
 }

@@ -140,7 +140,7 @@ pub fn decide(situation: &Situation, policy: Policy) -> Decision {
     let voters = members.iter().filter(|member| member.votes);
     let (alive, all) = (voters.clone().filter(|member| is_well(member)).count(), voters.count());
     if all == 0 {
-        return Decision::Wait("nobody says who is in the cluster");
+        return Decision::Wait("the member list is unavailable");
     }
     if members.iter().all(|member| is_well(member) && member.votes) {
         return Decision::Nothing;
@@ -149,7 +149,7 @@ pub fn decide(situation: &Situation, policy: Policy) -> Decision {
     let believed: Vec<_> = members.iter().filter(believed).collect();
     let learns = members.iter().any(|member| !member.votes && is_well(member));
     if believed.is_empty() && !(learns && alive == all) {
-        return Decision::Wait("it does not go on for long enough yet");
+        return Decision::Wait("the problem has not lasted for enough consecutive checks");
     }
     let case = Case { situation, policy, believed };
     match alive > all / 2 {
@@ -170,13 +170,13 @@ impl Case<'_> {
     fn degraded(&self) -> Decision {
         let Situation { paused, busy, upgrading, .. } = *self.situation;
         if paused {
-            return Decision::Wait("it is paused");
+            return Decision::Wait("automatic repair is paused");
         }
         if busy {
-            return Decision::Wait("a member is being replaced already");
+            return Decision::Wait("another member is already being replaced");
         }
         if upgrading {
-            return Decision::Wait("an upgrade is under way");
+            return Decision::Wait("an etcd upgrade is in progress");
         }
         if let Some(decision) = self.restart() {
             return decision;
@@ -185,14 +185,14 @@ impl Case<'_> {
             return decision;
         }
         if let Some(member) = self.first(|state| state == State::NeverStarted) {
-            let why = "it was added, and never started";
+            let why = "the member was added but has never started";
             return Decision::Ask(why, Step::Remove(member.name.clone()));
         }
         let worst = [State::Lost, State::Corrupt, State::Silent];
         let worst = worst.into_iter().find_map(|state| self.first(|it| it == state));
         let Some(member) = worst else {
             return match self.first(|state| state == State::Unseen) {
-                Some(_) => Decision::Wait("only this host does not see it"),
+                Some(_) => Decision::Wait("the member is unreachable only from this host"),
                 None => self.crashed_elsewhere(),
             };
         };
@@ -202,22 +202,23 @@ impl Case<'_> {
     fn replace(&self, member: &Member) -> Decision {
         let Situation { clocks_differ, elections, replacement_failed, .. } = *self.situation;
         if member.state == State::Corrupt {
-            let why = "its data differ from the others', and may be the only whole ones";
+            let why = "the member's data differs from the other members', and may be the only complete \
+                 copy";
             return Decision::Ask(why, Step::Compare(member.name.clone()));
         }
         let step = Step::Replace(member.name.clone());
         if elections {
-            return Decision::Wait("the leader changes again and again");
+            return Decision::Wait("the leader is changing frequently");
         }
         if replacement_failed {
-            return Decision::Ask("the last replacement has failed", step);
+            return Decision::Ask("the last member replacement failed", step);
         }
         if clocks_differ {
-            return Decision::Ask("clocks differ", step);
+            return Decision::Ask("the hosts' clocks differ", step);
         }
         if member.state == State::Silent {
             // One that hangs, or whose host is away, may come again with all that it has.
-            return Decision::Ask("it answers nothing, and its data may be good", step);
+            return Decision::Ask("the member does not respond, but its data may be intact", step);
         }
         self.unasked(step)
     }
@@ -232,15 +233,15 @@ impl Case<'_> {
         let step = Step::Restart(member.name.clone());
         Some(match times < self.policy.restarts_max {
             true => self.unasked(step),
-            false => Decision::Ask("it crashes again and again, with good data", step),
+            false => Decision::Ask("the member keeps crashing although its data is intact", step),
         })
     }
 
     fn crashed_elsewhere(&self) -> Decision {
         let crashed = self.first(|state| matches!(state, State::Crashed { here: None }));
         match crashed {
-            Some(_) => Decision::Wait("whoever is on its host starts it anew"),
-            None => Decision::Wait("nothing is known to be done"),
+            Some(_) => Decision::Wait("the crashed member must be restarted from its own host"),
+            None => Decision::Wait("no repair is known for this state"),
         }
     }
 
@@ -251,8 +252,8 @@ impl Case<'_> {
         let name = learner.name.clone();
         Some(match (is_well, learner.times >= self.policy.times) {
             (true, _) => self.unasked(Step::Finish(name)),
-            (false, true) => Decision::Ask("a learner does not come up", Step::Remove(name)),
-            (false, false) => Decision::Wait("a learner is coming up"),
+            (false, true) => Decision::Ask("a learner has failed to start", Step::Remove(name)),
+            (false, false) => Decision::Wait("a learner is still starting"),
         })
     }
 
@@ -260,7 +261,7 @@ impl Case<'_> {
     fn without_quorum(&self, alive: usize, all: usize) -> Decision {
         let Situation { busy, backup, .. } = *self.situation;
         if busy {
-            return Decision::Wait("the cluster is being brought back already");
+            return Decision::Wait("a cluster recovery is already in progress");
         }
         if let Some(decision @ Decision::Do(_)) = self.restart() {
             return decision;
@@ -273,25 +274,26 @@ impl Case<'_> {
         let unseen = voters().filter(|member| member.state == State::Unseen).count();
         if alive + unseen > all / 2 {
             return Decision::Wait(
-                "the others have a quorum among themselves: this host is cut off",
+                "this host is cut off from the other members, which have a quorum",
             );
         }
         if alive + voters().filter(may_come).count() > all / 2 {
             let crashed = voters().find(|it| matches!(it.state, State::Crashed { .. }));
             return match crashed {
                 Some(member) => {
-                    let why = "the quorum is lost, and comes back with what has crashed";
+                    let why =
+                        "the quorum is lost, but restarting the crashed members will restore it";
                     Decision::Ask(why, Step::Restart(member.name.clone()))
                 }
-                None => Decision::Wait("it does not go on for long enough yet"),
+                None => Decision::Wait("the problem has not lasted for enough consecutive checks"),
             };
         }
         let why = match backup {
             Backup::Good => "the quorum is lost",
-            Backup::Stale => "the quorum is lost, and the newest backup is old",
-            Backup::Unproven => "the quorum is lost, and nothing has proven the newest backup",
+            Backup::Stale => "the quorum is lost, and the newest backup is out of date",
+            Backup::Unproven => "the quorum is lost, and the newest backup has not been verified",
             Backup::Missing => {
-                "the quorum is lost, and there is no backup: only the members' own data are left"
+                "the quorum is lost and no backup exists, so only the members' own data is left"
             }
         };
         Decision::Ask(why, Step::Recover)
@@ -307,8 +309,8 @@ impl Case<'_> {
     fn unasked(&self, step: Step) -> Decision {
         match (self.situation.paused, self.policy.automatic) {
             (false, true) => Decision::Do(step),
-            (true, _) => Decision::Ask("it is paused", step),
-            (false, false) => Decision::Ask("nothing is done unasked", step),
+            (true, _) => Decision::Ask("automatic repair is paused", step),
+            (false, false) => Decision::Ask("automatic repair is disabled", step),
         }
     }
 }

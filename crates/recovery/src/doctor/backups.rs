@@ -35,67 +35,86 @@ pub fn backups(archive: &Backups, revision: Option<i64>, now: Timestamp) -> Vec<
     let place = &archive.place;
     let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let Some(why) = &archive.away {
-        let what = format!("{place} cannot be looked at: {why}");
+        let what = format!("cannot access archive {place}: {why}");
         add(
             ("ArchiveAway", Severity::Urgent),
             what,
-            "rekindle archive probe says what is wrong with its store",
+            "run `rekindle archive probe ARCHIVE` to diagnose the storage",
         );
         return found;
     }
     if let Some(why) = &archive.closed {
-        let what = format!("what {place} has was not read, for it is encrypted: {why}");
+        let what = format!(
+            "the contents of archive {place} were not checked, because it is encrypted: {why}"
+        );
         add(
             ("Encrypted", Severity::Warning),
             what,
-            "give the identity of one of its owners (--identity FILE); a host that only saves needs none",
+            "add --identity FILE with a private key of the archive. A host that only saves \
+             backups does not need the key",
         );
     }
     let Some((newest, time)) = archive.newest else {
-        let what = format!("{place} has no restore point");
+        let what = format!("archive {place} has no restore point");
         add(
             ("NoBackup", Severity::Urgent),
             what,
-            "rekindle save, and rekindle agent for all that comes",
+            "run `rekindle save` now, and `rekindle agent` for continuous backup",
         );
         return found;
     };
     let age = now.duration_since(time);
     if age > STALE {
-        let what =
-            format!("the newest restore point of {place} is of {time}, {} h ago", age.as_hours());
+        let what = format!(
+            "the newest restore point in {place} is from {time} ({} h ago)",
+            age.as_hours()
+        );
         add(
             ("Stale", Severity::Urgent),
             what,
-            "look whether rekindle agent runs (systemctl status rekindle), and at rekindle records",
+            "check that the agent is running (`systemctl status rekindle`), and check its job \
+             history with `rekindle records`",
         );
     }
     if archive.proven.is_none_or(|proven| now.duration_since(proven) > UNPROVEN) {
         let what = match archive.proven {
-            Some(proven) => format!("nothing has proven {place} since {proven}"),
-            None => format!("nothing has ever proven what {place} has"),
+            Some(proven) => format!("archive {place} has not been fully verified since {proven}"),
+            None => format!("archive {place} has never been fully verified"),
         };
         add(
             ("Unproven", Severity::Warning),
             what,
-            "rekindle archive verify --level proven; rekindle agent does it each week where verify is configured",
+            "run `rekindle archive verify ARCHIVE --level proven`. The agent does this weekly if \
+             `verify` is configured",
         );
     }
+    found.extend(inconsistencies(archive, newest, revision));
+    found
+}
+
+fn inconsistencies(archive: &Backups, newest: i64, revision: Option<i64>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let place = &archive.place;
+    let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let Some((one, other, revision)) = &archive.differ {
         let what = format!(
-            "{one} and {other} have said different HashKVs of revision {revision}: {place} keeps both"
+            "HashKV mismatch: members {one} and {other} reported different hashes for revision \
+             {revision}, as recorded in {place}"
         );
-        let remedy = "rekindle check --deep says whether they still differ; then rekindle replace on the host of the one that \
-                      differs from the archive (rekindle archive verify --level proven)";
+        let remedy = "run `rekindle check --deep` to see whether they still differ. Find the member that \
+             differs from the archive with `rekindle archive verify ARCHIVE --level proven`, and \
+             run `rekindle replace` on its host";
         add(("WitnessesDiffer", Severity::Urgent), what, remedy);
     }
     let farthest = archive.farthest.unwrap_or(newest).max(newest);
     if let Some(revision) = revision.filter(|revision| *revision < farthest) {
         let what = format!(
-            "the cluster is at revision {revision}, and {place} has it up to {farthest}: its revisions went back"
+            "the cluster's revision went backwards: it is at {revision}, but {place} has \
+             revisions up to {farthest}"
         );
-        let remedy = "it was restored from something older, or is empty: rekindle archive list shows what there is; clients that \
-                      watch may have seen what is gone";
+        let remedy = "run `rekindle archive list ARCHIVE` to find a restore point. The cluster was started \
+             empty or restored from older data, so watchers may have seen revisions that no \
+             longer exist";
         add(("WentBack", Severity::Urgent), what, remedy);
     }
     found

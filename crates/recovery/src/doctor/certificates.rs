@@ -30,17 +30,18 @@ pub fn key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let path = &pair.cert.0;
     if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o077 != 0) {
         let what =
-            format!("the private key {key} has mode {:o}: others may read it", mode & 0o7777);
+            format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
         found.push(finding(
             ("KeyReadable", Severity::Warning),
             what,
-            "chmod 600, and who owns etcd's process owns it",
+            "run `chmod 600` on the key file, and make the user that runs etcd its owner",
         ));
     }
     let pems = pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
-        let what = format!("{path} has no certificate in it");
-        let remedy = "look at the file: kubeadm certs renew all, or whoever has issued it";
+        let what = format!("no certificate found in {path}");
+        let remedy = "check the file, and renew the certificate with `kubeadm certs renew all` or from its \
+             issuer";
         found.push(finding(("NoCertificate", Severity::Urgent), what, remedy));
         return found;
     };
@@ -65,19 +66,21 @@ fn validity(path: &str, certificate: &X509Certificate<'_>, now: Timestamp) -> Op
         |second| Timestamp::from_second(second).map(|it| it.to_string()).unwrap_or_default();
     if now.as_second() > to {
         let what = format!(
-            "{path} has expired at {}: every connection is refused (x509: certificate has expired)",
+            "certificate {path} expired at {}, so all connections fail (x509: certificate has \
+             expired)",
             shown(to)
         );
-        let remedy =
-            "kubeadm certs renew all, or whoever has issued it; etcd takes a new one from disk";
+        let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
+             reloads it from disk";
         return Some(finding(("Expired", Severity::Urgent), what, remedy));
     }
     (now.as_second() < from).then(|| {
-        let what = format!("{path} is valid only from {} on", shown(from));
+        let what = format!("certificate {path} is not valid until {}", shown(from));
         finding(
             ("NotYetValid", Severity::Urgent),
             what,
-            "look at this host's clock (timedatectl), and at that of who has issued it",
+            "check the clock of this host (`timedatectl`) and the clock of the certificate's \
+             issuer",
         )
     })
 }
@@ -91,14 +94,16 @@ fn names(path: &str, certificate: &X509Certificate<'_>, hosts: &[String]) -> Opt
     (!missing.is_empty()).then(|| {
         let all: Vec<_> = names.iter().map(shown).collect();
         let what = format!(
-            "{path} does not name {} (it names {}): x509: certificate is valid for other names",
+            "certificate {path} is not valid for {}, only for {} (x509: certificate is valid for \
+             other names)",
             missing.join(", "),
             all.join(", ")
         );
         finding(
             ("HostName", Severity::Urgent),
             what,
-            "issue one that names every host and address of its URLs, as subject alternative names",
+            "issue a certificate that has every host name and address of the member's URLs as a \
+             subject alternative name",
         )
     })
 }
@@ -140,12 +145,14 @@ fn usage(path: &str, certificate: &X509Certificate<'_>, is_client: bool) -> Opti
         _ => None,
     }?;
     let what = format!(
-        "{path} lacks the extended key usage {missing}: x509: certificate specifies an incompatible key usage"
+        "certificate {path} lacks the extended key usage {missing} (x509: certificate specifies \
+         an incompatible key usage)"
     );
     Some(finding(
         ("KeyUsage", Severity::Urgent),
         what,
-        "issue one with serverAuth and clientAuth: a peer is both",
+        "issue a certificate with both serverAuth and clientAuth, because a peer is both a server \
+         and a client",
     ))
 }
 
@@ -164,10 +171,12 @@ fn authority(
     };
     (!pems.iter().any(has_signed)).then(|| {
         let what = format!(
-            "no authority in {authorities} has signed {path} (issuer: {}): x509: certificate signed by unknown authority",
+            "no CA in {authorities} has signed certificate {path}, whose issuer is {} (x509: \
+             certificate signed by unknown authority)",
             certificate.issuer()
         );
-        let remedy = "put the authority that has signed it into the bundle of all members and clients, or issue one that theirs has signed";
+        let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
+             certificate from a CA that they trust";
         finding(("Authority", Severity::Urgent), what, remedy)
     })
 }

@@ -36,9 +36,9 @@ pub fn claims(claims: &[Claim]) -> Vec<Finding> {
             claims.iter().filter_map(|it| Some((&it.who, normal(it.flags.get(flag)?)))).collect();
         let Some((first, value)) = said.first() else { continue };
         if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
-            let what = format!("--{flag} is {value} by {first}, and {differs} by {other}");
-            let remedy = "make them equal: a process keeps what it was started with until it is started anew, and what the \
-                          cluster lists is changed by etcdctl member update";
+            let what = format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
+            let remedy = "use the same value everywhere. A running etcd needs a restart to use new flags, \
+                 and `etcdctl member update` changes the member list";
             found.push(finding(("Flags", Severity::Warning), what, remedy));
         }
     }
@@ -105,52 +105,78 @@ pub fn data_dir(
     let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let Some(own) = &dir.refused_by {
         let what = format!(
-            "the data in {path} are of a newer etcd than {own}, which refuses them or was never meant for them"
+            "the data in {path} was written by a newer etcd than {own}, which rejects or does not \
+             support it"
         );
         add(
             ("NewerData", Severity::Urgent),
             what,
-            "install the newer etcd again: rekindle status says which ones come up on it",
+            "install the newer etcd version again. `rekindle status DATA-DIR` lists the versions \
+             that can use this data",
         );
     }
     if let Some(journal) = &dir.unfinished {
-        let what = format!("a restore into {path} has not ended: {journal}");
-        add(("Unfinished", Severity::Urgent), what, "rekindle restore --resume, or --rollback");
+        let what = format!("a restore into {path} has not finished (journal: {journal})");
+        add(
+            ("Unfinished", Severity::Urgent),
+            what,
+            "run `rekindle restore` with --resume or --rollback",
+        );
     }
     if let Some(mode) = dir.mode.filter(|mode| mode & 0o077 != 0) {
-        let what = format!("{path} has mode {:o}: others may read all keys", mode & 0o7777);
-        add(("DataReadable", Severity::Warning), what, "chmod 700");
+        let what = format!(
+            "data directory {path} has mode {:o}, so other users may be able to read all keys",
+            mode & 0o7777
+        );
+        add(("DataReadable", Severity::Warning), what, "run `chmod 700` on the data directory");
     }
     if let Some(stranger) = &dir.stranger {
         let what = format!(
-            "{stranger} belongs to somebody else than {path} does: etcd may not be able to open it"
+            "{stranger} has a different owner from {path}, so etcd may be unable to open it"
         );
-        add(("Owner", Severity::Urgent), what, "chown -R it to the user that etcd runs as");
+        add(
+            ("Owner", Severity::Urgent),
+            what,
+            "run `chown -R` on the data directory with the user that runs etcd",
+        );
     }
     if let Some(damage) = dir.damage.as_ref().filter(|_| !dir.runs) {
-        let what = format!("what is in {path} is not good: {damage}");
+        let what = format!("the data in {path} is corrupt or unreadable: {damage}");
         add(
             ("Damaged", Severity::Urgent),
             what,
-            "rekindle status says more; while the others serve: rekindle replace, else rekindle recover",
+            "run `rekindle status DATA-DIR` for details. Then run `rekindle replace` if the other \
+             members have a quorum, or `rekindle recover` if not",
         );
     }
+    found.extend(membership(dir, listed, serving));
+    found
+}
+
+fn membership(dir: &DataDir, listed: Option<(u64, &[u64])>, serving: Option<i64>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let path = &dir.path;
+    let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let (Some((cluster, member)), Some((theirs, members))) = (dir.whose, listed) {
         if cluster != theirs {
-            let what =
-                format!("the data in {path} are of cluster {cluster:x}, and {theirs:x} answers");
+            let what = format!(
+                "cluster ID mismatch: the data in {path} belongs to cluster {cluster:x}, but the \
+                 endpoints belong to cluster {theirs:x}"
+            );
             add(
                 ("OtherCluster", Severity::Urgent),
                 what,
-                "find out which is the right one; then rekindle replace on the hosts of the other",
+                "find out which cluster is correct, then run `rekindle replace` on the hosts of \
+                 the other cluster",
             );
         } else if let Some(why) = ahead(dir.revision, serving).filter(|_| !dir.runs) {
             add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), KEEP);
         } else if !members.contains(&member) {
             let what = format!(
-                "the data in {path} are of member {member:x}, which the cluster does not list: it was taken out"
+                "the data in {path} belongs to member {member:x}, which was removed from the \
+                 cluster"
             );
-            add(("Removed", Severity::Urgent), what, "rekindle replace, on this host");
+            add(("Removed", Severity::Urgent), what, "run `rekindle replace` on this host");
         }
     }
     found
@@ -162,62 +188,69 @@ fn starting(dir: &DataDir) -> Vec<Finding> {
     let path = &dir.path;
     let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let Some(id) = &dir.fence {
-        let what = format!("{path} is fenced by {id}: no etcd starts there");
+        let what = format!("{path} is fenced by operation {id}, so etcd cannot start");
         let remedy = match id.starts_with(unattended::FENCE) {
             true => {
-                "leave it alone: the agents of the cluster's hosts bring it back; rekindle check says how far they are, and what \
-                 they ask"
+                "do not intervene while the agents recover the cluster. Run `rekindle check` \
+                     to see their progress and whether they need help"
             }
             false => {
-                "run the command again that has put it up (rekindle replace, or recover --id), or take it back with --undo"
+                "run the interrupted command again (`rekindle replace` or `rekindle recover \
+                      --resume ID`), or add --rollback to roll it back"
             }
         };
         add(("Fenced", Severity::Urgent), what, remedy);
     }
     if let Some(pid) = dir.orphan {
         let what = format!(
-            "etcd (process {pid}) still runs, and its files in {path} are gone: what it has ends with it"
+            "etcd (process {pid}) is still running, but its files in {path} were deleted. Its \
+             data will be lost when it stops"
         );
         add(
             ("FilesGone", Severity::Urgent),
             what,
-            "do not restart it: rekindle save FILE first, while it serves; then rekindle replace, or recover FILE",
+            "do not restart etcd. Run `rekindle save FILE` while it still responds, then \
+             `rekindle replace` or `rekindle recover FILE`",
         );
     }
     if dir.is_empty && dir.orphan.is_none() && dir.fence.is_none() {
         let what =
-            format!("{path} has no data of a member: they are gone, or its disk is not mounted");
+            format!("no member data in {path}: the data is lost, or its disk is not mounted");
         add(
             ("NoData", Severity::Urgent),
             what,
-            "look whether it is to be mounted (findmnt, /etc/fstab), and start no etcd on nothing; where they are gone: rekindle \
-             replace while the others serve, else rekindle recover",
+            "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
+             directory. If the data is lost, run `rekindle replace` if the other members have a \
+             quorum, or `rekindle recover` if not",
         );
     }
     if let Some(why) = &dir.unwritable {
-        let what = format!("nothing can be written where {path} is: {why}");
+        let what = format!("cannot write to the file system of {path}: {why}");
         add(
             ("NotWritable", Severity::Urgent),
             what,
-            "make room, or look why it is read-only (dmesg, findmnt): etcd ends there at its next write",
+            "free some space, or find out why the file system is read-only (`dmesg`, `findmnt`). \
+             etcd will exit at its next write",
         );
     } else if let Some(free) = dir.free.filter(|free| *free < FREE_MIN) {
-        let what = format!("{} MB are free where {path} is", free / 1_000_000);
+        let what = format!("only {} MB is free on the file system of {path}", free / 1_000_000);
         add(
             ("DiskFull", Severity::Urgent),
             what,
-            "make room: etcd ends when the next file of its log (64 MB) has none",
+            "free some space. etcd exits if it cannot create its next WAL file (64 MB)",
         );
     }
     if let Some(first) = dir.held.first().filter(|_| dir.fence.is_none()) {
         let what = format!(
-            "{} manifests are held back and run nowhere, the first one {first}",
+            "{} static pod manifests were moved out of the kubelet's directory and are not \
+             running, including {first}",
             dir.held.len()
         );
         add(
             ("Held", Severity::Urgent),
             what,
-            "run the command again that has moved them (rekindle replace, or recover --id), or move them back once etcd serves",
+            "run the interrupted command again (`rekindle replace` or `rekindle recover --resume \
+             ID`), or move the manifests back when etcd is healthy",
         );
     }
     found
@@ -231,8 +264,8 @@ pub fn fragmented(member: &str, status: &Status) -> Option<Finding> {
     let free = status.db_size.saturating_sub(status.db_size_in_use);
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
     (free >= BYTES_MIN && percent >= 45).then(|| {
-        let what = format!("{percent} % of its database file is free ({} MiB)", free >> 20);
-        let found = finding(("Fragmented", Severity::Warning), what, "rekindle defragment");
+        let what = format!("{percent}% of the database file is unused ({} MiB)", free >> 20);
+        let found = finding(("Fragmented", Severity::Warning), what, "run `rekindle defragment`");
         Finding { member: Some(member.to_owned()), ..found }
     })
 }
@@ -246,14 +279,15 @@ pub fn disk(path: &str, mut took: Vec<Duration>) -> Option<Finding> {
     let at = took.len() * 99 / 100;
     let slow = took.get(at.min(took.len().checked_sub(1)?)).filter(|slow| **slow > SLOW)?;
     let what = format!(
-        "of {} fsyncs beside {path} the slowest took {:.0} ms, and 10 ms are the most that etcd should see",
+        "slow disk: the slowest of {} fsync calls next to {path} took {:.0} ms, but etcd needs at \
+         most 10 ms",
         took.len(),
         slow.as_secs_f64() * 1000.0
     );
     Some(finding(
         ("SlowDisk", Severity::Warning),
         what,
-        "give etcd a disk of its own, an SSD; look at what else writes there (iotop)",
+        "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",
     ))
 }
 

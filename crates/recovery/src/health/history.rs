@@ -147,8 +147,9 @@ impl History {
                 name: "Elections",
                 severity: Severity::Warning,
                 member: None,
-                what: format!("the leader has changed {} times within {minutes} min", self.elections.len()),
-                remedy: "look at the disks of the members, at the network between them, and at the heartbeat interval",
+                what: format!("the leader changed {} times in {minutes} min", self.elections.len()),
+                remedy: "check the members' disks, the network between them, and etcd's heartbeat \
+                         interval",
             });
         }
     }
@@ -167,7 +168,7 @@ impl Health {
         for finding in self.findings.iter_mut().filter(|finding| finding.name == "Unreached") {
             finding.name = "NoQuorum";
             finding.what =
-                "no endpoint answers any more: no member runs, or none is reached from here"
+                "no endpoint responds any more: all members are down or unreachable from this host"
                     .to_owned();
         }
     }

@@ -19,8 +19,9 @@ const EXPIRES_NOW: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Clocks may differ by so much: what they say has whole seconds.
 const SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
 /// Which of them is right nobody knows who only compares them: a majority that was emptied agrees with itself.
-const WHICH_IS_RIGHT: &str = "replace none of them yet, for it may have the only whole copy: save each one first (rekindle save FILE \
-                              --endpoints URL), and compare with the archive (rekindle archive verify --level proven, rekindle diff)";
+const WHICH_IS_RIGHT: &str = "do not replace any member yet, because it may have the only complete copy. Save each member \
+     first (`rekindle save FILE --endpoints URL`), then compare with the archive (`rekindle \
+     archive verify --level proven`, `rekindle diff`)";
 /// A read as of now that takes longer is told of.
 const READ_SLOW: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -148,71 +149,76 @@ impl Judge {
         let answering = statuses(observed).filter(|(member, _)| member.votes).count();
         let voters = observed.members.iter().filter(|member| member.votes).count();
         if observed.is_silent() {
-            let what = "no endpoint answers: they are wrong, or no member runs";
-            let remedy = "check --endpoints, --cacert, --cert, --key and --user; where they are right, on each host systemctl \
-                          status etcd, or crictl ps";
+            let what = "no endpoint is reachable: the endpoints are wrong, or no member is running";
+            let remedy = "check --endpoints, --cacert, --cert, --key and --user. If they are correct, run \
+                 `systemctl status etcd` or `crictl ps` on each host";
             return self.find(("Unreached", Severity::Urgent), None, what, remedy);
         }
         if let Some(why) = &observed.unlisted {
-            let what = format!("nobody says who is in the cluster: {why}");
-            let remedy = "check --endpoints, and --user where etcd has users; then on each host systemctl status etcd, or \
-                          crictl ps";
+            let what = format!("cannot get the member list: {why}");
+            let remedy = "check --endpoints, and --user if authentication is enabled. Then run `systemctl \
+                 status etcd` or `crictl ps` on each host";
             self.find(("Unlisted", Severity::Urgent), None, what, remedy);
         }
         if serving == 0 {
             let what = match answering > voters / 2 {
                 true => format!(
-                    "{answering} of {voters} voting members answer, and none of them serves"
+                    "{answering} of {voters} voting members respond, but none can serve a \
+                     linearizable read"
                 ),
                 false => format!(
-                    "only {answering} of {voters} voting members answer: the quorum is lost"
+                    "the quorum is lost: only {answering} of {voters} voting members respond"
                 ),
             };
-            let remedy = "start the members that are down; where their data are lost, rekindle doctor on each host says what comes next";
+            let remedy = "start the members that are down. If their data is lost, run `rekindle doctor` on \
+                 each host for the next step";
             self.find(("NoQuorum", Severity::Urgent), None, what, remedy);
         }
         if answering > 0 && leaders.is_empty() {
-            let remedy = "look at the members' logs: an election that goes on and on has a slow disk or network";
-            self.find(("NoLeader", Severity::Urgent), None, "no member sees a leader", remedy);
+            let remedy = "check the members' logs. An election that never ends points to a slow disk or \
+                 network";
+            self.find(("NoLeader", Severity::Urgent), None, "the cluster has no leader", remedy);
         }
         if leaders.len() > 1 {
             let seen: Vec<_> = leaders.iter().map(|leader| format!("{leader:x}")).collect();
-            let what = format!("members see different leaders: {}", seen.join(", "));
-            let remedy = "look again: an election is over in seconds; else members are of different clusters";
+            let what = format!("members report different leaders: {}", seen.join(", "));
+            let remedy = "run the check again, because an election takes a few seconds. If the result is \
+                 the same, the members belong to different clusters";
             self.find(("Leaders", Severity::Urgent), None, what, remedy);
         }
     }
 
     fn member(&mut self, member: &ObservedMember) {
         let Some(best) = member.best() else {
-            let what = "it has not started yet: it is listed without an address";
-            let remedy =
-                "start it with --initial-cluster-state=existing, or etcdctl member remove it";
+            let what = "the member was added but has not started, so it has no client URL";
+            let remedy = "start the member with --initial-cluster-state=existing, or remove it with \
+                 `etcdctl member remove ID`";
             return self.find(("NotStarted", Severity::Urgent), Some(member), what, remedy);
         };
         match (&best.status, &best.read) {
             (Err(why), Ok(_)) => {
-                let what = format!("it serves, and does not say how it is: {why}");
-                let remedy =
-                    "name a user that may ask it, and the password: --user, or the configuration";
+                let what = format!("the member serves reads, but its status request failed: {why}");
+                let remedy = "add --user with a user that may read the status and its password, or set \
+                     both in the configuration";
                 self.find(("Unasked", Severity::Urgent), Some(member), what, remedy);
             }
             (Err(why), Err(_)) => {
-                let what = format!("it does not answer at {}: {why}", best.endpoint);
-                let remedy = "on its host: systemctl status etcd, or crictl ps and crictl logs; a crashed etcd with \
-                              good data is restarted, not replaced";
+                let what = format!("the member does not respond at {}: {why}", best.endpoint);
+                let remedy = "run `systemctl status etcd`, or `crictl ps` and `crictl logs`, on the \
+                     member's host. If etcd crashed and its data is intact, restart it instead of \
+                     replacing it";
                 self.find(("Down", Severity::Urgent), Some(member), what, remedy);
             }
             (Ok(status), Err(why)) if !status.is_learner => {
-                let what = format!("it answers, and serves no read as of now: {why}");
-                let remedy =
-                    "it sees no quorum: look at its log, its disk and its network to its peers";
+                let what = format!("the member responds, but a linearizable read failed: {why}");
+                let remedy = "check the member's log, its disk and its network connection to its peers. It \
+                     cannot reach a quorum";
                 self.find(("NotServing", Severity::Urgent), Some(member), what, remedy);
             }
             (Ok(_), Ok(took)) if *took > READ_SLOW => {
-                let what = format!("a read as of now took {:.1} s", took.as_secs_f64());
-                let remedy =
-                    "look at etcd_disk_wal_fsync_duration_seconds and the network between members";
+                let what = format!("a linearizable read took {:.1} s", took.as_secs_f64());
+                let remedy = "check the metric etcd_disk_wal_fsync_duration_seconds and the network \
+                     between the members";
                 self.find(("Slow", Severity::Warning), Some(member), what, remedy);
             }
             _ => {}
@@ -225,27 +231,33 @@ impl Judge {
 
     fn status(&mut self, member: &ObservedMember, status: &Status) {
         for complaint in status.errors.iter().filter(|it| Alarm::parse(it).is_none()) {
-            let what = format!("it complains: {complaint}");
-            self.find(("Complains", Severity::Urgent), Some(member), what, "look at its log");
+            let what = format!("the member reports an error: {complaint}");
+            self.find(
+                ("Complains", Severity::Urgent),
+                Some(member),
+                what,
+                "check etcd's log on the member's host",
+            );
         }
         let lag = status.raft_index.saturating_sub(status.raft_applied_index);
         if lag > LAG_MAX {
-            let what =
-                format!("{lag} entries of the raft log are not applied yet: it refuses writes");
-            let remedy = "look at its disk and processor; a restart does not help";
+            let what = format!(
+                "the member rejects writes, because {lag} raft entries are not applied yet"
+            );
+            let remedy = "check the member's disk and CPU load. A restart does not help";
             self.find(("Lags", Severity::Urgent), Some(member), what, remedy);
         }
         if status.is_learner {
-            let what = "it is a learner: it does not vote, and counts for no quorum";
-            let remedy = "once it has caught up: etcdctl member promote ID";
+            let what = "the member is a learner, so it does not vote or count towards the quorum";
+            let remedy = "run `etcdctl member promote ID` when the learner has caught up";
             self.find(("Learner", Severity::Warning), Some(member), what, remedy);
         }
         let share = status.db_size.saturating_mul(100).checked_div(status.db_size_quota);
         if let Some(share) = share.filter(|share| *share >= QUOTA_WARNS) {
             let severity = if share >= QUOTA_URGENT { Severity::Urgent } else { Severity::Warning };
-            let what = format!("its database takes {share} % of its quota");
-            let remedy = "rekindle defragment where much of it is free; else find who writes so much, or raise \
-                          --quota-backend-bytes";
+            let what = format!("the database uses {share}% of its quota");
+            let remedy = "run `rekindle defragment` if much of the database is unused. Otherwise, find the \
+                 client that writes the most, or raise --quota-backend-bytes";
             self.find(("Quota", severity), Some(member), what, remedy);
         }
     }
@@ -259,12 +271,18 @@ impl Judge {
             let (name, remedy) = match kind {
                 "NOSPACE" => (
                     "NoSpace",
-                    "compact, rekindle defragment, etcdctl alarm disarm; until then nothing is written",
+                    "compact the history, then run `rekindle defragment` and `etcdctl alarm \
+                     disarm`. etcd rejects writes until then",
                 ),
                 "CORRUPT" => ("Corrupt", WHICH_IS_RIGHT),
-                _ => ("Complains", "look at its log"),
+                _ => ("Complains", "check etcd's log on the member's host"),
             };
-            self.find((name, Severity::Urgent), whose, format!("it has the alarm {kind}"), remedy);
+            self.find(
+                (name, Severity::Urgent),
+                whose,
+                format!("etcd has raised the {kind} alarm"),
+                remedy,
+            );
         }
     }
 
@@ -277,16 +295,18 @@ impl Judge {
                 _ => None,
             };
             if let Some(severity) = severity {
-                let word = if left.is_negative() { "has expired" } else { "expires" };
-                let what = format!("its certificate {word} at {expires}");
-                let remedy = "kubeadm certs renew all, or whoever has issued it; etcd takes a new one from disk";
+                let word = if left.is_negative() { "expired" } else { "expires" };
+                let what = format!("the member's certificate {word} at {expires}");
+                let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. \
+                     etcd reloads it from disk";
                 self.find(("Certificate", severity), Some(member), what, remedy);
             }
         }
         if let Some(ahead) = seen.ahead.filter(|ahead| ahead.abs() > SKEW_MAX) {
             let word = if ahead.is_negative() { "behind" } else { "ahead of" };
-            let what = format!("its clock is {:#} {word} this host's", ahead.abs());
-            let remedy = "look at chronyc tracking, or timedatectl, on both";
+            let what = format!("the member's clock is {:#} {word} this host's clock", ahead.abs());
+            let remedy =
+                "check time synchronisation on both hosts with `chronyc tracking` or `timedatectl`";
             self.find(("Clock", Severity::Warning), Some(member), what, remedy);
         }
     }
@@ -302,20 +322,24 @@ impl Judge {
         if versions.len() > 1 {
             let shown: Vec<_> =
                 versions.iter().map(|(major, minor)| format!("{major}.{minor}")).collect();
-            let what = format!("members are of versions {}", shown.join(" and "));
-            let remedy = "that is right during an upgrade only: end it";
+            let what = format!("members run different etcd versions: {}", shown.join(" and "));
+            let remedy = "finish the upgrade. Mixed versions are supported only during an upgrade";
             self.find(("Versions", Severity::Warning), None, what, remedy);
         }
         for (member, status) in statuses(observed) {
             if observed.cluster.is_some_and(|cluster| cluster != status.header.cluster_id) {
-                let what =
-                    format!("it is of cluster {:x}, and not of this one", status.header.cluster_id);
-                let remedy = "somebody has started it with other data: stop it, and look at its data directory";
+                let what = format!(
+                    "cluster ID mismatch: the member belongs to another cluster ({:x})",
+                    status.header.cluster_id
+                );
+                let remedy = "stop the member and check its data directory. It was started with the wrong \
+                     data";
                 self.find(("Foreign", Severity::Urgent), Some(member), what, remedy);
             } else if newest.saturating_sub(status.raft_applied_index) > LAG_MAX {
                 let behind = newest - status.raft_applied_index;
-                let what = format!("it is {behind} entries of the raft log behind the others");
-                let remedy = "look at its disk and its network; it catches up by itself if it can";
+                let what = format!("the member is {behind} raft entries behind the other members");
+                let remedy = "check the member's disk and network. It catches up automatically if they are \
+                     fast enough";
                 self.find(("Behind", Severity::Urgent), Some(member), what, remedy);
             }
         }
@@ -335,35 +359,43 @@ impl Judge {
                 Some(Err(Unhashed::Lacks(_))) if !member.votes => {}
                 Some(Err(Unhashed::Lacks(revision))) => {
                     let what = format!(
-                        "it has no revision {revision}, which another member has: it lags far behind, or was restored from \
-                         another backup than that"
+                        "the member lacks revision {revision}, which another member has. It is \
+                         far behind, or was restored from a different backup"
                     );
                     let name = ("Hashes", Severity::Urgent);
                     self.find(name, Some(member), what, WHICH_IS_RIGHT);
                 }
                 Some(Err(Unhashed::Failed(why))) => {
-                    let what = format!("its data were compared with nobody's: {why}");
-                    self.find(("Unhashed", Severity::Warning), Some(member), what, "look again");
+                    let what = format!(
+                        "the member's data was not compared, because its HashKV request failed: \
+                         {why}"
+                    );
+                    self.find(
+                        ("Unhashed", Severity::Warning),
+                        Some(member),
+                        what,
+                        "run the check again",
+                    );
                 }
                 None => {}
             }
         }
         if !hashes.is_empty() {
             for member in observed.members.iter().filter(|member| member.unchecked) {
-                let what = "its data were not compared: no endpoint leads to it from this host";
+                let what =
+                    "the member's data was not compared, because it is unreachable from this host";
                 let remedy = "add an endpoint of this member to --endpoints";
                 self.find(("Unhashed", Severity::Urgent), Some(member), what, remedy);
             }
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
-            let what = "members have different data at the same revision";
+            let what = "HashKV mismatch: members have different data at the same revision";
             self.find(("Hashes", Severity::Urgent), None, what, WHICH_IS_RIGHT);
         }
         if hashes.len() > 1 {
-            let what =
-                "not all members' data were compared: they were compacted to different revisions";
-            let remedy =
-                "look again: a compaction reaches each member in its own time, within seconds";
+            let what = "not all members' data could be compared, because they are compacted to \
+                        different revisions";
+            let remedy = "run the check again. A compaction reaches all members within seconds";
             self.find(("Unhashed", Severity::Warning), None, what, remedy);
         }
     }
@@ -529,7 +561,7 @@ mod tests {
         let findings = judge(&observed).findings;
         let names: Vec<_> = findings.iter().map(|it| (it.name, it.member.as_deref())).collect();
         assert_eq!(names, [("Corrupt", Some("m3")), ("Hashes", None)]);
-        assert!(findings.iter().all(|it| it.remedy.starts_with("replace none of them yet")));
+        assert!(findings.iter().all(|it| it.remedy.starts_with("do not replace any member")));
     }
 
     #[test]

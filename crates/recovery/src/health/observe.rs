@@ -260,7 +260,7 @@ async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
         let why = all.iter().find_map(|known| known.as_ref().err().cloned());
         // Who knows most was there last.
         let known = all.into_iter().filter_map(Result::ok).max_by_key(|list| list.members.len());
-        known.ok_or_else(|| why.unwrap_or_else(|| "nobody was asked".to_owned()))
+        known.ok_or_else(|| why.unwrap_or_else(|| "no endpoint was given".to_owned()))
     };
     let (agreed, known) = tokio::join!(agreed, known);
     agreed.or(known)
@@ -346,7 +346,7 @@ async fn timed<T, E: std::fmt::Display>(
 ) -> Result<T, String> {
     match timeout(within, asked).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {:.1} s", within.as_secs_f64())),
+        Err(_) => Err(format!("the request timed out after {:.1} s", within.as_secs_f64())),
     }
 }
 
@@ -378,7 +378,7 @@ async fn hash(
 ) -> Result<HashKv, Unhashed> {
     loop {
         let Ok(answer) = timeout(within, member.hash_kv(revision)).await else {
-            let why = format!("no answer within {} s", within.as_secs());
+            let why = format!("the request timed out after {} s", within.as_secs());
             return Err(Unhashed::Failed(why));
         };
         match answer {

@@ -41,7 +41,7 @@ pub(super) fn run(mut command: Command, text: &str, within: Duration) -> Result<
             None if Instant::now() >= until => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(fault(format!("it did not end within {} s", within.as_secs())));
+                return Err(fault(format!("the command timed out after {} s", within.as_secs())));
             }
             None => std::thread::sleep(LOOK_EVERY),
         }
@@ -74,7 +74,7 @@ mod tests {
         let fault = run("echo broken >&2; exit 3").unwrap_err().to_string();
         assert!(fault.contains("broken") && fault.contains('3'), "{fault}");
         let fault = shell("read x </dev/zero", &settings, Duration::from_millis(50)).unwrap_err();
-        assert!(fault.to_string().contains("did not end"), "{fault}");
+        assert!(fault.to_string().contains("timed out"), "{fault}");
         // What it leaves running is not waited for.
         run("sleep 5 &").unwrap();
     }

@@ -38,12 +38,12 @@ impl ExecStart {
         };
         match (field("path=", " ; "), field("argv[]=", " ; ignore_errors=")) {
             _ if shown.matches("argv[]=").count() > 1 => {
-                Err("it has several ExecStart commands".into())
+                Err("the unit has several ExecStart commands".into())
             }
             (Some(path), Some(argv)) => Ok(Self { path, argv }),
-            _ => {
-                Err("it has no ExecStart: it does not exist, is masked, or is not a service".into())
-            }
+            _ => Err("the unit has no ExecStart, so it does not exist, is masked, or is not a \
+                     service"
+                .into()),
         }
     }
 
@@ -59,24 +59,24 @@ impl ExecStart {
             let is_wrapper = WRAPPERS.contains(&program) || LAUNCHERS.contains(&program);
             let names_etcd = |word: &&str| !word.starts_with('-') && word.contains("etcd");
             return match program.contains("etcd") || (is_wrapper && words.iter().any(names_etcd)) {
-                true => Launch::Indirect(format!("it starts etcd through {}", self.path)),
-                false => Launch::Foreign(format!("it runs {}, which is not etcd", self.path)),
+                true => Launch::Indirect(format!("the unit starts etcd through {}", self.path)),
+                false => Launch::Foreign(format!("the unit runs {}, which is not etcd", self.path)),
             };
         };
         let passes_flags = |text: &str| {
             (text.contains("$@") || text.contains("${@}")) && !text.contains("config-file")
         };
         if script(path).is_some_and(|text| !passes_flags(&text)) {
-            return Launch::Indirect(format!("it starts etcd through the script {path}"));
+            return Launch::Indirect(format!("the unit starts etcd through the script {path}"));
         }
         match words.get(at + 1) {
-            Some(command @ (&"gateway" | &"grpc-proxy")) => {
-                Launch::Foreign(format!("it runs etcd {command}, which is not a member"))
-            }
+            Some(command @ (&"gateway" | &"grpc-proxy")) => Launch::Foreign(format!(
+                "the unit runs `etcd {command}`, which is not a cluster member"
+            )),
             _ if self.argv.contains(['"', '\'', '\\', ';'])
                 || has_quoted_word(&words[at + 1..]) =>
             {
-                Launch::Indirect("its command line has quoted arguments".to_owned())
+                Launch::Indirect("the unit's command line has quoted arguments".to_owned())
             }
             _ => Launch::Direct,
         }

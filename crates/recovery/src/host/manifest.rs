@@ -22,17 +22,24 @@ pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
                         || line.contains(&format!("--{flag} "))
                 };
                 if lines.iter().any(is_other) {
-                    return Err(format!("--{flag} has no value of its own in its line"));
+                    return Err(format!(
+                        "--{flag} is not written as --{flag}=VALUE on its own line"
+                    ));
                 }
                 let behind = lines.iter().rposition(|line| line.trim_start().starts_with("- --"));
-                let at = behind.ok_or_else(|| format!("there is no place for --{flag}"))?;
+                let at = behind.ok_or_else(|| {
+                    format!(
+                        "cannot add --{flag}, because the manifest does not list etcd's flags one \
+                         per line"
+                    )
+                })?;
                 let indent: String = lines[at].chars().take_while(|c| c.is_whitespace()).collect();
                 if !lines[at].ends_with('\n') {
                     lines[at].push('\n');
                 }
                 lines.insert(at + 1, format!("{indent}- --{flag}={value}\n"));
             }
-            _ => return Err(format!("--{flag} is there more than once")),
+            _ => return Err(format!("--{flag} appears more than once")),
         }
     }
     Ok(lines.concat())

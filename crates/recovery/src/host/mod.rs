@@ -227,18 +227,18 @@ impl Host {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),
             Self::Systemd { unit } => (
-                format!("systemctl stop {unit}, and a drop-in keeps it from starting"),
+                format!("systemctl stop {unit}, with a drop-in that blocks restarts"),
                 format!("systemctl start {unit}"),
             ),
             Self::StaticPod { manifest } => {
                 let held = static_pod::held(manifest);
                 (
                     format!(
-                        "{} and its readers' move to {}",
+                        "move {} and the other control-plane manifests to {}",
                         manifest.display(),
                         held.parent().unwrap_or(&held).display()
                     ),
-                    format!("{} moves back", manifest.display()),
+                    format!("move {} back", manifest.display()),
                 )
             }
         }

@@ -59,13 +59,13 @@ pub fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
 /// Moves the manifests away, and waits until what they have started has ended: a kube-apiserver takes its whole grace period.
 pub(super) fn stop(manifest: &Path) -> Result<(), Fault> {
     let directory = held(manifest).parent().unwrap_or(Path::new("/")).to_owned();
-    std::fs::create_dir_all(&directory).map_err(at("making", &directory))?;
+    std::fs::create_dir_all(&directory).map_err(at("creating", &directory))?;
     keep_before(manifest)?;
     for path in all(manifest).into_iter().filter(|path| path.exists()) {
-        std::fs::rename(&path, held(&path)).map_err(at("moving away", &path))?;
+        std::fs::rename(&path, held(&path)).map_err(at("moving", &path))?;
     }
     if !held(manifest).exists() {
-        return Err(Fault::Unfit(format!("there is no manifest {}", manifest.display())));
+        return Err(Fault::Unfit(format!("static pod manifest {} not found", manifest.display())));
     }
     wait_for(&held_manifests(manifest), false, WITHIN)
 }
@@ -75,8 +75,9 @@ pub(super) fn start(manifest: &Path, settings: &Settings) -> Result<(), Fault> {
     let held = held(manifest);
     if held.exists() {
         let before = std::fs::read_to_string(&held).map_err(at("reading", &held))?;
-        let after = patch(&before, settings)
-            .map_err(|why| Fault::Unfit(format!("{} cannot be changed: {why}", held.display())))?;
+        let after = patch(&before, settings).map_err(|why| {
+            Fault::Unfit(format!("cannot edit manifest {}: {why}", held.display()))
+        })?;
         if after != before {
             replace(&held, &after)?;
         }
@@ -84,7 +85,7 @@ pub(super) fn start(manifest: &Path, settings: &Settings) -> Result<(), Fault> {
     put_back(manifest)?;
     match manifest.exists() {
         true => Ok(()),
-        false => Err(Fault::Unfit(format!("there is no manifest {}", manifest.display()))),
+        false => Err(Fault::Unfit(format!("static pod manifest {} not found", manifest.display()))),
     }
 }
 
@@ -174,11 +175,12 @@ fn wait_for(manifests: &[PathBuf], to_run: bool, within: Duration) -> Result<(),
                     break;
                 }
                 if Instant::now() >= until {
-                    let is = found.map_or("does not run".to_owned(), |pid| {
-                        format!("(process {pid}) still runs")
+                    let is = found.map_or("is not running".to_owned(), |pid| {
+                        format!("(process {pid}) is still running")
                     });
                     return Err(Fault::Unfit(format!(
-                        "{} {is} {} s after its manifest was moved to {}: does the kubelet run?",
+                        "{} {is} {} s after its manifest was moved to {}. Check that the kubelet \
+                         is running",
                         line[0],
                         within.as_secs(),
                         manifest.display(),
@@ -221,7 +223,7 @@ fn is_started_so(found: &[u8], line: &[String]) -> bool {
 
 /// With the owner and mode of before.
 fn replace(path: &Path, text: &str) -> Result<(), Fault> {
-    let found = std::fs::metadata(path).map_err(at("looking at", path))?;
+    let found = std::fs::metadata(path).map_err(at("inspecting", path))?;
     // The kubelet takes whatever lies in its directory for a manifest.
     let directory = path.parent().and_then(Path::parent).unwrap_or(Path::new("/")).join(HELD);
     let name = path.file_name().unwrap_or_default();
@@ -308,11 +310,14 @@ mod tests {
         wait_for(&manifests, true, Duration::from_secs(60)).unwrap();
         let fault = wait_for(&manifests, false, Duration::from_millis(10)).unwrap_err();
         let pid = child.id().to_string();
-        assert!(fault.to_string().contains(&format!("cat (process {pid}) still runs")), "{fault}");
+        assert!(
+            fault.to_string().contains(&format!("cat (process {pid}) is still running")),
+            "{fault}"
+        );
         drop(child.stdin.take());
         wait_for(&manifests, false, Duration::from_secs(60)).unwrap();
         child.wait().unwrap();
         let fault = wait_for(&manifests, true, Duration::from_millis(10)).unwrap_err();
-        assert!(fault.to_string().contains("cat does not run"), "{fault}");
+        assert!(fault.to_string().contains("cat is not running"), "{fault}");
     }
 }

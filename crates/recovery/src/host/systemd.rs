@@ -45,7 +45,8 @@ pub(super) fn stop(unit: &str) -> Result<(), Fault> {
     keep_before(&drop_in(unit, SETTINGS), &drop_in(unit, BEFORE))?;
     let path = drop_in(unit, HELD);
     let text = format!(
-        "# rekindle keeps {unit} from starting while its data is not what it should be.\n[Unit]\nAssertPathExists=!{}\n",
+        "# Written by Rekindle. Prevents {unit} from starting while its data is being \
+         replaced.\n[Unit]\nAssertPathExists=!{}\n",
         path.display()
     );
     write(&path, &text)?;
@@ -76,9 +77,11 @@ fn inspect(unit: &str) -> Result<(String, Launch), Fault> {
     if launch == Launch::Direct {
         if flags(unit).contains_key("config-file") {
             launch =
-                Launch::Indirect("etcd has a --config-file, and then ignores all flags".into());
+                Launch::Indirect("etcd uses --config-file, which makes it ignore all flags".into());
         } else if let Some(path) = overriding(&show(unit, "DropInPaths")?, read_or_empty) {
-            launch = Launch::Indirect(format!("{path} sets ExecStart and sorts after {SETTINGS}"));
+            launch = Launch::Indirect(format!(
+                "drop-in {path} sets ExecStart and would override Rekindle's {SETTINGS}"
+            ));
         }
     }
     Ok((command.argv, launch))
@@ -262,7 +265,8 @@ fn settings_text(argv: &str, settings: &Settings) -> String {
     );
     let unset: Vec<_> = settings.keys().map(|flag| variable(flag)).collect();
     format!(
-        "# What rekindle has told etcd to be.\n[Service]\nUnsetEnvironment={}\nExecStart=\nExecStart={}\n",
+        "# Written by Rekindle. Temporary etcd flags for a \
+         recovery.\n[Service]\nUnsetEnvironment={}\nExecStart=\nExecStart={}\n",
         unset.join(" "),
         kept.join(" ")
     )
@@ -274,7 +278,7 @@ fn drop_in(unit: &str, name: &str) -> PathBuf {
 
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
     let parent = path.parent().unwrap_or(Path::new(UNITS));
-    std::fs::create_dir_all(parent).map_err(at("making", parent))?;
+    std::fs::create_dir_all(parent).map_err(at("creating", parent))?;
     std::fs::write(path, text).map_err(at("writing", path))
 }
 
