@@ -1,5 +1,5 @@
-//! How a cluster is reached: flags, then environment, then manifest, then etcdctl's defaults; and
-//! what its errors mean to an administrator.
+//! Builds the etcd client and translates its errors into advice. Settings come from flags, then the
+//! environment, then the manifest, then etcdctl's defaults.
 
 use crate::args::ConnectArgs;
 use crate::configured;
@@ -17,14 +17,14 @@ use std::time::Duration;
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
-/// A cluster that can be called.
+/// A configured client for one cluster.
 pub(crate) struct Connection {
     pub client: Client,
-    /// All members are meant, not only the endpoints that are named.
+    /// Whether the command applies to all members, not only to the listed endpoints.
     pub all_members: bool,
 }
 
-/// Reads variables of the environment; tests have one of their own.
+/// Looks up an environment variable. Tests substitute their own lookup.
 pub(crate) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
@@ -39,7 +39,8 @@ pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
     Ok(Connection { client, all_members })
 }
 
-/// What a configuration says of a cluster can be used: its files are there, and go together.
+/// Checks a configured cluster's connection settings offline: the TLS files must exist and match
+/// each other.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Failure> {
     let args = ConnectArgs::default();
     let manifest = manifest(&args, &environment, Some(cluster))?;
@@ -47,7 +48,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Failure> {
     Client::new(config).map(drop).map_err(explain)
 }
 
-/// The manifest that is asked for, or kubeadm's where nothing else says where the cluster is.
+/// Reads the requested manifest, or kubeadm's default one if nothing else identifies the cluster.
 fn manifest(
     args: &ConnectArgs,
     env: Env<'_>,
@@ -66,12 +67,12 @@ fn manifest(
     implied.then(|| Manifest::read(kubeadm)).transpose()
 }
 
-/// A variable of the environment; an empty one is none.
+/// Reads an environment variable, treating an empty value as unset.
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Ours goes before etcdctl's.
+/// Reads `REKINDLE_<name>`, falling back to `ETCDCTL_<name>`.
 pub(crate) fn variable(env: Env<'_>, name: &str) -> Option<String> {
     env(&format!("REKINDLE_{name}")).or_else(|| env(&format!("ETCDCTL_{name}")))
 }
@@ -83,7 +84,8 @@ fn config(
     configured: Option<&Cluster>,
 ) -> Result<(Config, bool), Failure> {
     let environment = env;
-    // What is meant for one cluster is no good for another.
+    // Ignore the environment if a cluster is configured: the variables may describe another
+    // cluster.
     let env: Env<'_> = if configured.is_some() { &|_| None } else { env };
     if args.discovery_srv.is_some() || variable(env, "DISCOVERY_SRV").is_some() {
         return Err(Failure::usage("--discovery-srv is not supported")
@@ -92,7 +94,8 @@ fn config(
     let of_configured = configured.map(|cluster| cluster.endpoints.join(","));
     let of_configured = of_configured.filter(|endpoints| !endpoints.is_empty());
     let named = args.endpoints.clone().or_else(|| variable(env, "ENDPOINTS"));
-    // A manifest knows one member; its certificates are good for all. So does a configuration as often as not.
+    // A manifest names one member, but its certificates work for all. A configuration often lists
+    // only one member too.
     let all_members =
         args.cluster || (named.is_none() && (manifest.is_some() || of_configured.is_some()));
     let endpoints = match (named.or(of_configured), manifest) {
@@ -127,7 +130,7 @@ fn config(
     Ok((config, all_members))
 }
 
-/// The URL at which the member serves this host itself, else the first.
+/// The member's loopback client URL if it has one, else its first client URL.
 fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
     let listed = manifest.flag("listen-client-urls").or(manifest.flag("advertise-client-urls"))?;
     let urls: Vec<_> = listed.split(',').map(str::trim).filter(|url| !url.contains("$(")).collect();
@@ -178,7 +181,7 @@ fn timeouts(args: &ConnectArgs, env: Env<'_>) -> Result<Timeouts, Failure> {
     })
 }
 
-/// What an error of the client means, and what to do about it.
+/// Converts a client error into a failure with an exit code and a remedy.
 pub(crate) fn explain(error: Error) -> Failure {
     let failure = Failure::new(code(&error), error.to_string());
     match remedy(&error) {

@@ -1,4 +1,4 @@
-//! `rekindle defragment`: members whose files are mostly empty, one after the other.
+//! `rekindle defragment`: defragments members with much free space, one at a time.
 
 use crate::args::{ConnectArgs, OutputArgs};
 use crate::connect::connect;
@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-/// How long a member has to be well again.
+/// Timeout for the cluster to become healthy after a member is defragmented.
 const WELL_WITHIN: Duration = Duration::from_secs(120);
-/// How often is looked.
+/// Interval between health polls.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Defragment members whose database files contain much free space
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
     for number in plan.order {
         let Some(member) = client.members().get(number) else { continue };
         if !done.is_empty() {
-            // What was well when it began may not be now.
+            // The cluster's health may have changed since the plan was made.
             whole(&look(&calls, &client)?).map_err(refused)?;
         }
         eprintln!("defragmenting {}", member.endpoint());
@@ -123,7 +123,7 @@ fn refused(why: String) -> Failure {
         .remedy("fix this problem first; defragmentation requires all members to be healthy")
 }
 
-/// It answers, has caught up, and so have all.
+/// Waits until all members respond and have caught up, then returns the status of `member`.
 fn wait_until_well(calls: &Calls, client: &Client, member: &Member) -> Result<Status, Failure> {
     let until = Instant::now() + WELL_WITHIN;
     loop {

@@ -1,5 +1,5 @@
-//! Which cluster the given endpoints mean, and how it is reached while they are down. [`Client::discover`] verifies every
-//! endpoint that was not given.
+//! Determines which cluster the given endpoints belong to, and how to reach it while they are down.
+//! [`Client::discover`] verifies every endpoint that was not given.
 
 use crate::configured;
 use crate::failure::Failure;
@@ -18,8 +18,8 @@ pub(crate) fn remembered() -> Membership {
     bytes.and_then(|bytes| History::parse(&bytes)).unwrap_or_default().membership
 }
 
-/// Adds the remembered members if no given endpoint answers. A given endpoint that answers always decides which cluster is
-/// meant, because a restore changes the cluster ID.
+/// Adds the remembered members if no given endpoint responds. A given endpoint that responds always
+/// determines the cluster, because a restore changes the cluster ID.
 pub(crate) async fn or_remembered(given: Client) -> Client {
     let Some(list) = remembered().list(&given) else { return given };
     if ask_all_within(&given, IDENTIFY_TIMEOUT).await.iter().any(|it| it.status.is_ok()) {
@@ -34,8 +34,9 @@ pub(crate) async fn or_remembered(given: Client) -> Client {
     client
 }
 
-/// A client for exactly one cluster: [`or_remembered`], without the endpoints that answer as another cluster than most of
-/// them do. Such an endpoint would otherwise get a failed-over request, or supply the member list.
+/// A client for exactly one cluster: [`or_remembered`], minus the endpoints whose cluster ID
+/// differs from the majority's. Such an endpoint could otherwise receive a failed-over request, or
+/// supply the member list.
 pub(crate) async fn one_cluster(given: Client) -> Result<Client, Failure> {
     let client = or_remembered(given).await;
     if client.members().len() == 1 {

@@ -1,4 +1,4 @@
-//! `rekindle hashkv`: the hash by which etcd's members compare themselves.
+//! `rekindle hashkv`: computes etcd's HashKV from a backup.
 
 use crate::args::HashkvArgs;
 use crate::failure::{Code, Failure};
@@ -16,7 +16,7 @@ pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
         revision: Some(revision("--rev", args.rev)?).filter(|revision| revision.get() > 0),
         compact_revision: args
             .compact_rev
-            // As etcd says that it was never compacted.
+            // etcd reports -1 for a database that was never compacted.
             .map(|number| revision("--compact-rev", if number == -1 { 0 } else { number }))
             .transpose()?,
         tombstones: match args.old_tombstone_rule {

@@ -1,4 +1,4 @@
-//! `rekindle prune-snapshots`: of plain snapshots with dates in their names, old ones go.
+//! `rekindle prune-snapshots`: deletes old plain snapshots that have a date in their names.
 
 use crate::archive::{Rules, now, shown};
 use crate::args::{OutputArgs, StoreArgs};
@@ -47,23 +47,25 @@ pub(crate) struct PruneSnapshotsArgs {
     pub output: OutputArgs,
 }
 
-/// So long a save that is at work may be silent, where a file system tells of no locks.
+/// Time without writes after which a partial file counts as abandoned. This protects running saves
+/// on file systems without working locks.
 const LEFT: Duration = Duration::from_secs(24 * 3600);
 
-/// What a save that was killed has left.
+/// A partial file left by an interrupted save.
 struct Left {
     name: String,
     bytes: u64,
 }
 
 impl Left {
-    /// Unless somebody may be writing it: it is locked, or was written to within a day.
+    /// Returns `None` if a save may still be writing the file: it is locked, or was modified within
+    /// [`LEFT`].
     fn find(name: &str) -> Option<Self> {
         let (_, bytes) = abandoned(Path::new(name))?;
         Some(Self { name: name.to_owned(), bytes })
     }
 
-    /// Its lock is held until it is gone, so that nobody goes on with it.
+    /// Deletes the file while holding its lock, so that no save can resume it.
     fn remove(&self) -> Result<(), String> {
         let path = Path::new(&self.name);
         let Some((_lock, _)) = abandoned(path) else { return Ok(()) };
@@ -74,12 +76,13 @@ impl Left {
     }
 }
 
-/// Its lock and its bytes.
+/// Locks an abandoned partial file, and returns the locked file and its size in bytes.
 fn abandoned(path: &Path) -> Option<(File, u64)> {
     let file = File::open(path).ok()?;
-    // Whoever writes it has locked it for himself alone. Over NFS a file that is only read cannot be locked so.
+    // A writer holds an exclusive lock. Use a shared lock, because NFS does not allow an exclusive
+    // lock on a read-only descriptor.
     file.try_lock_shared().ok()?;
-    // What was looked at before it was locked may have been written to since.
+    // Read the metadata only after locking, so that a write in between is not missed.
     let found = file.metadata().ok()?;
     let age = SystemTime::now().duration_since(found.modified().ok()?).ok()?;
     (age > LEFT).then_some((file, found.len()))
@@ -143,7 +146,7 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
         terminal::confirm(&format!("{} files will be deleted.", grouped(count)))?;
     }
     if let Storage::Objects(store) = &storage {
-        // Where nothing can be created, nothing tells.
+        // The clock check needs to create an object. If that fails, the check is skipped.
         if let Err(error @ Error::ClockAhead { .. }) = store_time(store, now()) {
             return Err(error.into());
         }

@@ -1,4 +1,4 @@
-//! `rekindle records`: what agents have done, and how it ended.
+//! `rekindle records`: shows the agent's job runs and their results.
 
 use crate::archive::find;
 use crate::args::{OutputArgs, StoreArgs};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-/// Longest reason in a table.
+/// Maximum length of a failure reason in the table, in characters.
 const REASON_CHARS: usize = 100;
 
 /// Show the agent's scheduled job runs and their results
@@ -69,11 +69,11 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
     shown(&found).print(args.output.format())
 }
 
-/// The store that has them.
+/// Opens the storage that holds the job history at `place`.
 fn named(place: &str, args: &RecordsArgs) -> Result<Store, Failure> {
     let named = args.store.place(Some(place))?;
     let archive = find(&named, &args.store)?;
-    // The state of an agent has them, too.
+    // An agent's state directory also holds job history.
     let own =
         || Path::new(&named).join("records").is_dir().then(|| Store::directory(Path::new(&named)));
     match archive {
@@ -94,8 +94,8 @@ fn named(place: &str, args: &RecordsArgs) -> Result<Store, Failure> {
     }
 }
 
-/// Those of the first archive that can be read, and those of this host: what an archive did not take while it was away is
-/// here alone.
+/// Merges the job runs from the first readable archive with those on this host. Runs from a time
+/// when the archive was unreachable exist only on this host.
 fn configured_records(
     args: &RecordsArgs,
     name: Option<&str>,
@@ -134,7 +134,7 @@ fn configured_records(
     Ok(all.into_values().collect())
 }
 
-/// What a line of a table has room for; the rest is in `-w json`.
+/// Truncates `text` to [`REASON_CHARS`] for the table. `-w json` has the full text.
 fn cut(text: &str) -> String {
     match text.char_indices().nth(REASON_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),

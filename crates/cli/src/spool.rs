@@ -1,4 +1,5 @@
-//! The spool: where a snapshot lies while it is worked on. It is never on etcd's own disk unasked.
+//! The spool: a staging directory for snapshots in transit. Using it on etcd's own disk causes a
+//! warning.
 
 use crate::failure::Failure;
 use crate::output;
@@ -6,22 +7,23 @@ use crate::restore::free_space;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Where root keeps snapshots on their way.
+/// The default spool directory for root.
 const SPOOL_OF_ROOT: &str = "/var/lib/rekindle/spool";
-/// Room beside the snapshot that should stay free.
+/// Bytes that must stay free in addition to the snapshot.
 const SPACE_MARGIN: u64 = 64 << 20;
-/// Where an etcd of this host usually has its log.
+/// The usual WAL directory of a local etcd.
 const ETCDS_LOG: &str = "/var/lib/etcd/member/wal";
 
-/// A snapshot on its way.
+/// The staging file of one snapshot in the spool.
 #[derive(Debug)]
 pub(crate) struct Spool {
-    /// The file, but for `.part` behind it.
+    /// Path of the staging file, without its `.part` suffix.
     pub file: PathBuf,
 }
 
 impl Spool {
-    /// `name` is that of the file; two with the same name wait for each other.
+    /// Selects the spool directory and the staging file `name` in it. Two commands that use the
+    /// same name wait for each other.
     pub(crate) fn new(directory: Option<&Path>, name: &str) -> Result<Self, Failure> {
         let named = directory.map(Path::to_owned).or_else(crate::configured::spool);
         let directory = named.or_else(default).ok_or_else(|| {
@@ -33,12 +35,13 @@ impl Spool {
         Ok(Self { file: directory.join(name) })
     }
 
-    /// Where it is.
+    /// The spool directory.
     pub(crate) fn directory(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("/"))
     }
 
-    /// Whoever writes there delays etcd's own writes.
+    /// Warns if the spool shares a disk with etcd's WAL, because writing there delays etcd's own
+    /// writes.
     pub(crate) fn warn_of_etcds_disk(&self) {
         let there = self.directory().ancestors().find(|path| path.exists());
         if there.is_some_and(|there| share_a_disk(there, Path::new(ETCDS_LOG))) {
@@ -50,11 +53,11 @@ impl Spool {
         }
     }
 
-    /// The snapshot lies here as a whole.
+    /// Refuses if a snapshot of `snapshot` bytes does not fit in the spool.
     pub(crate) fn check_space(&self, snapshot: u64) -> Result<(), Failure> {
         let there = self.directory().ancestors().find(|path| path.exists());
         let there = there.unwrap_or(Path::new("/"));
-        // What a killed run has left makes way for this one.
+        // A partial file from an interrupted run will be overwritten, so it counts as free space.
         let leftover = self.file.with_added_extension("part");
         let leftover = std::fs::metadata(leftover).map_or(0, |found| found.len());
         let free = free_space(there)?.saturating_add(leftover);
@@ -74,7 +77,7 @@ impl Spool {
     }
 }
 
-/// Whether both are there, and on one device.
+/// Whether both paths exist and are on the same device.
 fn share_a_disk(one: &Path, other: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
     device(one).is_some_and(|one| device(other) == Some(one))

@@ -1,4 +1,4 @@
-//! `rekindle status`: what a source holds, and whether it is sound.
+//! `rekindle status`: reports a source's contents and checks its integrity.
 
 use crate::args::StatusArgs;
 use crate::failure::{Code, Failure};
@@ -10,10 +10,10 @@ use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, M
 use serde_json::{Value, json};
 use std::sync::atomic::AtomicBool;
 
-/// The lines of etcd that a source may be brought up on.
+/// The etcd release series for which compatibility is reported.
 const LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
 
-/// What the checker can say at best.
+/// The integrity check's result text if it finds no problem.
 pub(crate) const SOUND: &str = "OK: no corruption found in pages or key versions";
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         Some(mut records) => backend.status_of(&mut records, KeyCount::Remembered)?,
         None => backend.status(KeyCount::Remembered).map_err(at)?,
     };
-    // Small buckets that cannot be read are one finding more; the rest is still worth telling.
+    // Unreadable metadata buckets are one more finding; the rest of the report is still useful.
     let facts = backend.facts();
     let cut = source.cut(backend.db().page_size());
     let report = Report { source: &source, status: &status, facts: &facts, digest: &digest, cut };
@@ -53,7 +53,7 @@ fn verify(source: &Source, wanted: bool) -> Option<Result<Sha256Digest, Failure>
     (wanted && is_snapshot).then(|| source.verify_digest(&AtomicBool::new(false)))
 }
 
-/// Refuses a source in which anything is damaged.
+/// Fails if the integrity check finds any corruption in `source`.
 pub(crate) fn check_sound(source: &Source) -> Result<(), Failure> {
     let backend = source.backend()?;
     let status = backend.status(KeyCount::Reckoned);
@@ -67,12 +67,12 @@ struct Report<'a> {
     status: &'a Status,
     facts: &'a Result<Facts, Error>,
     digest: &'a Option<Result<Sha256Digest, Failure>>,
-    /// What shows that the file's end is missing.
+    /// Describes the truncation, if the file is truncated.
     cut: Option<String>,
 }
 
 impl Report<'_> {
-    /// Everything that is wrong, a line each.
+    /// All problems found, one line each.
     fn findings(&self) -> Vec<String> {
         let status = self.status;
         let mut findings: Vec<_> = self.cut.iter().cloned().collect();
@@ -85,7 +85,7 @@ impl Report<'_> {
         findings
     }
 
-    /// Damage is an exit code of its own.
+    /// Fails with [`Code::BadData`] if any corruption was found.
     fn verdict(&self) -> Result<(), Failure> {
         let count = self.status.report.findings_total
             + self.status.record_damage_total
@@ -123,7 +123,7 @@ impl Report<'_> {
     fn output(&self) -> Output {
         let status = self.status;
         let version = self.version();
-        // A base has no file and no pages.
+        // A base backup has no file and no pages.
         let usage = (!self.is_base()).then_some(&status.report.usage);
         let size = usage.map_or_else(|| "-".to_owned(), |_| output::bytes(status.total_size));
         let (hash, revision) = (status.hash, status.revision.get());
@@ -191,7 +191,7 @@ impl Report<'_> {
 
     fn add_log(&self, out: &mut Output, log: &Log) {
         let state = &log.state;
-        // Of a log that lies elsewhere nothing is known.
+        // The values are null if the WAL is in another directory.
         let mut add = |json: &str, field: &str, number: u64| {
             out.add(json, field, (log.segments > 0).then_some(number));
         };
@@ -290,7 +290,7 @@ impl Report<'_> {
     fn checker_lines(&self) -> String {
         let findings = self.findings();
         if findings.is_empty() {
-            // The checker sees how values lie in pages, not their bytes.
+            // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
                 (Kind::Snapshot(_), None) => {
                     "\nthe contents of values are verified only with --verify-hash"
@@ -313,7 +313,8 @@ impl Report<'_> {
         lines.join("\n")
     }
 
-    /// They were remembered, so there is a number.
+    /// Number of live keys. Reports that are printed use `KeyCount::Remembered`, which always
+    /// provides it.
     fn live_keys(&self) -> u64 {
         self.status.live_keys.unwrap_or_default()
     }
@@ -362,7 +363,7 @@ fn bucket_json(bucket: &BucketUse) -> Value {
     json!({ "name": name, "pairs": bucket.pairs, "bytes": bucket.bytes })
 }
 
-/// -1 where there is none, as etcd says it.
+/// The revision, or -1 if there is none, as etcd reports it.
 fn or_minus_one(revision: Option<rekindle_etcd::Revision>) -> i64 {
     revision.map_or(-1, rekindle_etcd::Revision::get)
 }
@@ -404,7 +405,7 @@ pub(crate) fn alarm_name(kind: AlarmKind) -> String {
     }
 }
 
-/// On which etcds a source comes up, in words.
+/// Describes which etcd version wrote the source, and which versions can start on it.
 pub(crate) fn boots_line(facts: &Facts) -> String {
     let on = |wanted| {
         let lines = LINES.iter().filter(|line| facts.marks.boots_on(**line) == wanted);

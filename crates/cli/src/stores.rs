@@ -1,4 +1,5 @@
-//! Where archives and snapshots are, as the command line names it: paths, URLs, etcdbrctl's flags.
+//! Resolves and opens the storage locations given on the command line: paths, URLs, or etcdbrctl's
+//! flags.
 
 use crate::args::{LockMode, OtherStoreArgs, Role, StoreArgs};
 use crate::configured;
@@ -12,12 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A kind of store as etcdbrctl names it.
+/// A storage provider as etcdbrctl's `--storage-provider` names it.
 struct Brctl {
     name: &'static str,
-    /// What its URLs begin with here.
+    /// The URL scheme prefix that Rekindle uses for this provider.
     scheme: &'static str,
-    /// How its variables begin, where they are not the provider's own.
+    /// Prefix of etcdbrctl's environment variables for this provider, if they are not the standard
+    /// ones.
     variables: Option<&'static str>,
 }
 
@@ -34,12 +36,12 @@ const PROVIDERS: &[Brctl] = &[
     brctl("Local", "", None),
 ];
 
-/// The region that etcdbrctl signs for where a store has none.
+/// The region that etcdbrctl uses in request signatures if the storage has none.
 const NO_REGION: &str = "US-Standard";
 
 impl StoreArgs {
-    /// The place that is meant by an argument, or by etcdbrctl's flags: with these the argument is a
-    /// name below.
+    /// Resolves the location from an argument or from etcdbrctl's flags. With those flags, the
+    /// argument is a name under their prefix.
     pub(crate) fn place(&self, named: Option<&str>) -> Result<String, Failure> {
         self.place_with(named, &crate::connect::environment)
     }
@@ -85,10 +87,10 @@ impl StoreArgs {
         ))
     }
 
-    /// The same of an argument that is a path as often as not.
+    /// Like [`Self::place`], for an argument that may be a local path that is not UTF-8.
     pub(crate) fn source(&self, named: Option<&Path>) -> Result<PathBuf, Failure> {
         match named.map(Path::to_str) {
-            // No URL, whatever it is.
+            // A path that is not UTF-8 cannot be a URL.
             Some(None) => Ok(named.unwrap_or(Path::new("")).to_owned()),
             named => self.place(named.flatten()).map(PathBuf::from),
         }
@@ -104,7 +106,7 @@ impl StoreArgs {
         })
     }
 
-    /// The store at a place.
+    /// Opens the storage at `place`, using the flags, the configuration and the environment.
     pub(crate) fn open(&self, place: &Place) -> Result<Store, Failure> {
         if let (Place::Directory(path), Some(_), Role::Only) = (place, self.bandwidth, self.role) {
             let what = format!(
@@ -116,7 +118,7 @@ impl StoreArgs {
         let mut variables = variables();
         credentials::keep_of(place, &mut variables);
         if let Place::Directory(_) = place {
-            // It is asked over no network, whatever the environment says of networks.
+            // A local directory needs no CA bundle, so an invalid one must not cause an error.
             variables.remove("AWS_CA_BUNDLE");
         }
         let options = match self.configured(place) {
@@ -135,7 +137,7 @@ impl StoreArgs {
         Ok(Store::open(place, &options)?)
     }
 
-    /// What flags say goes before what a configuration says.
+    /// Overrides the configured `options` with the flags that were given.
     fn over(&self, options: StoreOptions) -> Result<StoreOptions, Failure> {
         let ca = self.store_ca.as_deref().map(read).transpose()?;
         Ok(StoreOptions {
@@ -158,13 +160,14 @@ impl StoreArgs {
         self.object_lock.map(|period| Retention { mode, period })
     }
 
-    /// What a configuration says of the store at a place, unless flags name another one.
+    /// The configured storage settings for `place`; `None` if `--storage-provider` is given.
     fn configured(&self, place: &Place) -> Option<&'static rekindle_agent::config::Store> {
         let cluster = configured::cluster().filter(|_| self.storage_provider.is_none())?;
         cluster.store_of(&place.to_string())
     }
 
-    /// How the other place is reached. Only what is written into is locked.
+    /// The settings for the second location of a two-location command. Object lock applies only to
+    /// the location that is written to.
     pub(crate) fn other(&self, other: &OtherStoreArgs) -> Self {
         let OtherStoreArgs { other_endpoint_url, other_region, other_store_ca } = other;
         let inherited = self.endpoint_url.clone().filter(|_| !other_has_endpoint_variable());
@@ -177,12 +180,12 @@ impl StoreArgs {
         }
     }
 
-    /// How the first one of two places is reached.
+    /// The settings for the first location of a two-location command.
     pub(crate) fn first(&self) -> Self {
         Self { role: Role::First, ..self.clone() }
     }
 
-    /// The same for a place that is only read: nothing there is locked.
+    /// The same settings without object lock, for a location that is only read.
     pub(crate) fn read_only(self) -> Self {
         Self { object_lock: None, ..self }
     }
@@ -202,7 +205,8 @@ impl StoreArgs {
                 variable("ENDPOINT").map(|endpoint| with_scheme(&endpoint, disable_ssl))
             });
             region = region.or_else(|| variable("REGION")).or(Some(NO_REGION.to_owned()));
-            // Theirs alone: credentials for another store must not be sent to this one.
+            // Use only this provider's credentials: those for another service must not be sent to
+            // it.
             let theirs = ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY"]
                 .map(|name| (format!("AWS_{name}"), variable(name)));
             variables.retain(|name, _| !name.starts_with("AWS_"));
@@ -225,7 +229,7 @@ impl StoreArgs {
     }
 }
 
-/// How a store of a configuration is reached, in this environment.
+/// Builds storage options from configured settings and the environment `variables`.
 fn of_configuration(
     store: &rekindle_agent::config::Store,
     variables: BTreeMap<String, String>,
@@ -236,7 +240,7 @@ fn of_configuration(
     Ok(options)
 }
 
-/// The store of a configuration at a place.
+/// Opens the storage at `place` with configured settings.
 pub(crate) fn open_configured(
     store: &rekindle_agent::config::Store,
     place: &Place,
@@ -250,7 +254,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     std::fs::read(path).map_err(|error| Failure::io("reading", path, &error))
 }
 
-/// The environment, as far as it is text.
+/// All environment variables whose name and value are valid UTF-8.
 pub(crate) fn variables() -> BTreeMap<String, String> {
     let variables = std::env::vars_os();
     variables
@@ -258,16 +262,17 @@ pub(crate) fn variables() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// What the names of variables for the other place begin with.
+/// Prefix of the environment variables for the second location.
 const OTHER: &str = "REKINDLE_OTHER_";
 
-/// Whether the environment gives the other place an endpoint of its own.
+/// Whether the environment sets a separate endpoint for the second location.
 fn other_has_endpoint_variable() -> bool {
     let mut names = Provider::ALL.into_iter().flat_map(Provider::endpoint_variables);
     names.any(|name| std::env::var_os(format!("{OTHER}{name}")).is_some_and(|url| !url.is_empty()))
 }
 
-/// The variables for the other place: any of a provider's takes the place of all of that provider's.
+/// The variables for the second location. If any variable of a provider has the [`OTHER`] prefix,
+/// all unprefixed variables of that provider are dropped.
 fn of_the_other(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let own = variables
         .iter()
@@ -280,7 +285,7 @@ fn of_the_other(mut variables: BTreeMap<String, String>) -> BTreeMap<String, Str
     variables
 }
 
-/// etcdbrctl's endpoints are hosts as often as URLs.
+/// Adds a URL scheme if `endpoint` has none. etcdbrctl accepts both host names and URLs.
 fn with_scheme(endpoint: &str, plain: bool) -> String {
     match (endpoint.contains("://"), plain) {
         (true, _) => endpoint.to_owned(),
@@ -289,7 +294,7 @@ fn with_scheme(endpoint: &str, plain: bool) -> String {
     }
 }
 
-/// Reads for how long something is locked.
+/// Parses an object lock duration, which must be greater than zero.
 pub(crate) fn parse_lock(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         Duration::ZERO => Err("the object lock duration must be greater than zero".to_owned()),

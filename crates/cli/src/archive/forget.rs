@@ -1,4 +1,4 @@
-//! `rekindle archive forget`: records are erased from every restore point.
+//! `rekindle archive forget`: erases a key from every restore point.
 
 use super::prune::add_held;
 use super::{ReadKeys, WriteKeys, keep_to_ourselves, now, open, shown, unlock, with_signing_key};
@@ -162,7 +162,7 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
     out
 }
 
-/// Which of the log is written anew, without what is erased.
+/// Describes the change log segments that will be rewritten; `None` if there are none.
 fn log_line(plan: &ForgetPlan) -> Option<String> {
     let count = plan.segments().len();
     let first = plan.segments().map(|it| it.first).min()?;

@@ -1,4 +1,4 @@
-//! `rekindle archive list`: the restore points.
+//! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
 use super::{open_at, shown};
@@ -10,7 +10,7 @@ use rekindle_etcd::Revision;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// What verifications have found of restore points, by the names of their bases.
+/// Stored verification results, keyed by the object name of the base backup.
 type Found = BTreeMap<String, Verified>;
 
 pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
@@ -20,7 +20,8 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     for error in &listing.unreadable {
         eprintln!("warning: {error}");
     }
-    // Whoever can write into the store may say there what he likes: where that is to count for nothing, so does this.
+    // Verification results are unsigned, so anyone with write access could forge them. They are
+    // ignored if the archive requires signatures.
     let verified = if archive.signers().is_empty() { archive.verified() } else { Ok(Found::new()) };
     let verified = verified.unwrap_or_else(|error| {
         eprintln!("warning: cannot show the verification results: {error}");
@@ -44,7 +45,8 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     }
 }
 
-/// Every revision that the log has behind a base is a restore point, too.
+/// Adds the change log's ranges, gaps and disputes to `out`. Every revision in a range is a restore
+/// point.
 pub(super) fn add_log(
     out: &mut Output,
     archive: &Archive,
@@ -53,7 +55,8 @@ pub(super) fn add_log(
     let (mut rows, mut told, log) = (Vec::new(), Vec::new(), archive.log_of(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
         for (place, range) in of_timeline.iter().enumerate() {
-            // Of the others a later one tells that they have ended.
+            // Only a timeline's last range needs an end time: a later range shows that the others
+            // ended.
             let until = match place + 1 == of_timeline.len() {
                 true => archive.log_until(range)?.map(shown),
                 false => None,
@@ -128,7 +131,7 @@ fn listing_output(listing: &Listing, verified: &Found) -> Output {
         ["TIME", "REVISION", "RECORDS", "SIZE", "NEW", "LEVEL", "ETCD", "CLUSTER", "TIMELINE"];
     let mut timelines = listing.bases.iter().map(|base| base.header.facts.timeline);
     let first = timelines.next();
-    // Nobody needs to know it of a cluster that has only one.
+    // Omit the TIMELINE column if all base backups share one timeline.
     let shown = if timelines.all(|it| Some(it) == first) { head.len() - 1 } else { head.len() };
     rows.iter_mut().for_each(|row| row.truncate(shown));
     let head = head.get(..shown).unwrap_or(&head);
@@ -139,8 +142,8 @@ fn listing_output(listing: &Listing, verified: &Found) -> Output {
     out
 }
 
-/// How much is known of a restore point, and since when. What was erased on demand makes it another thing than what the
-/// cluster had.
+/// Formats the LEVEL column: the verification level and its date. Erased restore points are
+/// flagged, because they no longer equal the cluster's data.
 fn level(base: &BaseEntry, verified: Option<&Verified>) -> String {
     let known = match verified {
         Some(Verified { at, level, .. }) => {

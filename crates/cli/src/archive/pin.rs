@@ -1,10 +1,11 @@
-//! The keys of archives that this host has saved into: nobody who can write to a store may have later
-//! backups sealed to a key of his own unnoticed.
+//! Pins the key fingerprints of archives that this host has saved to, so that an attacker with
+//! write access to the storage cannot silently have later backups encrypted to their own key.
 //!
-//! At the first save the fingerprint of the archive's public keys is written into the spool directory,
-//! `<archive id>.pin`. From then on another one at the same place, or of the same archive, is refused
-//! until the user says it himself. Of an archive that is neither sealed nor signed, and whose fingerprint
-//! nobody has said, only the place is remembered: where it is gone, no plain snapshot is written instead.
+//! The first save writes the fingerprint of the archive's public keys to `<archive id>.pin` in the
+//! spool directory. After that, a different fingerprint for the same location or archive ID is
+//! refused until the user confirms it with `--fingerprint`. For an unencrypted, unsigned archive
+//! without a confirmed fingerprint, only the location is pinned: if the archive disappears, a plain
+//! snapshot is not written in its place.
 
 use crate::failure::{Code, Failure};
 use rekindle_archive::format::Fingerprint;
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 const FORMAT: u64 = 1;
 
-/// What this host knows of an archive's keys, and found to be so.
+/// An archive's key fingerprint that passed the check against this host's pin files.
 #[derive(Debug)]
 pub(crate) struct Pin {
     directory: PathBuf,
@@ -24,14 +25,14 @@ pub(crate) struct Pin {
     place: String,
     fingerprint: Fingerprint,
     is_protected: bool,
-    /// It was not protected before.
+    /// Whether the pin becomes protected with this save, which is reported to the user.
     is_announced: bool,
-    /// Pins that it replaces.
+    /// Pin files that this pin replaces.
     old: Vec<PathBuf>,
     is_new: bool,
 }
 
-/// A pin that was read.
+/// The contents of an existing pin file.
 struct Found {
     path: PathBuf,
     archive: String,
@@ -41,7 +42,8 @@ struct Found {
 }
 
 impl Pin {
-    /// Refuses an archive whose keys are other than they were, or than the user says.
+    /// Refuses an archive whose fingerprint differs from `said` (the `--fingerprint` value) or, if
+    /// that is not given, from the pinned one.
     pub(crate) fn check(
         directory: &Path,
         archive: &Archive,
@@ -60,7 +62,7 @@ impl Pin {
         if let (Some(pin), None) = (protected, said) {
             return Err(changed(archive, &place, pin.fingerprint, is));
         }
-        // Whoever says a fingerprint wants it to stay, also that of an archive without keys.
+        // An explicit fingerprint is always enforced afterwards, even for an archive without keys.
         let was_protected = same.iter().any(|pin| pin.is_protected);
         let has_keys = archive.is_sealed() || !archive.signers().is_empty();
         let is_protected = has_keys || said.is_some() || was_protected;
@@ -80,8 +82,9 @@ impl Pin {
         })
     }
 
-    /// Where this host has saved into an archive, nothing else is written, and none is made anew: a mount may be missing,
-    /// or somebody may want to have the next backups unsealed. For a place that is no archive now.
+    /// Refuses `place`, which currently holds no archive, if this host has saved to an archive
+    /// there before. A mount may be missing, or an attacker may want the next backups unencrypted,
+    /// so neither a plain snapshot nor a new archive may be written.
     pub(crate) fn refuse_lost(directory: &Path, place: &str) -> Result<(), Failure> {
         let Some(pin) = Self::lost(directory, place)? else { return Ok(()) };
         let what = format!(
@@ -95,16 +98,16 @@ impl Pin {
         )))
     }
 
-    /// The pin of an archive that was at this place, where there is none now.
+    /// The path of the pin file that records an archive at `place`, if there is one.
     fn lost(directory: &Path, place: &str) -> Result<Option<PathBuf>, Failure> {
-        // What is no place is told by who wants to use it.
+        // An invalid location is reported later, by the code that opens it.
         let Ok(place) = Place::parse(place) else { return Ok(None) };
         let place = whole_name(&place.to_string());
         let found = read_all(directory)?.into_iter().find(|pin| pin.place == place);
         Ok(found.map(|pin| pin.path))
     }
 
-    /// Remembers the keys, once they were saved with.
+    /// Writes the pin file and removes those it replaces. Call this after a successful save.
     pub(crate) fn keep(&self) -> Result<(), Failure> {
         if !self.is_new {
             return Ok(());
@@ -142,7 +145,7 @@ impl Pin {
     }
 }
 
-/// A place by the one name that it always has.
+/// The canonical form of the archive's location.
 fn place_of(archive: &Archive) -> String {
     whole_name(archive.store().place())
 }
@@ -152,7 +155,7 @@ fn whole_name(place: &str) -> String {
     if place.contains("://") {
         return place.trim_end_matches('/').to_owned();
     }
-    // What is not there has a place in what is.
+    // The path may not exist, so canonicalize its nearest existing ancestor.
     let path = std::path::absolute(place).unwrap_or_else(|_| PathBuf::from(place));
     let known =
         path.ancestors().find_map(|above| Some((std::fs::canonicalize(above).ok()?, above)));
@@ -272,7 +275,8 @@ mod tests {
         said(&spool, &rekeyed);
         check_refused(&spool, &archive, "was not authorized");
 
-        // Another archive in its place, by an attacker; and one that is not even encrypted.
+        // An attacker replaces the archive, first with an encrypted one and then with an
+        // unencrypted one.
         let replaced = an_archive(&place, &owners);
         check_refused(&spool, &replaced, "was not authorized");
         let plain = an_archive(&place, &[]);
@@ -290,10 +294,10 @@ mod tests {
         assert_eq!(lost(&place), None);
         let archive = an_archive(&place, &[]);
         Pin::check(&spool, &archive, None).unwrap().keep().unwrap();
-        // Another one in its place is not refused: there are no keys to be wrong.
+        // A replacement archive is accepted, because there are no keys to compare.
         let archive = an_archive(&place, &[]);
         Pin::check(&spool, &archive, None).unwrap().keep().unwrap();
-        // Until somebody says which one he means.
+        // An explicit fingerprint makes the pin protected.
         said(&spool, &archive);
         let other_place = directory.path().join("elsewhere");
         Pin::check(&spool, &an_archive(&other_place, &[]), None).unwrap();

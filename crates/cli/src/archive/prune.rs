@@ -1,4 +1,5 @@
-//! `rekindle archive prune`: old bases go, and later what only they needed.
+//! `rekindle archive prune`: deletes old base backups and, in a later run, the data that only they
+//! needed.
 
 use super::{ReadKeys, keep_to_ourselves, now, open, shown, unlock};
 use crate::args::{OutputArgs, StoreArgs};
@@ -143,7 +144,8 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     }
 }
 
-/// What some base needs is not known: then nothing goes.
+/// Wraps a planning error. Nothing may be deleted unless the dependencies of every base backup are
+/// known.
 fn nothing_was_removed(error: Error) -> Failure {
     let mut failure = Failure::from(error);
     failure.what = format!("prune failed, and nothing was deleted: {}", failure.what);
@@ -229,7 +231,7 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
     out
 }
 
-/// Which points between bases there are none of any more.
+/// Describes the change log ranges that will be deleted or will lose their timestamps.
 fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
     let remedy = match keeps_log {
         true => "they are older than --pitr-window",
@@ -253,7 +255,7 @@ fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
     }
 }
 
-/// The first of some ranges, and how many more there are; none where there is none.
+/// Formats the first few ranges and the number of remaining ones; `None` if `ranges` is empty.
 fn some_of(ranges: &[LogRange]) -> Option<String> {
     const SHOWN: usize = 3;
     let shown = |range: &LogRange| format!("{} to {}", range.first, range.last);
@@ -299,7 +301,7 @@ fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
     out
 }
 
-/// Adds what the store does not let go, with its reasons.
+/// Adds the objects that the storage backend refused to delete, each with its reason.
 pub(super) fn add_held(out: &mut Output, held: &[(String, String)]) {
     let json = |(name, reason): &(String, String)| json!({ "object": name, "reason": reason });
     out.json.insert("held".to_owned(), held.iter().map(json).collect());

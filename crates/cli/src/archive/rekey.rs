@@ -1,4 +1,4 @@
-//! `rekindle archive rekey`: who can read what is saved from now on.
+//! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
 use super::init::{ONE_OWNER, protection_text};
 use super::key_args::RekeyArgs;

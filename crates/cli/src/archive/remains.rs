@@ -1,4 +1,4 @@
-//! What is left of an archive where a restore point could not be brought back.
+//! Suggests intact restore points after a restore fails on corrupt archive data.
 
 use super::{now, shown};
 use crate::failure::{Code, Failure};
@@ -10,7 +10,8 @@ use rekindle_archive::{
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The failure of a base that could not be read, with the restore points that its damage spares.
+/// Adds a remedy that names the nearest intact restore point to a corruption failure of `base`.
+/// Other failures are returned unchanged.
 pub(crate) fn with_what_remains(failure: Failure, archive: &Archive, base: &BaseEntry) -> Failure {
     if failure.code != Code::BadData {
         return failure;
@@ -20,7 +21,7 @@ pub(crate) fn with_what_remains(failure: Failure, archive: &Archive, base: &Base
             let remedy = remedy(&verdict, base, archive);
             failure.remedy(remedy)
         }
-        // Nothing more can be said.
+        // No better advice is available.
         Ok(_) | Err(_) => failure,
     }
 }
@@ -44,7 +45,8 @@ fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
     let remain: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
     let repair =
         format!("repair the archive from a copy: rekindle archive repair {place} --from OTHER");
-    // One from after it may have the very mistake that is to be undone.
+    // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
+    // undo.
     let is_before =
         |point: &&&RestorePoint| point.entry.header.facts.last <= base.header.facts.last;
     let Some(nearest) = remain.iter().rfind(is_before).or(remain.last()) else {

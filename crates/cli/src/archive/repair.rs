@@ -1,4 +1,4 @@
-//! `rekindle archive repair`: lost objects, brought back from a copy.
+//! `rekindle archive repair`: restores missing or corrupt objects from a copy of the archive.
 
 use super::copy::{carry_out, failure, left_json, left_table, transferred};
 use super::key_files::unlock_with_copy;
@@ -18,7 +18,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let other = open(&args.from, &args.store.other(&args.other).read_only())?;
     let archive = open_with_keys_of(&other, args)?;
     same_archive(&archive, &other)?;
-    // Their sealed keys may be among what is lost: what either of them has opens both.
+    // The encrypted key files may be among the lost objects, so those of either side unlock both.
     let (here, there) = (archive.store().clone(), other.store().clone());
     let archive = unlock_with_copy(archive, &args.keys, &there)?;
     let other = unlock_with_copy(other, &args.keys, &here)?;
@@ -48,7 +48,8 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), Failure> {
     failure(&repaired)
 }
 
-/// Opens the archive; where its own public keys keep it from that, with those of the copy.
+/// Opens the archive. If its public key files are missing or corrupt, restores them from the copy
+/// first.
 fn open_with_keys_of(other: &Archive, args: &RepairArgs) -> Result<Archive, Failure> {
     let what = match open(&args.archive, &args.store.first()) {
         Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.what,
@@ -76,7 +77,8 @@ fn same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     Err(Failure::refused(what).remedy("check the archive location and --from"))
 }
 
-/// Restore points that only the copy has: nothing here shows whether they were pruned or lost.
+/// Reports restore points that exist only in the copy. Repair leaves them out, because it cannot
+/// determine whether they were pruned or lost.
 fn tell_of_others(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     let here = archive.bases_by_name()?;
     let is_here = |base: &Listed| here.iter().any(|own| own.name == base.name);
@@ -93,7 +95,7 @@ fn tell_of_others(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What would come over.
+/// Formats the list of objects that the repair would copy.
 fn plan(transfer: &Transfer<'_>) -> Output {
     let items = transfer.items();
     let simple = format!("{}, {}", items.len(), transfer.left().len());

@@ -1,4 +1,4 @@
-//! `rekindle archive stats`: what an archive holds, and what that costs.
+//! `rekindle archive stats`: reports an archive's contents and storage use.
 
 use super::{now, open, unlock};
 use crate::args::StatsArgs;
@@ -23,7 +23,7 @@ pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
     }
 }
 
-/// How many times smaller the second is than the first.
+/// Returns `large / small`, or `None` if `small` is 0.
 fn ratio(large: u64, small: u64) -> Option<f64> {
     (small > 0).then(|| large as f64 / small as f64)
 }

@@ -1,5 +1,5 @@
-//! Which of an archive's clusters is meant where nobody names one. A restore makes another cluster, and whoever restores
-//! again a week later means that one.
+//! Selects the cluster to restore if an archive contains several and the user names none. Each
+//! restore creates a new cluster ID, and a later restore normally means that successor.
 
 use super::{Point, now, shown};
 use rekindle_archive::format::header::Moment;
@@ -7,26 +7,26 @@ use rekindle_archive::{Archive, BaseEntry, Error, Listing};
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
 
-/// A cluster that is gone was not seen for more than so many milliseconds, while others were: one that is saved once a night may
-/// miss one.
+/// Minimum time without a backup, in milliseconds, after which a cluster counts as retired while
+/// others are still backed up. Two days allow a nightly backup to fail once.
 const GONE_AFTER_MS: i64 = 2 * 24 * 3_600_000;
 
-/// What an archive knows of a cluster.
+/// The period during which an archive has backups of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Life {
     pub cluster: ClusterId,
-    /// When its first base was made.
+    /// Time of the cluster's first base backup.
     pub first: Moment,
-    /// When it was seen last.
+    /// Time at which the cluster was last seen.
     pub until: Moment,
-    /// The last revision that it was seen at.
+    /// The highest revision seen in the cluster.
     last: Revision,
-    /// So many milliseconds nothing was seen of it at most, and then it was there again.
+    /// The longest interval between two consecutive base backups, in milliseconds.
     pause: i64,
 }
 
 impl Life {
-    /// With what another base of it tells.
+    /// Extends this period with a later base backup of the same cluster.
     fn with(self, other: Self) -> Self {
         let since = other.first.0.saturating_sub(self.until.0);
         Self {
@@ -38,14 +38,15 @@ impl Life {
         }
     }
 
-    /// Whether nothing was seen of it for long, by what it did before: one that is saved once a week is there.
+    /// Whether the cluster counts as retired at `now`. The threshold grows with the cluster's
+    /// longest backup interval, so that a weekly backup does not look retired.
     fn is_gone(&self, now: Moment) -> bool {
         let since = now.0.saturating_sub(self.until.0);
         since > GONE_AFTER_MS.max(self.pause.saturating_mul(2))
     }
 }
 
-/// A point with the cluster named that is meant, where one can only be.
+/// Adds the intended cluster ID to a time or `latest` restore point, if the choice is unambiguous.
 pub(super) fn settle(archive: &Archive, listing: &Listing, point: &Point) -> Result<Point, Error> {
     let at = match point {
         Point::Latest => Moment(i64::MAX),
@@ -53,7 +54,7 @@ pub(super) fn settle(archive: &Archive, listing: &Listing, point: &Point) -> Res
         _ => return Ok(point.clone()),
     };
     let mut lives = lives(archive, listing)?;
-    // By a clock that was ahead once all others would be gone.
+    // Clamp future timestamps: one clock that ran ahead would make all other clusters look retired.
     lives.iter_mut().for_each(|life| life.until = life.until.min(now()));
     if lives.len() < 2 {
         return Ok(point.clone());
@@ -62,7 +63,7 @@ pub(super) fn settle(archive: &Archive, listing: &Listing, point: &Point) -> Res
         format!("{} (last seen {}, at revision {})", life.cluster, shown(life.until), life.last)
     };
     let Some(meant) = meant(&lives, at) else {
-        // Whoever asked is refused, and has to choose.
+        // The lookup will be refused as ambiguous, so list the choices.
         let all: Vec<_> = lives.iter().map(told).collect();
         eprintln!("the archive contains backups of several clusters: {}", all.join(", "));
         return Ok(point.clone());
@@ -77,7 +78,8 @@ pub(super) fn settle(archive: &Archive, listing: &Listing, point: &Point) -> Res
     Ok(Point::OfCluster(meant.cluster, Box::new(point.clone())))
 }
 
-/// The clusters of which there is no base before the last one of this, in the order in which they began.
+/// The clusters whose first base backup is later than the last base backup of `cluster`, oldest
+/// first.
 pub(crate) fn came_after(listing: &Listing, cluster: ClusterId) -> Vec<Life> {
     let mut lives = by_bases(listing);
     let ended = lives.iter().find(|life| life.cluster == cluster).map(|life| life.until);
@@ -85,7 +87,8 @@ pub(crate) fn came_after(listing: &Listing, cluster: ClusterId) -> Vec<Life> {
     lives
 }
 
-/// The cluster of which the last base is the newest one from before the first of this.
+/// The predecessor of `cluster`: the cluster whose base backups ended most recently before the
+/// first one of `cluster`.
 pub(crate) fn came_before(listing: &Listing, cluster: ClusterId) -> Option<ClusterId> {
     let lives = by_bases(listing);
     let began = lives.iter().find(|life| life.cluster == cluster)?.first;
@@ -93,7 +96,7 @@ pub(crate) fn came_before(listing: &Listing, cluster: ClusterId) -> Option<Clust
     ended.max_by_key(|life| life.until).map(|life| life.cluster)
 }
 
-/// All clusters as far as bases tell, in the order in which they began.
+/// The period of each cluster according to its base backups alone, oldest first.
 fn by_bases(listing: &Listing) -> Vec<Life> {
     let mut lives: BTreeMap<ClusterId, Life> = BTreeMap::new();
     let mut bases: Vec<_> = listing.bases.iter().map(|base| &base.header.facts).collect();
@@ -108,7 +111,8 @@ fn by_bases(listing: &Listing) -> Vec<Life> {
     lives
 }
 
-/// The same with what the log tells, where there are several.
+/// Like [`by_bases`], but if there are several clusters, extends their periods using the change
+/// log.
 fn lives(archive: &Archive, listing: &Listing) -> Result<Vec<Life>, Error> {
     let mut lives = by_bases(listing);
     if lives.len() < 2 {
@@ -126,11 +130,11 @@ fn lives(archive: &Archive, listing: &Listing) -> Result<Vec<Life>, Error> {
         let (told, _) = following.end()?;
         let came = match following.newest() {
             Err(error @ Error::Store(_)) => return Err(error),
-            // What is damaged of one cluster keeps nobody from another.
+            // Corrupt data of one cluster must not block the restore of another.
             newest => newest.ok().flatten().map(|newest| newest.at),
         };
         let until = facts.state.max(told.unwrap_or_default()).max(came.unwrap_or_default());
-        // A prune may have taken its first bases: it was there all the same.
+        // A prune may have deleted the first base backups, so use the timeline's recorded start.
         let began = archive.began(facts.timeline)?;
         for life in lives.iter_mut().filter(|life| life.cluster == facts.cluster) {
             life.first = began.map_or(life.first, |began| life.first.min(began));
@@ -142,11 +146,13 @@ fn lives(archive: &Archive, listing: &Listing) -> Result<Vec<Life>, Error> {
     Ok(lives)
 }
 
-/// The one that was there at a moment, if each began when the one before it had ended; those that are gone do not count, such as
-/// one that was restored and given up again. None where one that began before it has got further: an etcd that is started on an
-/// emptied directory begins a cluster with next to nothing in it, and that is not what anybody wants back.
+/// The cluster that was current at time `at`, if each cluster started after the previous one ended.
+/// Retired clusters, such as an abandoned restore, are ignored.
+///
+/// Returns `None` if an earlier cluster reached a higher revision. etcd started on an empty
+/// directory creates a nearly empty cluster, which is unlikely to be the one to restore.
 fn meant(lives: &[Life], at: Moment) -> Option<Life> {
-    // When any of them was seen last, as far as that was known at a moment.
+    // The latest time at which any cluster was seen, up to `then`.
     let seen = |then: Moment| {
         let begun = lives.iter().filter(|life| life.first <= then);
         begun.map(|life| life.until.min(then)).max().unwrap_or_default()
@@ -178,7 +184,7 @@ mod tests {
         assert_eq!(meant, want, "{lives:?} at {at}");
     }
 
-    /// After a restore every restore wanted the cluster named.
+    /// A restored cluster is selected without an explicit cluster ID.
     #[test]
     fn a_cluster_that_took_the_place_of_another_is_meant() {
         let restored = [life(1, 10, 20, 500), life(2, 30, 40, 600), life(3, 50, 50, 600)];
@@ -200,7 +206,8 @@ mod tests {
         check(&empty, 29, Some(1));
     }
 
-    /// After `restore --rollback` every restore wanted the cluster named, for good.
+    /// After `restore --rollback`, the original cluster is selected once the restored one has
+    /// retired.
     #[test]
     fn a_cluster_that_was_given_up_is_not_meant() {
         const DAY: i64 = 24 * 3_600_000;
@@ -208,9 +215,9 @@ mod tests {
         for (at, want) in [(i64::MAX, Some(1)), (13 * DAY, Some(1)), (5 * DAY, Some(1))] {
             check(&given_up, at, want);
         }
-        // It may go on yet.
+        // The restored cluster may still be in use.
         check(&given_up, 11 * DAY, None);
-        // The old one was seen for a while beside the one that took its place.
+        // The old cluster briefly overlapped with its successor.
         let slow = [life(1, 0, 10 * DAY + 9, 500), life(2, 10 * DAY, 20 * DAY, 600)];
         check(&slow, i64::MAX, Some(2));
         let nightly = [life(1, 0, 20 * DAY, 500), life(2, 9, 19 * DAY, 600)];

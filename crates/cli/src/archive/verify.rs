@@ -1,4 +1,4 @@
-//! `rekindle archive verify`: which restore points can be brought back, and what is wrong.
+//! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
 use super::list::add_log;
 use super::point::Meant;
@@ -61,7 +61,8 @@ pub(super) fn level(level: VerifyLevel) -> Level {
     }
 }
 
-/// What brings a point back: names of its base and of the log behind that.
+/// Names of the objects that a restore point needs: its base backup and the following change log
+/// segments.
 pub(super) fn needed(archive: &Archive, point: &Point) -> Result<Vec<String>, Failure> {
     let Meant { entry, to, .. } = point.find(archive, &archive.list()?)?;
     let following = archive.following(&entry)?;
@@ -69,11 +70,11 @@ pub(super) fn needed(archive: &Archive, point: &Point) -> Result<Vec<String>, Fa
     Ok(log.chain([entry.name.clone()]).collect())
 }
 
-/// The archive and the point of it, where one is named.
+/// Opens the archive in `ARCHIVE[@POINT]`, and returns the restore point if one was given.
 pub(super) fn named(text: &str, store: &StoreArgs) -> Result<(Archive, Option<Point>), Failure> {
     let text = &store.place(Some(text))?;
     match parse_source(text, store)? {
-        // Nobody has named the latest one.
+        // `Latest` is only the parser's default here, not the user's choice.
         Some((archive, Point::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
         Some((archive, point)) => Ok((archive, Some(point))),
         None => Ok((super::open_at(text, store)?, None)),
@@ -134,7 +135,7 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     out
 }
 
-/// The worst that is to be said of what restore points need.
+/// The most severe finding that affects restore points, if any.
 fn worst(verdict: &Verdict) -> Option<Word> {
     let words = [Word::Lost, Word::Contradicts, Word::Forked, Word::Delayed];
     words.into_iter().find(|word| verdict.has(*word))

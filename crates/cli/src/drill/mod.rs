@@ -1,4 +1,4 @@
-//! `rekindle drill`: a restore into a throwaway etcd, on purpose, to see that it works.
+//! `rekindle drill`: tests a backup by restoring it into a temporary etcd.
 
 use crate::archive::{Point, ReadKeys, parse_source, shown};
 use crate::args::{ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
@@ -29,13 +29,13 @@ use std::time::{Duration, Instant};
 mod native;
 mod quota;
 
-/// How often is looked whether etcd answers.
+/// Interval between readiness polls of the temporary etcd.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// So much of what a failed etcd has said is shown.
+/// Number of bytes read from the end of etcd's log when etcd fails to start.
 const SAID_BYTES: u64 = 2000;
 /// The key that a drill writes into its throwaway etcd.
 const TEST_KEY: &str = "rekindle-drill";
-/// What has to be said of a drill without one.
+/// The note that marks a drill that ran without an etcd binary.
 pub(crate) const NOT_BOOTED: &str = "etcd was not started";
 
 /// Test a backup by restoring it into a temporary etcd
@@ -158,23 +158,23 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// What was seen of what was restored.
+/// The results of checking the restored data.
 struct Seen {
-    /// Whether it has the HashKV of the source.
+    /// Whether the restored data has the same HashKV as the source.
     is_same: bool,
-    /// Keys of each probe.
+    /// Number of keys found for each probe, in probe order.
     found: Vec<i64>,
-    /// How long it took until etcd answered; or until it was looked at.
+    /// Time until etcd was ready or, without etcd, the duration of the file checks.
     took: Duration,
-    /// A member that has said the same of its own.
+    /// The recorded member hash that matched the restored data, if one was compared.
     witness: Option<WitnessEntry>,
-    /// An etcd has served it.
+    /// Whether an etcd was started on the restored data.
     booted: bool,
     /// The result of the final write; `None` if it could not be tried.
     write: Option<Result<(), String>>,
 }
 
-/// Asking the etcd that was started.
+/// The checks that run against the temporary etcd.
 struct Trial<'a> {
     args: &'a DrillArgs,
     calls: &'a Calls,
@@ -264,7 +264,7 @@ fn judge(
     }
 }
 
-/// What is wanted of a drill: flags go before what a configuration says.
+/// The effective drill settings. Flags override the configuration.
 struct Terms {
     program: Option<PathBuf>,
     probes: Vec<Probe>,
@@ -284,7 +284,7 @@ impl Terms {
     }
 }
 
-/// What a configuration says of drills of this source.
+/// The configured drill settings for the archive that `source` names, if any.
 fn configured(source: &Path) -> Option<&'static Drill> {
     let text = source.to_str()?;
     let cluster = crate::configured::cluster()?;
@@ -292,8 +292,8 @@ fn configured(source: &Path) -> Option<&'static Drill> {
     cluster.archive(text).or_else(|| cluster.archive(place))?.drill.as_ref()
 }
 
-/// The etcd that is started: the one that is named, or the one in PATH. Where there is none, what was restored is looked at
-/// without one, unless it is to be asked for keys. Known before anything is restored.
+/// Finds the etcd binary: `named` if given, else `etcd` in PATH. `None` means that the drill checks
+/// only the files; that is an error if there are probes. Runs before anything is restored.
 pub(crate) fn find_etcd(named: Option<&Path>, probes: bool) -> Result<Option<PathBuf>, Failure> {
     if let Some(named) = named {
         return find_program(named).map(Some);
@@ -335,7 +335,7 @@ fn find_program(named: &Path) -> Result<PathBuf, Failure> {
     })
 }
 
-/// What came of it.
+/// The outcome and timings of a drill.
 struct Report<'a> {
     source: &'a Source,
     want: HashKv,
@@ -422,7 +422,7 @@ impl Report<'_> {
 }
 
 impl Seen {
-    /// What is known of the point by it.
+    /// The verification level that this drill established for the restore point.
     fn level(&self) -> &'static str {
         match (self.booted, &self.witness) {
             (true, _) => "drilled",
@@ -442,8 +442,9 @@ impl Seen {
     }
 }
 
-/// The newest point of an archive, also where nobody can tell which of its clusters is meant: a drill restores over none of
-/// them, and a scheduled one has nobody to ask.
+/// Resolves `latest` in an archive with several clusters. If the choice is ambiguous, picks the
+/// cluster with the most recent backup: a drill overwrites nothing, and a scheduled drill cannot
+/// prompt.
 fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let source = parse_source(&path.display().to_string(), &args.store)?;
     let Some((archive, Point::Latest)) = source else { return Ok(path) };
@@ -465,8 +466,8 @@ fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
     Ok(PathBuf::from(format!("{}@{cluster}:latest", archive.store().place())))
 }
 
-/// A point of an archive but the newest: any base, and any revision that the log has behind it. The newest where there
-/// is no other.
+/// Picks a random base backup other than the newest, and a random revision in the change log after
+/// it. Uses the newest base backup if it is the only one.
 fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let text = path.display().to_string();
     let Some((archive, _)) = parse_source(&text, &args.store)? else {
@@ -508,7 +509,7 @@ fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
     })
 }
 
-/// A port of loopback that is free now.
+/// A loopback port that is currently free.
 fn port() -> Result<u16, Failure> {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     port.map(|address| address.port()).map_err(|error| {
@@ -519,14 +520,14 @@ fn port() -> Result<u16, Failure> {
     })
 }
 
-/// Where it takes place; all of it goes at the end.
+/// The drill's locked working directory, which is removed on drop.
 struct Site {
     directory: PathBuf,
     _lock: File,
 }
 
 impl Site {
-    /// Takes the place of one that was cut off.
+    /// Locks and creates the directory, removing anything that an interrupted drill left.
     fn new(spool: &Spool) -> Result<Self, Failure> {
         let directory = spool.file.clone();
         let parent = spool.directory();
@@ -584,14 +585,15 @@ impl Drop for Site {
     }
 }
 
-/// The throwaway etcd. Dropped, it is killed.
+/// The temporary etcd process, which is killed on drop.
 struct Etcd {
     child: Child,
     log: File,
 }
 
 impl Etcd {
-    /// It does not answer yet, for this reason: it has ended, or has had its time.
+    /// Handles a failed readiness poll. Fails with the end of etcd's log if etcd has exited or
+    /// `is_late` is set; otherwise the caller polls again.
     fn check(&mut self, failure: &Failure, is_late: bool) -> Result<(), Failure> {
         let ended = self.child.try_wait().ok().flatten();
         let what = match ended {

@@ -1,5 +1,5 @@
-//! What is seen of a restored data directory where there is no etcd to start on it: by our own checker, by its HashKV, and
-//! by what a member has said of its own.
+//! Checks a restored data directory without an etcd binary, using our own integrity checker, the
+//! HashKV, and a recorded member hash.
 
 use crate::failure::{Code, Failure};
 use crate::restore::History;
@@ -9,14 +9,14 @@ use rekindle_archive::{Archive, WitnessEntry};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction, Version};
 use std::path::Path;
 
-/// What was seen.
+/// The result of checking the restored files.
 pub(super) struct Seen {
     pub hash: HashKv,
-    /// The member that has said the same; none where no witness is of what was restored.
+    /// The recorded member hash that matched; `None` if none applies to the restored data.
     pub witness: Option<WitnessEntry>,
 }
 
-/// Looks at what was restored from a source, without an etcd.
+/// Checks the database and WAL in `data_dir`, and computes the HashKV.
 pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failure> {
     let source = history.source;
     let restored = Source::open(data_dir, None)?.reading_ahead();
@@ -24,7 +24,7 @@ pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failu
     check_log(&restored)?;
     let hash = restored.hash_kv(&history.hash_request())?;
     let witness = match &source.kind {
-        // Whoever was asked had what was erased since.
+        // Member hashes include keys that were erased later, so compare only if nothing was erased.
         Kind::Base(base)
             if base.base.erased == 0 && !base.tail.as_ref().is_some_and(|it| it.erased) =>
         {
@@ -49,7 +49,7 @@ pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failu
     Ok(Seen { hash, witness })
 }
 
-/// An etcd that is started reads its log first.
+/// Checks the restored WAL, which etcd would read first at startup.
 fn check_log(restored: &Source) -> Result<(), Failure> {
     let Kind::DataDir(log) = &restored.kind else { return Ok(()) };
     let what = match &log.damage {
@@ -60,8 +60,8 @@ fn check_log(restored: &Source) -> Result<(), Failure> {
     Err(Failure::new(Code::BadData, what).at(&restored.path))
 }
 
-/// Compares what was restored with what a member has said of the same revision; none where that cannot be read, which
-/// a verification tells.
+/// Compares the restored data with a recorded member hash at that hash's revision. Returns `None`
+/// if the recorded hash is unreadable, which `archive verify` reports.
 fn hear(
     restored: &Source,
     archive: &Archive,

@@ -15,8 +15,9 @@ pub(super) fn of_cluster(args: &DrillArgs) -> Option<u64> {
     given.or_else(configured)
 }
 
-/// A drill restores the cluster's history too, because that verifies more records. A real restore of
-/// Kubernetes data drops the history, so there a history that exceeds the quota is no failure.
+/// Selects the history that a drill restores. The cluster's history is included, because that
+/// verifies more key versions. A real restore of Kubernetes data drops the history, so for such
+/// data the drill drops it too if it would exceed the quota.
 pub(super) fn history<'a>(
     args: &DrillArgs,
     source: &'a Source,
@@ -39,7 +40,7 @@ pub(super) fn history<'a>(
     }
 }
 
-/// The `--quota-backend-bytes` of the throwaway etcd, whose database has `size` bytes.
+/// The `--quota-backend-bytes` of the temporary etcd, whose database has `size` bytes.
 pub(super) fn for_etcd(cluster_quota: Option<u64>, size: u64) -> i64 {
     if cluster_quota.is_none() && size >= DEFAULT_QUOTA {
         eprintln!(

@@ -1,4 +1,5 @@
-//! `rekindle save-files` and `rekindle restore-files`: what a host has beside its etcd.
+//! `rekindle save-files` and `rekindle restore-files`: backups of a host's certificates, manifests
+//! and configuration.
 
 mod restore;
 mod save;
@@ -10,12 +11,12 @@ use crate::failure::Failure;
 use rekindle_archive::Error;
 use rekindle_archive::format::files::is_host;
 
-/// This host, as its files are called.
+/// This machine's host name, under which its files are saved by default.
 fn this_host() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Reads the name of a host.
+/// Validates a `--host` value.
 fn parse_host(text: &str) -> Result<String, String> {
     match is_host(text) {
         true => Ok(text.to_owned()),
@@ -24,7 +25,8 @@ fn parse_host(text: &str) -> Result<String, String> {
     }
 }
 
-/// What is told of files that an archive does not take.
+/// Converts an archive's rejection of host files into a failure with a remedy; `None` for other
+/// errors.
 pub(crate) fn refused(error: &Error) -> Option<Failure> {
     let what = error.to_string();
     match error {

@@ -1,4 +1,4 @@
-//! `rekindle restore-files`: what was saved of a host, listed, compared and put back.
+//! `rekindle restore-files`: lists, compares and restores a host's saved files.
 
 use super::{parse_host, this_host};
 use crate::archive::{ReadKeys, now, open, shown, unlock};
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
         return damaged(&unreadable);
     };
     let entry = choose(&found, host, args.at.as_deref())?;
-    // Names sort by time: an older one is not taken in silence.
+    // Object names sort by time. If a newer backup is corrupt, do not silently use an older one.
     let is_newer = |name: &&String| {
         name.strip_prefix("host/")
             .and_then(|it| it.split_once('/'))
@@ -110,7 +110,7 @@ fn damaged(unreadable: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// The newest of a host, or the newest that is as old as somebody wants.
+/// Selects the newest file backup of `host`, or the newest one at or before `at`.
 fn choose<'a>(
     found: &'a [FilesEntry],
     host: &str,
@@ -173,7 +173,8 @@ fn hosts(found: &[FilesEntry]) -> Output {
     out
 }
 
-/// What begins each output of one host.
+/// Starts the output with the fields common to all actions, and warns about paths that the backup
+/// lacks.
 fn begun(files: &Files, entry: &FilesEntry) -> Output {
     let mut out =
         Output { simple: format!("{}, {}", files.host, shown(entry.at)), ..Output::default() };
@@ -243,7 +244,8 @@ fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Fa
     Ok(out)
 }
 
-/// What lies below the paths that were asked for, and was not saved.
+/// Files under the saved paths that exist on this host but not in the backup. Empty unless `root`
+/// is `/`.
 fn added(files: &Files, root: &Path) -> Vec<(String, rekindle_agent::files::Difference)> {
     if root != Path::new("/") {
         return Vec::new();

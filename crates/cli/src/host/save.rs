@@ -1,4 +1,4 @@
-//! `rekindle save-files`: files of this host, into an archive, when they have changed.
+//! `rekindle save-files`: saves this host's files to an archive if they have changed.
 
 use super::{parse_host, this_host};
 use crate::archive::{Pin, WriteKeys, keep_to_ourselves, now, open, shown, with_signing_key};
@@ -72,7 +72,8 @@ pub(crate) fn run(args: &SaveFilesArgs) -> Result<(), Failure> {
     let saved = match there {
         Some(entry) => Saved { name: entry.name, unchanged_since: Some(shown(entry.at)) },
         None => {
-            // First of all: what cannot be remembered would be written again and again.
+            // Write the local digest first: if that keeps failing, every run would upload the files
+            // again.
             let now = now();
             known.remember(&archive, &digest, now)?;
             let name = archive.add_files(&found.files, now)?;
@@ -97,13 +98,14 @@ fn asked(args: &SaveFilesArgs) -> Result<Vec<String>, Failure> {
     asked.collect()
 }
 
-/// What was saved where.
+/// The archive object that holds the files, whether new or reused.
 struct Saved {
     name: String,
     unchanged_since: Option<String>,
 }
 
-/// What this host has saved last: it cannot read it in the archive.
+/// A local record of this host's last save. The host has no private key, so it cannot compare its
+/// files with the archive's contents.
 struct Known {
     path: PathBuf,
     host: String,
@@ -114,12 +116,13 @@ impl Known {
         Self { path: directory.join(format!("{}.files", archive.id())), host: host.to_owned() }
     }
 
-    /// What is in the archive of this, if that is the newest there.
+    /// The host's newest backup in the archive, if the local record shows that it has this
+    /// `digest`.
     fn unchanged(&self, archive: &Archive, digest: &str) -> Result<Option<FilesEntry>, Failure> {
         let read = std::fs::read(&self.path).unwrap_or_default();
         let known: Value = serde_json::from_slice(&read).unwrap_or_default();
         let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
-        // What was sealed to other keys is sealed anew.
+        // After a key change, the files must be saved again with the new keys.
         let fingerprint = archive.fingerprint().to_string();
         if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
             return Ok(None);
@@ -149,7 +152,7 @@ impl Known {
     }
 }
 
-/// What should be there and is not is told, once the rest is safe.
+/// Fails if a requested path was missing or unreadable. Called after the other files are saved.
 fn whole(found: &Collected) -> Result<(), Failure> {
     if let Some((path, why)) = found.skipped.iter().find(|(path, _)| !is_special_file(path)) {
         let what = format!("cannot save {path} (all other files were saved): {why}");

@@ -1,4 +1,4 @@
-//! `rekindle convert`: what another tool was told becomes a configuration of the agent, or of the operator.
+//! `rekindle convert`: converts another tool's settings to an agent or operator configuration.
 
 use crate::failure::{Code, Failure};
 use crate::output::print;
@@ -7,7 +7,7 @@ use rekindle_import::Form;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// Bytes of the largest file that is read: of settings nobody has more.
+/// Maximum number of bytes read from the input. Real settings files are much smaller.
 const SETTINGS_MAX: u64 = 4 << 20;
 
 /// Convert another backup tool's settings to an agent or operator configuration
@@ -62,7 +62,7 @@ mod tests {
     use rekindle_operator::resources::EtcdBackupConfiguration;
     use serde_json::Value;
 
-    /// Each sample of `crates/import` with this end: its name and text.
+    /// The path and text of each sample in `crates/import` whose name ends with `end`.
     fn samples(end: &str) -> Vec<(String, String)> {
         let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/samples");
         let paths = std::fs::read_dir(samples).unwrap().map(|entry| entry.unwrap().path());
@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// Nothing in it is unknown, or the API server would drop it.
+    /// A converted resource must have no unknown fields, because the API server would drop them.
     #[test]
     fn what_is_made_is_a_resource() {
         for (name, text) in samples(".resource.yaml") {
@@ -97,7 +97,7 @@ mod tests {
     fn check_resource(name: &str, said: &Value) {
         let parsed: EtcdBackupConfiguration = serde_json::from_value(said.clone()).unwrap();
         let mut kept = serde_json::to_value(&parsed).unwrap();
-        // What is not said is false, or empty.
+        // Omitted fields are serialized as false or empty, so remove them before the comparison.
         if said["spec"].get("paused").is_none() {
             kept["spec"].as_object_mut().unwrap().remove("paused");
         }

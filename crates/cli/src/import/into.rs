@@ -1,4 +1,4 @@
-//! A backup of another tool becomes a base of an archive, and the log behind it.
+//! Writes another tool's backup into an archive as a base backup and a change log.
 
 use super::objects::{changes, fetch_full};
 use crate::archive::now;
@@ -20,43 +20,43 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Bytes of a segment of the log, about.
+/// Approximate size of a change log segment, in bytes.
 const SEGMENT_BYTES: usize = 4 << 20;
 
-/// Where backups go to.
+/// The destination and options of an import.
 #[derive(Clone, Copy)]
 pub(crate) struct Into<'a> {
     pub archive: &'a Archive,
     pub spool: &'a Spool,
-    /// Whose they are, where it is not the cluster that the snapshot's members make.
+    /// Overrides the cluster ID, which is otherwise computed from the snapshot's members.
     pub cluster: Option<ClusterId>,
     /// Whether a snapshot without a SHA-256 is accepted.
     pub skip_hash_check: bool,
-    /// Bytes of records so far.
+    /// Progress counter: bytes of key versions processed so far.
     pub done: &'a AtomicU64,
     pub stop: &'a AtomicBool,
 }
 
-/// What has become of a backup.
+/// The result of importing one full snapshot and its delta snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Imported {
-    /// The base.
+    /// Metadata of the base backup.
     pub base: Facts,
-    /// The last revision that the log behind it has.
+    /// The last revision in the change log after the base backup.
     pub last: Revision,
-    /// When that was the cluster's.
+    /// Time of revision `last`, or of the base backup if no changes were imported.
     pub at: Moment,
-    /// Leases whose time nobody knows.
+    /// Number of imported leases whose TTL is unknown.
     pub leases: usize,
-    /// The archive did not have all of it.
+    /// Whether the import added anything to the archive.
     pub is_new: bool,
     /// Whether the full snapshot has no SHA-256.
     pub lacks_hash: bool,
 }
 
 impl Into<'_> {
-    /// Puts a snapshot and the changes behind it into the archive. What an earlier run has put there stays, and is gone on
-    /// from.
+    /// Imports a full snapshot and its delta snapshots. Resumes after whatever an earlier run
+    /// imported.
     pub(crate) fn add(&self, store: &Store, set: &Set) -> Result<Imported, Failure> {
         let name = store.full_name(&set.full.name);
         let source = Source::of_file(Path::new(&name), fetch_full(store, &set.full, self.spool)?)?;
@@ -72,7 +72,8 @@ impl Into<'_> {
         }
     }
 
-    /// The base of a snapshot that was taken at that moment, and whether it had to be made.
+    /// Imports a snapshot taken at time `state` as a base backup, unless the archive already has
+    /// it. Returns the base backup's metadata and whether it was created.
     pub(crate) fn base_of(&self, source: &Source, state: Moment) -> Result<(Facts, bool), Failure> {
         match source.require_hash() {
             Ok(()) => {}
@@ -150,7 +151,8 @@ impl Into<'_> {
                 ));
             }
             let batch = batch?;
-            // Each object has whole revisions; the next one may begin with the same.
+            // An empty batch ends a delta snapshot, and so a revision. The next one may repeat that
+            // revision.
             if batch.is_empty() {
                 log.end_revision()?;
             }
@@ -168,21 +170,22 @@ impl Into<'_> {
     }
 }
 
-/// The log that is being written.
+/// Writes imported changes as change log segments.
 struct Log {
     cutter: Cutter,
     writer: LogWriter,
     witness: Witness,
-    /// All changes of one revision, as far as they have come.
+    /// The changes read so far for the current revision.
     revision: Vec<Change>,
     at: Moment,
-    /// Those that keys hang on.
+    /// IDs of the leases that imported keys are attached to.
     leases: BTreeSet<i64>,
 }
 
 impl Log {
     fn take(&mut self, change: Change) -> Result<(), Failure> {
-        // A snapshot has more than its name says, and objects overlap.
+        // Skip repeated revisions: a snapshot can be newer than its name says, and delta snapshots
+        // overlap.
         if change.revision < self.cutter.next().get() {
             return Ok(());
         }

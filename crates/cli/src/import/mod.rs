@@ -1,7 +1,7 @@
-//! What other tools have backed up: `rekindle archive import` makes restore points of it, and a restore reads it as it is.
+//! Reads other tools' backups, for `rekindle archive import` and for direct restores.
 //!
-//! There is one way to read it: into an archive. For a restore that is one in the spool, which is gone when the command
-//! ends.
+//! Both paths import into an archive. A direct restore uses a temporary archive in the spool, which
+//! is removed when the command ends.
 
 mod convert;
 mod into;
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
         return import_snapshots(args, &Snapshots::find(&place, &other)?);
     };
     if let Some(to) = args.to_revision {
-        // What begins too late is named, and what only ends too late is left out whole.
+        // Fail if the revision is unreachable. Snapshots that end after it are skipped entirely.
         Set::choose(&objects.names, Some(to)).map_err(|fault| no_way(&objects.store, &fault))?;
         objects.names.retain(|it| it.last <= to);
     }
@@ -108,7 +108,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     summary(&archive, &imported).print(args.output.format())
 }
 
-/// The archive that they go into, and its spool.
+/// Opens the destination archive and its staging file in the spool.
 fn target(args: &ImportArgs) -> Result<(Archive, Spool), Failure> {
     let archive = with_signing_key(open_at(&args.archive, &args.store.first())?, &args.keys)?;
     let spool = Spool::new(args.spool.directory(), &format!("import-{}.db", archive.id()))?;
@@ -173,7 +173,7 @@ fn import(
     terminal::watching("importing", None, || done.load(Ordering::Relaxed), work)
 }
 
-/// What will come of them, for people.
+/// Formats the import plan for display.
 fn plan(sets: &[Set]) -> String {
     let mut text = String::new();
     for (index, set) in sets.iter().enumerate() {
@@ -209,7 +209,7 @@ fn summary(archive: &Archive, imported: &[Imported]) -> Output {
     let mut lines = vec![("archive", place)];
     for it in imported {
         let (first, last) = (it.base.last, it.last);
-        // Of what was there before nobody has looked how old it is.
+        // The end time is known only for data that this run imported.
         let at = if it.is_new { format!(" ({})", shown(it.at)) } else { String::new() };
         lines.push(("revisions", format!("all from {first} to {last}{at}")));
         lines.push(("cluster", it.base.cluster.to_string()));
@@ -246,7 +246,7 @@ fn no_way(store: &Store, fault: &SetFault) -> Failure {
     Failure::new(Code::NotFound, format!("{}: {fault}", store.place())).remedy(remedy)
 }
 
-/// An archive in the spool, and the directory that goes with it.
+/// A temporary archive in the spool. Dropping `directory` removes it.
 pub(crate) struct Temporary {
     pub archive: Archive,
     pub directory: TempDir,
@@ -254,7 +254,7 @@ pub(crate) struct Temporary {
     pub lacks_hash: bool,
 }
 
-/// Reads as much of the backups as a point wants.
+/// Imports the snapshots that `point` needs into a temporary archive.
 pub(crate) fn for_a_restore(
     objects: &Objects,
     point: &Point,
@@ -264,7 +264,7 @@ pub(crate) fn for_a_restore(
     match point {
         Point::Latest => {}
         Point::Revision(revision) => to = Some(*revision),
-        // Changes have times of their own, snapshots those of their names.
+        // Each change has its own timestamp. A full snapshot has only the time in its name.
         Point::Time(time) => {
             let made = |it: &SetName| it.made.saturating_mul(1000);
             let fulls = names.iter().filter(|it| it.kind == Kind::Full);
@@ -305,7 +305,7 @@ pub(crate) fn for_a_restore(
     let directory = tempfile::Builder::new().prefix("import-").tempdir_in(parent);
     let directory =
         directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
-    // All that it leaves in a spool is of no use to others.
+    // Use a private spool, because other commands have no use for this import's files.
     let spool = Spool::new(Some(&directory.path().join("spool")), "import.db")?;
     let place = directory.path().join("archive");
     std::fs::create_dir(&place).map_err(|error| Failure::io("creating", &place, &error))?;

@@ -1,4 +1,4 @@
-//! Backups of other tools, where they lie: found, fetched and unpacked.
+//! Finds, downloads, decompresses and decrypts other tools' backups.
 
 use crate::archive::identities;
 use crate::args::StoreArgs;
@@ -17,13 +17,13 @@ use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// Changes that are handed on at once, and how often that many wait.
+/// Number of changes per batch sent by the reader thread. At most `WAITING` batches are queued.
 const BATCH: usize = 256;
 const WAITING: usize = 8;
-/// Room that stays free on the spool.
+/// Bytes that must stay free on the spool's file system.
 const SPACE_MARGIN: u64 = 64 << 20;
 
-/// A place with backups of etcdbrctl.
+/// A location that contains etcdbrctl backups, with their parsed names.
 #[derive(Debug)]
 pub(crate) struct Objects {
     pub store: Store,
@@ -31,11 +31,11 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// What lies at a place; none where nothing of the kind does.
+    /// Lists the etcdbrctl backups at `place`; `None` if there are none.
     pub(crate) fn find(place: &Place, store: &StoreArgs) -> Result<Option<Self>, Failure> {
         let may_be_one = match place {
             Place::Directory(path) => may_hold_some(path),
-            // What has an ending is a snapshot.
+            // A name with a file extension is a single snapshot.
             Place::Bucket { prefix, .. } => {
                 !prefix.rsplit('/').next().is_some_and(|it| it.contains('.'))
             }
@@ -50,7 +50,8 @@ impl Objects {
     }
 }
 
-/// Nobody's whole disk is listed for a name that was mistyped.
+/// Checks whether the top level of `path` looks like etcdbrctl's, so that a mistyped path does not
+/// cause a recursive listing of a whole disk.
 fn may_hold_some(path: &Path) -> bool {
     let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     entries.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| {
@@ -59,7 +60,7 @@ fn may_hold_some(path: &Path) -> bool {
     })
 }
 
-/// The pieces of an object as one stream.
+/// Adapts an object's downloaded chunks to [`Read`].
 struct Pieces {
     reader: Reader,
     piece: io::Cursor<Vec<u8>>,
@@ -90,7 +91,8 @@ fn bad(store: &Store, object: &SetName, fault: &str) -> Failure {
     Failure::new(Code::BadData, what).remedy("set --to-revision to a revision before this snapshot")
 }
 
-/// The snapshot that an object holds, as a file of the spool that is gone when it is closed.
+/// Downloads and decompresses a full snapshot into an unnamed spool file, which disappears when it
+/// is closed.
 pub(crate) fn fetch_full(
     store: &Store,
     object: &SetName,
@@ -119,10 +121,11 @@ pub(crate) fn too_large(name: &str, most: u64) -> Failure {
     Failure::refused(what).remedy("use --spool to choose a staging directory with more free space")
 }
 
-/// What age writes first.
+/// The magic bytes at the start of an age-encrypted file.
 const SEALED: &[u8; 21] = b"age-encryption.org/v1";
 
-/// What is in a file that age has sealed, as talos-backup leaves them; none where it is not sealed.
+/// Decrypts an age-encrypted file, such as talos-backup writes, into the spool. Returns `None` if
+/// the file is not encrypted.
 pub(crate) fn unsealed(
     sealed: &FileSource,
     path: &Path,
@@ -158,8 +161,8 @@ pub(crate) fn unsealed(
     file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
-/// Reads the changes of objects in a thread of their own, as many at once as are handed on at once; where an object ends,
-/// none come once.
+/// Reads delta snapshots on a separate thread and sends their changes in batches. An empty batch
+/// marks the end of each delta snapshot.
 pub(crate) fn changes(
     store: &Store,
     objects: &[SetName],
@@ -169,7 +172,7 @@ pub(crate) fn changes(
     std::thread::spawn(move || {
         for object in &objects {
             if let Err(failure) = read(&store, object, &to) {
-                // Who has gone wants to know nothing.
+                // A send error only means that the receiver has stopped.
                 let _ = to.send(Err(failure));
                 return;
             }
@@ -194,7 +197,7 @@ fn read(
             return Ok(());
         }
         if is_end {
-            // Who has gone wants to know nothing.
+            // A send error only means that the receiver has stopped.
             let _ = to.send(Ok(batch));
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Plain snapshots, as cron jobs, k3s, OpenShift and Talos leave them: each becomes a restore point.
+//! Imports plain snapshots from cron jobs, k3s, OpenShift or Talos. Each becomes one restore point.
 
 use super::ImportArgs;
 use super::into::Into;
@@ -20,7 +20,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-/// How names end of what lies beside snapshots and is none: digests, notes, saves that are not done.
+/// Suffixes of files that are often stored next to snapshots: checksums, notes and partial saves.
 const BESIDE: [&str; 11] = [
     ".sha256",
     ".sha256sum",
@@ -34,37 +34,42 @@ const BESIDE: [&str; 11] = [
     ".part",
     ".tmp",
 ];
-/// A name may have a date without a time of day, and in any time zone.
+/// Milliseconds by which a file must be newer than the time in its name to count as a copy. Two
+/// days allow for names with no time of day, in any time zone.
 const FAR_MS: i64 = 2 * 24 * 3600 * 1000;
-/// How OpenShift's `cluster-backup.sh` calls what it keeps beside a snapshot, and the directory that this was in.
+/// Name prefix of the tar file that OpenShift's `cluster-backup.sh` writes next to a snapshot.
+/// `RESOURCES_OF` is the directory that its contents came from.
 const RESOURCES: &str = "static_kuberesources";
 const RESOURCES_OF: &str = "/etc/kubernetes";
-/// The host whose files these are in an archive: nothing says its name.
+/// The host name under which OpenShift's files are stored, because the backup does not record the
+/// real one.
 pub(super) const HOST: &str = "openshift";
 
-/// A file or an object.
+/// A file or object that may be imported.
 #[derive(Debug)]
 struct Found {
     name: String,
-    /// With the place.
+    /// The full path or URL.
     path: PathBuf,
-    /// When it was taken.
+    /// Time at which the backup was taken.
     at: Moment,
-    /// Its file is younger than that.
+    /// Whether the file was modified long after the time in its name, so that `at` comes from the
+    /// name.
     is_copy: bool,
 }
 
-/// What lies at a place.
+/// The importable files found at one location.
 pub(super) struct Snapshots {
     store: Store,
-    /// The oldest first.
+    /// Snapshot candidates, oldest first.
     snapshots: Vec<Found>,
-    /// OpenShift's second files.
+    /// OpenShift's `static_kuberesources` tar files.
     resources: Vec<Found>,
 }
 
 impl Snapshots {
-    /// What may be snapshots, by their names. In a directory nothing below it is looked at: it may be anybody's.
+    /// Lists snapshot candidates by name. Subdirectories are not searched, because they may belong
+    /// to other clusters.
     pub(super) fn find(place: &Place, store: &StoreArgs) -> Result<Self, Failure> {
         let store = store.clone().read_only();
         let (store, names) = match place {
@@ -83,7 +88,7 @@ impl Snapshots {
                 let below = store.open(place)?;
                 let names: Vec<_> = below.list("")?.into_iter().map(|it| it.name).collect();
                 match place.split_object() {
-                    // It is one itself.
+                    // The URL names a single object.
                     Some((folder, name)) if names.is_empty() => (store.open(&folder)?, vec![name]),
                     _ => (below, names.into_iter().filter(|it| !it.contains('/')).collect()),
                 }
@@ -91,7 +96,7 @@ impl Snapshots {
         };
         let mut found: Vec<Found> = Vec::new();
         let names: Vec<String> = names.into_iter().filter(|name| may_be_one(name)).collect();
-        // One that all of them have is that of something else.
+        // A timestamp that all names share cannot be the backup time.
         let snapshots = names.iter().filter(|name| !name.starts_with(RESOURCES));
         let times: Vec<_> = snapshots.map(|name| time_of_name(name)).collect();
         let is_own = times.len() == 1 || times.iter().collect::<BTreeSet<_>>().len() > 1;
@@ -114,7 +119,7 @@ impl Snapshots {
         self.snapshots.is_empty()
     }
 
-    /// What will come of them, for people.
+    /// Formats the import plan for display.
     pub(super) fn plan(&self) -> String {
         let line = |it: &Found| {
             let how = if it.is_copy { "  (copied file: time taken from its name)" } else { "" };
@@ -124,7 +129,8 @@ impl Snapshots {
         format!("will import {} snapshots, oldest first:\n{all}", grouped(self.snapshots.len()))
     }
 
-    /// Puts all into an archive, the oldest first. What cannot be read, or is older than what is there, is left out and named.
+    /// Imports all snapshots, oldest first. A snapshot that is unreadable, or older than the
+    /// archive's data, is skipped and reported.
     pub(super) fn import(&self, args: &ImportArgs, into: Into<'_>) -> Result<Imported, Failure> {
         let store = args.store.other(&args.other);
         let keys = ReadKeys { identities: args.identities.clone(), fingerprint: None };
@@ -139,7 +145,8 @@ impl Snapshots {
                 (_, None) => found.path.clone(),
             };
             let one = || {
-                // What is named goes before the environment; of several some may not be sealed, and refuse keys.
+                // Try `--identity` first. An unencrypted snapshot in the same directory rejects
+                // keys, so retry without them.
                 let named = Access { keys: &keys, ..plain };
                 let source = match Source::open_any(&path, None, &named) {
                     Err(failure) if failure.code == Code::Usage && !keys.identities.is_empty() => {
@@ -149,7 +156,8 @@ impl Snapshots {
                 };
                 let members = source.backend()?.facts()?.members;
                 let members: BTreeSet<_> = members.iter().map(|it| it.id).collect();
-                // Where one of its members stayed, it is the same cluster, and has the id that it began with.
+                // Snapshots that share a member belong to the same cluster, which keeps its
+                // original ID.
                 let same = before.as_ref().filter(|(_, known)| !known.is_disjoint(&members));
                 let cluster = into.cluster.or(same.map(|(id, _)| *id));
                 let (base, is_new) = Into { cluster, ..into }.base_of(&source, found.at)?;
@@ -183,7 +191,7 @@ impl Snapshots {
         Ok(imported)
     }
 
-    /// Keeps manifests and certificates as files of a host.
+    /// Stores the manifests and certificates of an OpenShift tar file as host files.
     fn keep_files(&self, found: &Found, archive: &Archive) -> Result<(), Failure> {
         if archive.files()?.0.iter().any(|it| it.host == HOST && it.at == found.at) {
             return Ok(());
@@ -191,7 +199,7 @@ impl Snapshots {
         let damaged = |error: std::io::Error| Failure::new(Code::BadData, error.to_string());
         let bytes = self.store.read(&found.name, FILES_MAX as u64)?;
         let tar = Packing::Gzip.open(BufReader::new(&*bytes)).map_err(damaged)?;
-        // Names and heads of files are bytes, too.
+        // The limit allows for tar headers and file names in addition to the contents.
         let tar = tar.take(4 * FILES_MAX as u64);
         let files = files(untar(tar, FILES_MAX as u64).map_err(damaged)?);
         let added = archive.add_files(&files, found.at);
@@ -210,7 +218,7 @@ fn written(path: &Path) -> Result<Moment, Failure> {
     Ok(Moment(found.mtime().saturating_mul(1000).saturating_add(found.mtime_nsec() / 1_000_000)))
 }
 
-/// The time in the name of what was written long after it.
+/// The time in `name`, if the file was written more than [`FAR_MS`] later and so is a copy.
 fn named(name: &str, written: Moment) -> Option<Moment> {
     time_of_name(name).map(Moment).filter(|named| named.0.saturating_add(FAR_MS) < written.0)
 }
@@ -224,12 +232,13 @@ fn may_be_one(name: &str) -> bool {
     !is_hidden && !BESIDE.iter().any(|end| name.ends_with(end))
 }
 
-/// Most likely it is one file's fault, and others are good.
+/// Whether a failure probably concerns only one file, so that the import can continue with the
+/// others.
 fn is_its_own(code: Code) -> bool {
     matches!(code, Code::BadData | Code::Refused | Code::Usage)
 }
 
-/// Where they were on the host that they are of.
+/// Converts tar entries to host files at their original absolute paths.
 fn files(found: Untarred) -> Files {
     let entries = found.entries.into_iter().map(|(path, entry)| FileEntry {
         path: format!("{RESOURCES_OF}/{path}"),
@@ -249,15 +258,15 @@ fn files(found: Untarred) -> Files {
     Files { host: HOST.to_owned(), asked, left_out: found.left_out, entries }
 }
 
-/// What has become of them.
+/// The result of importing plain snapshots.
 #[derive(Default)]
 pub(super) struct Imported {
     bases: Vec<Facts>,
-    /// So many of them were not there before.
+    /// Number of base backups that were not in the archive before.
     new: usize,
-    /// So many of OpenShift's second files.
+    /// Number of OpenShift tar files stored as host files.
     files: usize,
-    /// Names, and why.
+    /// One line for each skipped file, with its name and the reason.
     left_out: Vec<String>,
 }
 
@@ -325,7 +334,7 @@ mod tests {
         check(1_700_000_001_000, None);
         check(1_700_000_000_000 + day, None);
         check(1_700_000_000_000 + 3 * day, Some(1_700_000_000_000));
-        // Names of clusters may have what looks like a later date.
+        // A cluster name can contain digits that look like a later date.
         check(1_700_000_000_000 - 3 * day, None);
     }
 

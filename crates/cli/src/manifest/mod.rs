@@ -1,7 +1,7 @@
-//! What an etcd static pod manifest says: kubeadm's, and others of that shape.
+//! Reads etcd's settings from a static pod manifest, such as kubeadm's.
 //!
-//! Flags come from `command` and `args`, else from `ETCD_*` in `env`. Paths are those inside the
-//! container and are mapped to the host's through the `hostPath` volumes.
+//! Flags come from `command` and `args`, else from `ETCD_*` in `env`. Container paths are mapped to
+//! host paths through the `hostPath` volumes.
 //!
 //! A command that changes data uses [`Manifest::setting`] and [`Manifest::directory`], which fail
 //! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
@@ -14,15 +14,15 @@ use pod::{Etcd, Pod, has_reference};
 use rekindle_recovery::host::{Flags, Settings, manifest_now, patch, variable};
 use std::path::{Path, PathBuf};
 
-/// Where kubeadm puts it.
+/// Path of kubeadm's etcd manifest.
 pub(crate) const KUBEADM: &str = "/etc/kubernetes/manifests/etcd.yaml";
-/// No manifest is larger.
+/// Maximum size of a manifest, in bytes.
 const SIZE_MAX: u64 = 1 << 20;
 /// The remedy for an etcd that cannot be started with other flags.
 pub(crate) const USE_COMMANDS: &str = "use --start-command and --stop-command instead; the start command must pass \
      $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE to etcd";
 
-/// An etcd's flags, by name without dashes, and where its paths are on the host.
+/// A parsed manifest: etcd's flags, keyed by name without dashes, and its volume mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub path: PathBuf,
@@ -36,7 +36,7 @@ impl Manifest {
             Failure::io("reading manifest", path, &error)
                 .remedy("set the path of etcd's static pod manifest with --from-manifest=FILE")
         };
-        // While a cluster is brought back it does not lie where it runs.
+        // During a recovery, the manifest is moved out of the kubelet's directory.
         let now = manifest_now(path);
         let size = std::fs::metadata(&now).map_err(io)?.len();
         if size > SIZE_MAX {
@@ -55,7 +55,7 @@ impl Manifest {
         Ok(Self { path: path.to_owned(), yaml: yaml.to_owned(), etcd })
     }
 
-    /// The image that it is started from, such as `registry.k8s.io/etcd:3.6.5-0`.
+    /// The etcd container's image, such as `registry.k8s.io/etcd:3.6.5-0`.
     pub(crate) fn image(&self) -> Option<&str> {
         self.etcd.image.as_deref()
     }
@@ -342,7 +342,7 @@ spec:
         );
     }
 
-    /// Of a seed, numbers that look like chance (splitmix64).
+    /// A seeded pseudo-random number generator (splitmix64).
     struct Numbers(u64);
 
     impl Numbers {
@@ -354,7 +354,7 @@ spec:
             ((z ^ (z >> 31)) % limit as u64) as usize
         }
 
-        /// The text with some of it changed, cut out, doubled or put elsewhere.
+        /// Returns `text` with random bytes changed, deleted, duplicated or inserted.
         fn mutated(&mut self, text: &str) -> String {
             const SIGNS: [&str; 16] = [
                 "&a ", "*a", "<<: *a", "- ", ": ", "? ", "{", "}", "[", "]", "|", "!!", "'",
@@ -377,7 +377,8 @@ spec:
         }
     }
 
-    /// The binary's own decoder of foreign text, which no fuzz target reaches.
+    /// The manifest parser reads untrusted text and lives in the binary, where no fuzz target
+    /// reaches it.
     #[test]
     fn no_manifest_makes_it_panic() {
         let mut accepted = 0;
@@ -395,7 +396,7 @@ spec:
                 }
             }
         }
-        // Else the mutations were too wild to reach what lies behind the parser.
+        // Enough mutations must parse, or the code after the YAML parser is not tested.
         assert!(accepted > 1000, "{accepted}");
     }
 

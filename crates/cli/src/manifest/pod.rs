@@ -1,4 +1,4 @@
-//! The fields of a pod that decide how its etcd starts, and what the kubelet makes of them.
+//! The pod fields that determine how etcd starts, interpreted as the kubelet does.
 
 use rekindle_recovery::host::{Flags, is_etcd, of_variables, of_words};
 use serde::Deserialize;
@@ -78,17 +78,17 @@ pub(super) struct Etcd {
     pub flags: Flags,
     /// The flags that the environment sets.
     pub from_env: Flags,
-    /// Why the command line and the environment do not determine etcd's settings, if they do not.
+    /// The reason why the command line and environment do not determine etcd's settings, if any.
     pub opaque: Option<String>,
-    /// Why a flag that is absent may still be set, if it may.
+    /// The reason why a flag missing from `flags` may still be set at run time, if any.
     pub incomplete: Option<&'static str>,
     working_dir: Option<PathBuf>,
-    /// The path in the container, and on the host if it is known. The longest is first.
+    /// Volume mounts as (container path, host path if known), deepest container path first.
     mounts: Vec<(PathBuf, Option<PathBuf>)>,
 }
 
 impl Pod {
-    /// The error is the reason why the pod has no single etcd container.
+    /// Resolves the etcd container. The error explains why the pod has no single etcd container.
     pub(super) fn etcd(&self) -> Result<Etcd, &'static str> {
         let container = self.etcd_container()?;
         let variables = container.variables();
@@ -129,7 +129,8 @@ impl Pod {
         }
     }
 
-    /// The host's directory that is mounted; `None` for any volume but a `hostPath`.
+    /// The host directory behind a mount; `None` unless the volume is a `hostPath` with a fixed
+    /// path.
     fn source(&self, mount: &VolumeMount, variables: &Variables<'_>) -> Option<PathBuf> {
         let volume = self.spec.volumes.iter().find(|volume| volume.name == mount.name)?;
         let expanded = mount.sub_path_expr.as_deref().map(|text| expand(text, variables));
@@ -152,7 +153,7 @@ impl Container {
             && words.next().is_none_or(|word| word.starts_with(['-', '$']))
     }
 
-    /// Each value can refer to the variables before it.
+    /// Expands the container's environment. Each value can refer to the variables before it.
     fn variables(&self) -> Variables<'_> {
         let mut variables = Variables::new();
         for EnvVar { name, value, value_from } in &self.env {
@@ -165,7 +166,7 @@ impl Container {
         variables
     }
 
-    /// Why the expanded `words` are not simply etcd and its flags.
+    /// The reason why the expanded `words` are not simply etcd and its flags, if any.
     fn indirection(&self, words: &[String]) -> Option<String> {
         let arguments = match words.split_first() {
             Some((program, arguments)) if is_etcd(program) => arguments,
@@ -196,7 +197,7 @@ impl Etcd {
         self.mounts.iter().any(|(mount, _)| mount.ends_with("member/wal"))
     }
 
-    /// Where a path of the container is on the host. The error is the reason why that is not known.
+    /// Maps a container path to the host. The error explains why the host path is unknown.
     pub(super) fn on_host(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();
         let inside = match &self.working_dir {

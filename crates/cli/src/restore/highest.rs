@@ -1,4 +1,5 @@
-//! The highest revision that is known of a cluster: what is restored has to come out above it.
+//! Finds the highest revision that the cluster is known to have reached. A revision bump must
+//! exceed it.
 
 use super::request::{Directories, Wanted};
 use crate::failure::Failure;
@@ -10,7 +11,8 @@ use rekindle_etcd::{Backend, Facts, Revision};
 use std::fs::DirEntry;
 use std::path::Path;
 
-/// That of the source, of all that its archive holds, and of what is in the data directories that are replaced.
+/// The highest revision in the source, in its archive, and in the data directories being replaced.
+/// An explicit `--highest-revision` takes precedence.
 pub(super) fn known(source: &Source, facts: &Facts, wanted: &Wanted) -> Result<Revision, Failure> {
     if let Some(told) = wanted.highest {
         return Ok(told);
@@ -29,10 +31,10 @@ pub(super) fn known(source: &Source, facts: &Facts, wanted: &Wanted) -> Result<R
     Ok(archived.max(replaced.unwrap_or_default()).max(facts.revision()))
 }
 
-/// The highest revision that clients have seen of a data directory, of those that were set aside for it, or of a restore into it
-/// that was taken back.
+/// The highest revision that clients may have seen from `data_dir`, including its directories that
+/// earlier restores and rollbacks moved aside.
 fn seen_at(data_dir: &Path) -> Option<Revision> {
-    // Where the data directory is a mount point, it is `member` that is exchanged.
+    // If the data directory is a mount point, a restore swaps its `member` subdirectory instead.
     let exchanged = [data_dir.to_owned(), data_dir.join("member")];
     let aside = exchanged.iter().flat_map(|exchanged| {
         let parent = exchanged.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -49,19 +51,21 @@ fn seen_at(data_dir: &Path) -> Option<Revision> {
     aside.chain([data_dir.to_owned()]).filter_map(|it| seen_of(&it)).max()
 }
 
-/// The revision of a data directory. One that is damaged or away says nothing, and neither does one that was
-/// restored and never started, of which nobody has seen anything: a restore may be done again.
+/// The revision of a data directory; `None` if it is missing or corrupt. Also `None` if it was
+/// restored but never started: no client has seen that revision, and the restore must be
+/// repeatable.
 pub(super) fn seen_of(data_dir: &Path) -> Option<Revision> {
     let file = FileSource::open(&database_in(data_dir).ok()?).ok()?;
     let facts = Backend::open(file).ok()?.facts().ok()?;
-    // A restored log begins with one entry for each member.
+    // A restored WAL starts with one entry for each member.
     let begins_with = facts.members.len() as u64;
     let was_started = facts.consistent_index.is_none_or(|index| index.0 > begins_with);
     was_started.then(|| facts.revision())
 }
 
-/// Hosts that restore separately have to raise the revision alike, and each knows only its own disk. Where that asks for more
-/// than the others may raise it by, somebody has to tell them all.
+/// Refuses an automatic bump above the default if members are restored on separate hosts. All hosts
+/// must use the same bump, but each sees only its own disk, so the user must pass the amount to all
+/// of them.
 pub(super) fn check_others_know(
     plan: &Plan,
     highest: Revision,

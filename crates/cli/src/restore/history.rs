@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Surviving records of an archive stay in memory up to this size, which saves a second download.
 const CACHE_BYTES: u64 = 48 << 20;
 
-/// The history that the user asks for.
+/// The amount of history that the user requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Keep {
     /// The history that the cluster had at the restore point.
@@ -58,10 +58,10 @@ impl Keep {
     }
 }
 
-/// The records of a source that are written.
+/// A source together with the compaction that selects which of its records are written.
 pub(crate) struct History<'a> {
     pub source: &'a Source,
-    /// The source is compacted at this revision on the way; `None` keeps all its records.
+    /// The revision at which records are compacted while they are copied; `None` keeps all records.
     pub compact_revision: Option<Revision>,
     /// The result of the first pass, which runs at most once.
     survivors: OnceLock<Survivors>,
@@ -137,7 +137,8 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The compaction rule of the etcd release that wrote the source. Only an archive names it.
+    /// The compaction rule of the etcd release that wrote the source. Only an archive records that
+    /// release.
     fn tombstones(&self) -> TombstonesAtCompaction {
         let Kind::Base(base) = &self.source.kind else { return TombstonesAtCompaction::default() };
         let version = Version::parse(&base.entry.header.facts.etcd);

@@ -16,7 +16,8 @@ pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Resu
     }
 }
 
-/// Records that cannot be read are reported by the restore itself.
+/// Whether any of the first [`SAMPLED_RECORDS`] records is a Kubernetes object. Read errors are
+/// ignored here, because the restore reports them.
 fn starts_with_it(source: &Source) -> bool {
     let Ok(Some(mut records)) = source.records() else { return false };
     for _ in 0..SAMPLED_RECORDS {

@@ -1,4 +1,4 @@
-//! `rekindle restore`: data directories for a new cluster.
+//! `rekindle restore`: creates the data directories of a new cluster from a backup.
 
 mod highest;
 mod history;
@@ -41,14 +41,16 @@ use std::thread::{Scope, ScopedJoinHandle};
 use text::PlanText;
 pub(crate) use text::some_of;
 
-/// Bytes to which leaves are filled. With values of some kilobytes this packs a database a good
-/// deal denser than pages of 4 KiB, and etcd boots on it no slower (see docs/benchmarks.md).
+/// Target size of a leaf, in bytes. With values of a few kilobytes, this packs a database much more
+/// densely than 4 KiB pages, and etcd starts no slower (see docs/benchmarks.md).
 const LEAF_BYTES: usize = 16 << 10;
-/// How often a restore is planned whose restore point goes meanwhile.
+/// Maximum number of attempts if the restore point is pruned or replaced during the restore.
 const TRIES: usize = 3;
-/// Room for directories, journals and the like, beside database and log.
+/// Bytes reserved for directories, journals and other small files, in addition to the database and
+/// WAL.
 const SPACE_MARGIN: u64 = 16 << 20;
-/// In milliseconds: what capture has for longer, and an archive has not, does not come by itself.
+/// Age in milliseconds after which a journaled change that is missing from the archive no longer
+/// counts as being uploaded.
 const ON_ITS_WAY: i64 = 60_000;
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
@@ -147,8 +149,8 @@ fn restore_from(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<
     output::print(&text::result_text(source, &prepared.plan, &prepared.targets, &restored))
 }
 
-/// Warns where this host has followed the cluster further than the archive knows: it was away when the cluster was lost.
-/// Whether that is so.
+/// Warns if this host's journal has newer changes than the archive, as happens if the archive was
+/// unreachable when the cluster was lost. Returns whether the user must confirm leaving them out.
 fn tell_of_journal(args: &RestoreArgs, source: &Source) -> bool {
     let (Kind::Base(base), Ok(spool)) = (&source.kind, Spool::new(args.spool.directory(), "any"))
     else {
@@ -169,12 +171,12 @@ fn tell_of_journal(args: &RestoreArgs, source: &Source) -> bool {
             base.archive.store().place()
         );
     }
-    // What came just now may be on its way.
+    // Very recent changes may still be uploading, and need no confirmation.
     lacking.is_some_and(|it| now().0.saturating_sub(it.state.0) > ON_ITS_WAY)
 }
 
-/// Restores one member without a word, for a cluster of its own: nobody else knows its peer URL.
-/// Returns the size of the database.
+/// Restores a single-member cluster for a drill, with a private peer URL and no printed plan.
+/// Returns the database size in bytes.
 pub(crate) fn into_directory(
     history: &History<'_>,
     quota: u64,
@@ -202,7 +204,9 @@ pub(crate) fn into_directory(
     }
 }
 
-/// The flags with which another run of this program reaches the same archive.
+/// Appends the storage and key flags that another `rekindle` process needs to open the same
+/// archive. The process may be an older release on another host, so the flags keep their old
+/// spellings.
 pub(crate) fn for_words(store: &StoreArgs, keys: &ReadKeys, words: &mut Vec<OsString>) {
     for identity in &keys.identities {
         words.extend(["--identity".into(), identity.clone().into_os_string()]);
@@ -222,7 +226,7 @@ pub(crate) fn for_words(store: &StoreArgs, keys: &ReadKeys, words: &mut Vec<OsSt
     }
 }
 
-/// `--resume` and `--rollback`.
+/// Runs `--resume` or `--rollback` on an earlier restore.
 fn end_earlier(args: &RestoreArgs, wanted: &Wanted) -> Result<(), Failure> {
     let Directories::One { data_dir, wal_dir, .. } = &wanted.directories else {
         return Err(Failure::usage(
@@ -251,7 +255,8 @@ fn end_earlier(args: &RestoreArgs, wanted: &Wanted) -> Result<(), Failure> {
     output::print(&text::ended_text(&place, &ended))
 }
 
-/// A time under which nothing was undone yet: a second is long enough for two rollbacks.
+/// A timestamp suffix that no rolled-back directory uses yet. Two rollbacks can happen within one
+/// second.
 fn free_name(place: &Place, now: &str) -> String {
     let mut name = now.to_owned();
     let mut number = 2;
@@ -262,17 +267,17 @@ fn free_name(place: &Place, now: &str) -> String {
     name
 }
 
-/// A restore that was found possible.
+/// A planned restore, with the results of its preflight checks.
 struct Prepared<'a> {
     facts: Facts,
     plan: Plan,
     history: History<'a>,
     quota: Quota,
     targets: Vec<Target>,
-    /// Whether something is in each target.
+    /// For each target, whether its data directory has contents that will be moved aside.
     replaced: Vec<bool>,
     checks_digest: bool,
-    /// Why the restore is refused after its plan is printed.
+    /// A refusal that is returned only after the plan is printed.
     refusal: Option<Failure>,
 }
 
@@ -298,7 +303,8 @@ impl<'a> Prepared<'a> {
         for target in &targets {
             check_is_not_source(source, &target.place)?;
             match check_target(&RealDisk, &target.place) {
-                // Nobody stops a cluster before he has seen what going back would lose.
+                // A dry run prints the plan even while etcd runs, so that the user sees what would
+                // be lost before stopping the cluster.
                 Err(running @ rekindle_datadir::Error::InUse { .. }) if args.dry_run => {
                     refusal = Some(running.into());
                 }
@@ -317,8 +323,8 @@ impl<'a> Prepared<'a> {
         Ok(Self { facts, plan, history, quota, targets, replaced, checks_digest, refusal })
     }
 
-    /// Builds while another thread compares the digest: nothing is put in place before both are
-    /// done.
+    /// Builds the data directories while another thread verifies the SHA-256. Nothing is moved into
+    /// place until both succeed.
     fn carry_out(&self, source: &Source, now: &str) -> Result<Restored, Failure> {
         let backend = source.backend()?;
         let db = backend.db();
@@ -338,11 +344,11 @@ impl<'a> Prepared<'a> {
             let result = terminal::watching("restoring", None, written, work);
             result.map_err(|failure: Failure| {
                 if failure.code != Code::BadData {
-                    // Nobody waits for a digest that says nothing of this.
+                    // The checksum cannot explain this failure, so stop computing it.
                     progress.stop.store(true, Ordering::Relaxed);
                     return failure;
                 }
-                // Of a source that cannot be read it is worth knowing whether it was changed since.
+                // For corrupt data, also report whether the file changed after it was saved.
                 let failure_at = |failure: Failure| match source.kind {
                     Kind::Base(_) => failure,
                     _ => failure.at(&source.path),
@@ -357,14 +363,14 @@ impl<'a> Prepared<'a> {
     }
 }
 
-/// How the pages of a new database are cut.
+/// The page layout of a new database with the given page size.
 pub(crate) fn layout(page_size: usize) -> Result<Layout, Failure> {
     Layout::new(page_size, LEAF_BYTES.max(page_size)).ok_or_else(|| {
         Failure::new(Code::BadData, format!("invalid database page size: {page_size} bytes"))
     })
 }
 
-/// The thread that compares the digest, and what it found.
+/// The background SHA-256 verification and its cached result.
 struct Digest<'scope> {
     thread: RefCell<Option<ScopedJoinHandle<'scope, Result<(), Failure>>>>,
     verdict: RefCell<Result<(), Failure>>,
@@ -382,7 +388,8 @@ impl<'scope> Digest<'scope> {
         Self { thread: RefCell::new(thread), verdict: RefCell::new(Ok(())) }
     }
 
-    /// Waits for the verdict, which is the same each time. A digest nobody wanted is good.
+    /// Waits for the verification and returns its result; may be called repeatedly. Returns `Ok` if
+    /// no verification was requested.
     fn verdict(&self) -> Result<(), Failure> {
         if let Some(thread) = self.thread.take() {
             let panicked = |_| {
@@ -408,15 +415,17 @@ fn no_digest(source: &Source) -> Failure {
     )
 }
 
-/// What identifies a source to the hosts that restore it: its digest, else its head, which holds
-/// the transaction and root of the database. Of an archive the base and all that does not come of records:
-/// what of leases and users is meant depends on when it is asked, and by which flags.
+/// A digest that identifies the source identically on every host that restores it.
+///
+/// A snapshot uses its SHA-256. A database uses its header, which holds the transaction ID and root
+/// page. An archive uses the base backup and the buckets other than `key`, because the restored
+/// leases and users depend on the flags and on when the restore runs.
 fn identity(source: &Source, backend: &Backend<&Source>) -> Sha256Digest {
     match source.kind {
         Kind::Snapshot(digest) => digest,
         Kind::Base(ref base) => {
             let mut digest = SnapshotDigest::new();
-            // One that was made for this restore alone names objects that no other host's has.
+            // A temporary archive has object names that differ on each host.
             if !source.is_temporary() {
                 digest.update(&base.entry.header.body_digest);
             }
@@ -435,14 +444,15 @@ fn decide(
 ) -> Result<Plan, Failure> {
     let kubernetes = is_kubernetes(source, backend)?;
     let own = SourceFacts { facts, kubernetes, highest: facts.revision() };
-    // Where nothing is raised, nobody needs to know.
+    // The highest known revision matters only if the revision is bumped.
     let highest = match wanted.bump.amount(&own) {
         Some(_) => highest::known(source, facts, wanted)?,
         None => own.highest,
     };
     let source_facts = SourceFacts { highest, ..own };
     let token = wanted.token.as_ref().map(|token| match &source.kind {
-        // An age, or the newest, is another point on the next host: those two must not become members of one cluster.
+        // A relative time or `latest` can select a different revision on another host. Add the
+        // revision so that such members cannot join one cluster.
         Kind::Base(base) => format!("{token}@{}", base.revision()),
         _ => token.clone(),
     });
@@ -462,10 +472,11 @@ fn decide(
     Ok(plan)
 }
 
-/// Bytes that a restored database has at most, quickly had.
+/// An upper bound of the restored database's size in bytes, computed without reading the records.
 pub(crate) fn largest_size(backend: &Backend<&Source>) -> u64 {
     match &backend.db().source().kind {
-        // Keys of 18 bytes, elements of 16, and leaves of which half may stay empty.
+        // Each record adds an 18-byte key and a 16-byte element header, and leaves may be half
+        // empty.
         Kind::Base(base) => {
             let (records, bytes) = base.size_at_most();
             let content = bytes.saturating_add(records.saturating_mul(40));
@@ -514,7 +525,8 @@ fn targets(plan: &Plan, directories: &Directories) -> Result<Vec<Target>, Failur
     }
 }
 
-/// A stopped member's directory is read while it is restored, and so cannot be replaced meanwhile.
+/// Refuses to replace the data directory that is also the source, because it is read during the
+/// restore.
 fn check_is_not_source(source: &Source, place: &Place) -> Result<(), Failure> {
     let same = |path: &Path| path.canonicalize().is_ok_and(|path| path == place.data_dir);
     if matches!(source.kind, Kind::DataDir(_)) && same(&source.path) {
@@ -528,8 +540,8 @@ fn check_is_not_source(source: &Source, place: &Place) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A member that has taken part in the very cluster that is to be made must not be made again: it
-/// would have forgotten its votes and what it has acknowledged, and the others count on that.
+/// Refuses to restore a member that has already run in the cluster that this restore creates. The
+/// member would forget its votes and acknowledged writes, on which the other members rely.
 fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
     let place = &target.place;
     let beside = place.data_dir.join("member/wal");
@@ -537,7 +549,7 @@ fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
     if !log_dir.is_dir() {
         return Ok(());
     }
-    // What cannot be read is set aside like anything else.
+    // An unreadable WAL is moved aside with the rest of the directory.
     let Ok(log) = read_log(&log_dir) else { return Ok(()) };
     let is_same = log.state.metadata.is_some_and(|found| found.cluster == plan.cluster.id);
     match log.state.last_entry {
@@ -560,7 +572,7 @@ fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
     }
 }
 
-/// Something is in the data directory that would be set aside.
+/// Whether the data directory has contents that the restore would move aside.
 fn holds_something(place: &Place) -> Result<bool, Failure> {
     let path = place.swapped();
     match RealDisk.stat(path).map_err(|error| Failure::io("inspecting", path, &error))? {
@@ -572,7 +584,7 @@ fn holds_something(place: &Place) -> Result<bool, Failure> {
     }
 }
 
-/// Old and new stand side by side for a while: there must be room for the new.
+/// Checks that the new data directories fit on disk while the old ones still exist.
 fn check_space(
     backend: &Backend<&Source>,
     history: &History<'_>,
@@ -588,7 +600,7 @@ fn check_space(
             there = there.parent().unwrap_or(Path::new("/"));
         }
         let free = free_space(there)?;
-        // The file's size is quickly had, and more than is needed; its use takes a walk.
+        // Try the cheap upper bound first. The exact size requires reading the whole database.
         if free >= need(largest_size(backend)) {
             continue;
         }
@@ -622,7 +634,7 @@ pub(crate) fn free_space(path: &Path) -> Result<u64, Failure> {
 mod tests {
     use super::*;
 
-    /// The second one once failed: what it would have set aside had the name of the first.
+    /// Two rollbacks within one second must not move data to the same directory name.
     #[test]
     fn two_rollbacks_in_a_second_go_to_two_places() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,5 +1,6 @@
-//! Nobody may serve where the restored members will: not themselves, and of the others only
-//! members of the same cluster, restored from the same source on their hosts.
+//! Checks that the restored members' peer URLs are free. A restored member's own URL must be
+//! unused. The other URLs may be used only by members of the same new cluster, restored on their
+//! own hosts.
 
 use super::request::Wanted;
 use crate::failure::{Code, Failure};
@@ -10,11 +11,11 @@ use rekindle_datadir::Target;
 use rekindle_etcd::{Cluster, ClusterId, Member};
 use std::sync::Arc;
 
-/// Refuses the restore of `targets`, members of `cluster`, while another cluster serves at a peer
-/// URL, or anything at one of theirs.
+/// Refuses to restore `targets`, which are members of `cluster`, if another cluster responds at any
+/// peer URL, or if anything responds at a target's own URL.
 ///
-/// Where members have ids of the source's (`reuses_ids`), the cluster's id says nothing: the old
-/// one has it too.
+/// If the members reuse the source's IDs (`reuses_ids`), the old cluster has the same cluster ID,
+/// so any response is a conflict.
 pub(super) fn check(
     cluster: &Cluster,
     reuses_ids: bool,
@@ -22,7 +23,7 @@ pub(super) fn check(
     wanted: &Wanted,
     source: &Source,
 ) -> Result<(), Failure> {
-    // Nothing has begun yet, so Ctrl-C may simply end the program.
+    // Nothing has been changed yet, so Ctrl-C can simply end the process.
     let calls = Calls::new(Arc::default())?;
     let urls = cluster
         .members
@@ -57,7 +58,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Asks at all URLs at once: a host that is down takes the whole time of a dial.
+/// Probes all URLs concurrently, because each host that is down takes the full dial timeout.
 async fn ask(
     urls: impl Iterator<Item = String>,
     wanted: &Wanted,
@@ -75,7 +76,8 @@ async fn ask(
     Ok(found)
 }
 
-/// Who serves there and must not: anyone, or only members of another cluster.
+/// Describes the server that blocks a peer URL, if any. With `is_anyone`, every server blocks it;
+/// otherwise, members of `cluster_id` do not.
 fn in_the_way(found: &AtPeerUrl, cluster_id: ClusterId, is_anyone: bool) -> Option<String> {
     match found {
         AtPeerUrl::Nobody => None,
@@ -100,7 +102,8 @@ fn refusal(member: &Member, url: &str, cluster_id: ClusterId, who: &str) -> Fail
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
     let remedy = "stop etcd on every host of the old cluster before you restore; if this copy will never \
          be started at these URLs, add --allow-live-peers";
-    // Members that were restored are in the archive by now, and without a name theirs is the cluster that is meant.
+    // The members that were already restored may have backed up to the archive, which makes their
+    // new cluster the default source.
     match (found, &source.kind) {
         (AtPeerUrl::Cluster { id, .. }, Kind::Base(base))
             if ClusterId(*id) == base.entry.header.facts.cluster

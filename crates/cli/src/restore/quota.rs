@@ -11,22 +11,23 @@ use rekindle_etcd::{AlarmKind, Facts};
 
 /// Room below the quota for etcd's own first transactions and a first write.
 const HEADROOM: u64 = 1 << 20;
-/// Bytes of change log below which its history is no reason for a warning.
+/// Minimum size of the change log, in bytes, for a warning about uncompacted history.
 const LONG_HISTORY: u64 = 16 << 20;
 
 /// The `--quota-backend-bytes` that the restored etcd will run with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quota {
-    /// Given by a flag, a manifest or a unit.
+    /// The quota in bytes, from a flag, a manifest or a unit.
     Known(u64),
-    /// Not given. etcd's default applies.
+    /// The quota was not given, so etcd's default is assumed.
     Assumed,
-    /// Not given, and the source's cluster accepted writes above etcd's default.
+    /// The quota was not given, and the source's cluster accepted writes above etcd's default.
     AboveDefault,
 }
 
 impl Quota {
-    /// `given` is the quota from flags or etcd's settings.
+    /// Determines the quota for restoring `source`. `given` is the value from flags or etcd's
+    /// settings.
     pub(crate) fn of(given: Option<u64>, source: &Source, facts: &Facts) -> Self {
         let source_size = match &source.kind {
             Kind::Base(base) => base.entry.header.facts.logical_bytes,

@@ -12,44 +12,46 @@ use rekindle_etcd::{InitialCluster, Revision, Url};
 use rekindle_recovery::host::forces_new_cluster;
 use std::path::{Path, PathBuf};
 
-/// etcdutl's defaults.
+/// etcdutl's default member name, followed by its default peer URL.
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
-/// What is wanted, free of contradictions.
+/// The validated options of a restore.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub initial_cluster: InitialCluster,
-    /// Never the manifest's, which is that of the old cluster: etcd does not look at it again.
+    /// The `--initial-cluster-token` value. The manifest's token is never used: it belongs to the
+    /// old cluster, and etcd ignores it after the first start.
     pub token: Option<String>,
     pub directories: Directories,
     pub bump: BumpRequest,
-    /// The highest revision that is known, where whoever restores several hosts has said it.
+    /// The highest known revision, if the coordinator of a multi-host restore supplied it.
     pub highest: Option<Revision>,
     pub leases: LeaseFate,
     pub keep: Keep,
     /// The quota from the flag or the manifest.
     pub quota: Option<u64>,
-    /// What the manifest's etcd presents to its peers.
+    /// The peer certificate and key from the manifest, used to probe peer URLs.
     pub peer_identity: TlsFiles,
 }
 
-/// Which members' directories are made.
+/// The data directories that a restore creates.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Directories {
-    /// Those of one member.
+    /// The directories of a single member.
     One { name: String, data_dir: PathBuf, wal_dir: Option<PathBuf> },
-    /// All, below one directory.
+    /// One data directory for each member, under this parent directory.
     All(PathBuf),
 }
 
-/// Flags that come from the command line or a manifest, which may not contradict each other.
+/// Merges command-line flags with a manifest's settings, and rejects contradictions.
 struct Merged<'a> {
     manifest: Option<&'a Manifest>,
 }
 
 impl<'a> Merged<'a> {
-    /// The manifest's value of a setting. One that it does not determine is an error, unless the command does not need it.
+    /// Reads a setting from the manifest. A value that the manifest does not determine is an error
+    /// unless `is_optional` is set.
     fn listed<T>(
         &self,
         is_optional: bool,
@@ -85,8 +87,8 @@ impl<'a> Merged<'a> {
         Ok(agreed.map(PathBuf::from))
     }
 
-    /// The members. A manifest may list fewer of them than there are: kubeadm writes those that
-    /// were there when the host joined.
+    /// The initial cluster from the flag or the manifest. The flag may list more members, because
+    /// kubeadm writes only those that existed when the host joined.
     fn cluster(&self, given: Option<&String>) -> Result<Option<InitialCluster>, Failure> {
         let is_optional = given.is_some() || !self.shows("initial-cluster");
         let listed = self.listed(is_optional, |manifest| manifest.setting("initial-cluster"))?;
@@ -294,7 +296,8 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
     Ok(urls)
 }
 
-/// etcdutl wants both flags or none; 0 alone turns off what Kubernetes would get.
+/// Validates the bump flags. As in etcdutl, both or neither must be given; `--bump-revision 0`
+/// alone disables the automatic bump for Kubernetes.
 fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
     match (args.bump_revision, args.mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),
@@ -307,7 +310,8 @@ fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
     }
 }
 
-/// Where a data directory really lies: absolute, without links, with what is mounted there.
+/// Resolves the data and WAL directories to absolute paths without symbolic links, and detects
+/// mount points.
 pub(crate) fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Place, Failure> {
     let data_dir = real_path(data_dir)?;
     if data_dir.parent().is_none() {
@@ -328,7 +332,8 @@ pub(crate) fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Place, 
     Ok(Place::new(&data_dir, wal_dir.as_deref(), &mount_points()?))
 }
 
-/// The path without links; of one that does not exist yet, its nearest parent's.
+/// Canonicalizes `path`. If it does not exist yet, canonicalizes its nearest existing ancestor and
+/// appends the rest.
 pub(crate) fn real_path(path: &Path) -> Result<PathBuf, Failure> {
     let failure = |error| Failure::io("resolving", path, &error);
     let absolute = std::path::absolute(path).map_err(failure)?;
@@ -354,7 +359,7 @@ pub(crate) fn real_path(path: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Everything that is mounted (proc(5), mountinfo: the fifth field, octal escapes).
+/// All mount points, from the fifth field of `/proc/self/mountinfo` (see proc(5)).
 pub(crate) fn mount_points() -> Result<Vec<PathBuf>, Failure> {
     let path = Path::new("/proc/self/mountinfo");
     let text =
@@ -362,7 +367,7 @@ pub(crate) fn mount_points() -> Result<Vec<PathBuf>, Failure> {
     Ok(text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape).collect())
 }
 
-/// A field of mountinfo, or of fstab(5), as it is meant.
+/// Decodes the octal escapes in a field of mountinfo or fstab(5).
 pub(crate) fn unescape(field: &str) -> PathBuf {
     let mut text = String::new();
     let mut rest = field;

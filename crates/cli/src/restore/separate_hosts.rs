@@ -10,8 +10,8 @@ use crate::source::{Kind, Source};
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{InitialCluster, Member, Url};
 
-/// Starts the name that stands for a member whose real name a backup lacks (etcd 3.5.1 to 3.5.19). etcd uses its own `--name` from
-/// its first start on.
+/// Prefix of the placeholder name for a member whose name is missing from a backup (etcd 3.5.1 to
+/// 3.5.19). etcd replaces the placeholder with its own `--name` at its first start.
 const PLACEHOLDER: &str = "unnamed-";
 
 pub(super) fn is_placeholder(name: &str) -> bool {
@@ -48,8 +48,9 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
     }
 }
 
-/// kubeadm lists only the members that existed when the node joined, and only the node itself after an upgrade. A
-/// manifest that shares no peer URL with the backup describes a new cluster, and only its size is compared.
+/// Refuses a manifest whose member list differs from the backup's. kubeadm lists only the members
+/// that existed when the node joined, and only the node itself after an upgrade. A manifest that
+/// shares no peer URL with the backup describes a new cluster, so only its size is compared.
 fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
     let evidence = VotersAt::of_source(source)?;
     let voters = evidence.iter().flat_map(|at| at.voters.sets()).max_by_key(|set| set.len());

@@ -1,4 +1,4 @@
-//! A restore's plan and its result, in words.
+//! Formats a restore's plan and result for display.
 
 use super::highest::seen_of;
 use super::history::History;
@@ -14,23 +14,24 @@ use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LE
 use rekindle_etcd::{Changed, Facts, Revision};
 use std::collections::BTreeSet;
 
-/// So many keys are named of each fate.
+/// Maximum number of key names listed for each kind of change.
 const KEYS_SHOWN: usize = 10;
 
-/// What a restore is about to do.
+/// The inputs for formatting a restore plan.
 pub(crate) struct PlanText<'a> {
     pub source: &'a Source,
     pub facts: &'a Facts,
     pub wanted: &'a Wanted,
     pub plan: &'a Plan,
     pub targets: &'a [Target],
-    /// Data directories that something is in.
+    /// For each target, whether its data directory has contents that will be moved aside.
     pub replaced: &'a [bool],
     pub time: &'a str,
     pub checks_digest: bool,
-    /// What the log changes behind it; none where there is too much of it.
+    /// The keys that changed after the restore point; `Ok(None)` if the change log is too large to
+    /// read.
     pub changed: Result<Option<Changed>, String>,
-    /// What is read of an archive.
+    /// Describes the objects to download, if the source is an archive.
     pub reads: Option<String>,
     pub history: &'a History<'a>,
     pub quota: Quota,
@@ -101,7 +102,8 @@ impl PlanText<'_> {
         format!("Restore plan\n{}", output::lines(&rows))
     }
 
-    /// What becomes of keys that were changed later, a line for each sort.
+    /// Describes the keys that were created, deleted or modified after the restore point, one line
+    /// for each kind.
     fn fates(&self) -> String {
         let changed = match &self.changed {
             Ok(Some(changed)) if changed.is_empty() => return String::new(),
@@ -280,7 +282,8 @@ impl PlanText<'_> {
         })
     }
 
-    /// A data directory that has got further than the backup, where that is not meant to be from earlier.
+    /// The path and revision of a replaced data directory that is newer than the backup. `None` if
+    /// the user deliberately selected an earlier restore point.
     fn newer_there(&self) -> Option<(String, Revision)> {
         let replaced = self.targets.iter().zip(self.replaced).filter(|(_, replaced)| **replaced);
         let seen = replaced.filter_map(|(target, _)| {
@@ -288,13 +291,13 @@ impl PlanText<'_> {
             Some((data_dir.display().to_string(), seen_of(data_dir)?))
         });
         let newest = seen.max_by_key(|(_, seen)| *seen)?;
-        // Last of all: that is read from the archive.
+        // Evaluated last, because it reads from the archive.
         let is_earlier =
             || matches!(&self.source.kind, Kind::Base(base) if base.left_out().is_some());
         Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
     }
 
-    /// What a member's log has, and its database has not.
+    /// Warnings about writes that are in the source member's WAL but not in its database.
     fn lost_with_the_log(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Kind::DataDir(log) = &self.source.kind {
@@ -321,7 +324,7 @@ impl PlanText<'_> {
     }
 }
 
-/// The first of some keys.
+/// Formats the first [`KEYS_SHOWN`] keys and the number of remaining ones.
 pub(crate) fn some_of(keys: &[Vec<u8>]) -> String {
     let shown = keys.iter().take(KEYS_SHOWN);
     let shown = shown.map(|key| String::from_utf8_lossy(key).escape_debug().to_string());
@@ -332,13 +335,14 @@ pub(crate) fn some_of(keys: &[Vec<u8>]) -> String {
     shown.collect::<Vec<_>>().join(", ") + &more
 }
 
-/// Members that are to be have ids that the source's had: the token is an old one.
+/// Whether a new member has the ID of a member in the source, which means that the cluster token
+/// was reused.
 pub(crate) fn reuses_ids(facts: &Facts, plan: &Plan) -> bool {
     let old = |id| facts.members.iter().any(|member| member.id == id);
     plan.cluster.members.iter().any(|member| old(member.id))
 }
 
-/// What a restore has done, and what comes next.
+/// Formats the result of a restore and the next steps.
 pub(crate) fn result_text(
     source: &Source,
     plan: &Plan,
@@ -385,7 +389,7 @@ pub(crate) fn result_text(
     if others > 0 {
         let hosts = if others == 1 { "host".to_owned() } else { format!("{others} hosts") };
         let point = match &source.kind {
-            // Each host would take an age, or the newest, for itself.
+            // A relative time or `latest` could select a different restore point on each host.
             Kind::Base(base) => {
                 format!("{} (use this exact restore point)", base.named())
             }
@@ -402,7 +406,7 @@ pub(crate) fn result_text(
     lines.join("\n") + "\n"
 }
 
-/// What takes a restore back.
+/// The command that rolls back a restore of `place`.
 fn back_command(place: &Place) -> String {
     let mut command =
         format!("rekindle restore --rollback --data-dir {}", place.data_dir.display());
@@ -412,12 +416,12 @@ fn back_command(place: &Place) -> String {
     command
 }
 
-/// What `--resume` is about to do.
+/// Formats the plan of `--resume`.
 pub(crate) fn resume_plan(place: &Place) -> String {
     format!("will finish the interrupted restore of {}\n", place.data_dir.display())
 }
 
-/// What `--rollback` is about to do.
+/// Formats the plan of `--rollback`.
 pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
     let data_dir = place.data_dir.display();
     match undo {
@@ -433,7 +437,7 @@ pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
     }
 }
 
-/// What `--resume` or `--rollback` has done.
+/// Formats the result of `--resume` or `--rollback`.
 pub(crate) fn ended_text(place: &Place, ended: &Ended) -> String {
     let data_dir = place.data_dir.display();
     match ended {

@@ -1,4 +1,5 @@
-//! A base of an archive as a source, with what the log has behind it, and whose users it comes with.
+//! Opens a restore point of an archive: a base backup, the change log after it, and the users and
+//! roles to restore.
 
 use super::conflicts::check_one_history;
 use super::doubts::{check_is_undisputed, check_users_of_log};
@@ -18,59 +19,65 @@ use rekindle_archive::{
 use rekindle_etcd::{Changed, ClusterId, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So much of the log is read at most to say what is not brought back.
+/// Maximum bytes of change log that are read to list the changes after a restore point.
 pub(crate) const CHANGED_BYTES_MAX: u64 = 64 << 20;
-/// So many milliseconds a host's clock may be ahead of another's.
+/// Tolerated clock difference between hosts, in milliseconds.
 const CLOCKS_DIFFER: i64 = 5 * 60_000;
 
-/// Whose users, roles and passwords of an archive are meant.
+/// How to handle users, roles and passwords that changed after the restore point.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Users {
-    /// Those of the point, whatever they may: nobody is to be served with it.
+    /// Use those of the restore point without checks. For commands whose result never serves
+    /// clients.
     OfPoint,
-    /// The same, and it is told where anybody has more rights by them than he has now: somebody may be served with it
-    /// later.
+    /// Use those of the restore point, and warn if they grant access that was later revoked. For
+    /// results that may serve clients later.
     Told,
-    /// Those of the point, unless anybody has more rights by them than he has now; or those that were said.
+    /// Use the given `--accept-auth-from` choice. Without one, use those of the restore point, and
+    /// refuse if they grant access that was later revoked.
     Accepted(Option<UsersFrom>),
 }
 
-/// A base of an archive. Its database has the small buckets only.
+/// An opened restore point of an archive. Its database holds only the small buckets; the key
+/// versions are read separately.
 #[derive(Debug)]
 pub(crate) struct ArchivedBase {
     pub archive: Archive,
     pub entry: BaseEntry,
-    /// With the last record of the tail, where there is one.
+    /// The base backup's contents, updated with the last record of `tail` if there is one.
     pub base: Base,
-    /// What comes behind it in the log.
+    /// The change log from the base backup to the restore point.
     pub tail: Option<Tail>,
-    /// It is taken up to an earlier revision than its own, which is this one.
+    /// The base backup's own revision, set only if the restore point is earlier than that.
     pub own_revision: Option<Revision>,
-    /// Nobody saw when the cluster was there.
+    /// Whether the restore point's time is estimated rather than observed.
     pub reckoned: bool,
-    /// All that is known of that is that it was before this base.
+    /// Whether the restore point's time is known only to be earlier than the base backup's.
     pub is_before: bool,
-    /// The first revision behind the last base that knew all leases, where it is not this one's own.
+    /// The first revision after the last base backup that recorded all leases. `None` if the
+    /// restore point is the base backup itself, or if no earlier base backup exists.
     pub leased_from: Option<Revision>,
-    /// The newest base of its cluster, in whichever of its histories.
+    /// The cluster's newest base backup, on any timeline.
     newest: BaseEntry,
-    /// The clusters that came after its own.
+    /// The clusters that succeeded this one in the archive.
     after: Vec<Life>,
-    /// Users, roles and passwords are as they were then, and not, or not for certain, as at the point.
+    /// The time of the restored users, roles and passwords, if they may differ from those at the
+    /// restore point.
     pub users_of: Option<Moment>,
     /// `BASE:REVISION`, set if the timeline holds two histories and only the base backup's name identifies this point.
     pub pinned: Option<String>,
 }
 
-/// The newest base of a base's cluster, in whichever of its histories.
+/// The newest base backup of the cluster that `base` belongs to, on any timeline.
 fn newest_base<'a>(listing: &'a Listing, base: &'a BaseEntry) -> &'a BaseEntry {
     let same = |other: &&BaseEntry| other.header.facts.cluster == base.header.facts.cluster;
-    // They are listed in the order of time, which no clock that was wrong once decides.
+    // The listing is already in chronological order, and that order does not depend on a clock that
+    // was once wrong.
     listing.bases.iter().rfind(same).unwrap_or(base)
 }
 
-/// Bases that are newer than a point, of its cluster and of those that came after it, the newest first: where the point is from
-/// before the base that it is taken of, that one, too.
+/// The base backups after a restore point, from its cluster and from successor clusters, newest
+/// first. Includes `base` itself if the restore point is earlier than it (`is_before`).
 fn newer_bases<'a>(
     listing: &'a Listing,
     base: &BaseEntry,
@@ -88,7 +95,7 @@ fn newer_bases<'a>(
     newer.map(|(_, other)| other).collect()
 }
 
-/// The newest base of the same history up to a revision that can be read.
+/// The newest readable base backup at or before revision `to` on the timeline of `base`.
 fn base_before<'a>(
     archive: &Archive,
     listing: &'a Listing,
@@ -116,7 +123,8 @@ fn base_before<'a>(
     Ok(None)
 }
 
-/// The newest of these later bases that can be read; none where nothing later tells whose rights are whose.
+/// The newest readable base backup in `newer` whose users can be compared with the restore point's;
+/// `None` if there is none.
 fn newest_users<'a>(
     archive: &Archive,
     (base, own): (&Base, TimelineId),
@@ -130,7 +138,8 @@ fn newest_users<'a>(
             continue;
         }
         match read_base(archive, entry) {
-            // An etcd that was started empty begins a history, whatever its ids, and has taken no rights from anybody.
+            // An etcd that was started empty creates a timeline without authentication, whatever
+            // its IDs. That does not revoke any access.
             Ok(later) if timeline != own && !later.asks_for_passwords()? => {
                 open.insert(timeline);
             }
@@ -148,7 +157,7 @@ fn newest_users<'a>(
         }
     }
     match unread {
-        // Where there never were users, what cannot be read of later ones keeps nobody from an earlier one.
+        // If the restore point has no users, unreadable later backups must not block the restore.
         Some(error) if accepted.is_none() && base.has_users()? => {
             let what = format!(
                 "cannot check whether this restore would grant access that was later revoked, \
@@ -163,8 +172,9 @@ fn newest_users<'a>(
     }
 }
 
-/// A base with users, roles and passwords that nobody gets more rights by than he has by `newer` ones, or with those
-/// that were asked for.
+/// Applies the `accepted` choice of users, roles and passwords to `base`. Without a choice, refuses
+/// if the restore point grants access that a `newer` base backup has revoked. Also returns the time
+/// of the users if they come from a later backup.
 fn with_users(
     archive: &Archive,
     base: Base,
@@ -189,7 +199,7 @@ fn with_users(
     }
 }
 
-/// Refuses users of a point who could do more by them than by those of the newest base.
+/// The refusal for a restore point that grants more access than the `newest` base backup.
 fn gives_rights_back(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
     let what = match drift.opens {
         true => {
@@ -198,7 +208,7 @@ fn gives_rights_back(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> 
                 .to_owned()
         }
         false => format!(
-            "this restore would bring back users or roles that were later removed or changed, \
+            "this restore would reinstate users or roles that were later removed or changed, \
              including passwords and permissions that may have been revoked: {}",
             drift.reverted.join(", ")
         ),
@@ -215,8 +225,9 @@ fn gives_rights_back(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> 
     ))
 }
 
-/// Another history of the cluster that has got further than the newest one: an etcd that is started on an emptied directory
-/// begins one with next to nothing in it, and that is not what anybody wants back.
+/// Returns a refusal if another timeline of the cluster reached a higher revision than `last`. etcd
+/// started on an empty directory creates a nearly empty timeline, which is unlikely to be the one
+/// to restore.
 fn further_history(
     archive: &Archive,
     listing: &Listing,
@@ -255,7 +266,8 @@ fn further_history(
     Ok(None)
 }
 
-/// Nobody restores the newest history unasked where another got further.
+/// Checks whether an older timeline reached a higher revision. A restore is refused; other commands
+/// only warn.
 fn check_none_got_further(
     archive: &Archive,
     listing: &Listing,
@@ -271,7 +283,8 @@ fn check_none_got_further(
     Ok(())
 }
 
-/// Says what is there before what is damaged of the log.
+/// If `failure` concerns a corrupt change log segment, adds a remedy that names the last restore
+/// point before it.
 fn with_what_is_before(failure: Failure, archive: &Archive, entry: &BaseEntry) -> Failure {
     match before_damage(&failure, archive, entry) {
         Some(remedy) => failure.remedy(remedy),
@@ -279,7 +292,7 @@ fn with_what_is_before(failure: Failure, archive: &Archive, entry: &BaseEntry) -
     }
 }
 
-/// Warns where users of a point could give anybody rights that he has no more.
+/// Warns if the restore point's users grant access that was later revoked.
 fn tell_of_rights(
     archive: &Archive,
     base: Base,
@@ -295,7 +308,7 @@ fn tell_of_rights(
     }
 }
 
-/// Warns where it is not all that the cluster had.
+/// Warns if `archive forget` erased data from the restore point.
 fn tell_of_erased(base: &Base, tail: Option<&Tail>, revision: Revision) {
     if tail.is_some_and(|tail| tail.erased) {
         eprintln!(
@@ -312,21 +325,23 @@ fn tell_of_erased(base: &Base, tail: Option<&Tail>, revision: Revision) {
     }
 }
 
-/// When the first base of a history was made.
+/// The time of a timeline's first base backup.
 fn first_of(listing: &Listing, timeline: TimelineId) -> Option<Moment> {
     let of_it = listing.bases.iter().filter(|base| base.header.facts.timeline == timeline);
     of_it.map(|base| base.header.facts.state).min()
 }
 
-/// Names of the bases that the last verification has found damaged, as far as anybody's word counts there.
+/// Names of the base backups that the last verification found corrupt. Empty for a signed archive,
+/// because verification results are unsigned.
 fn known_as_lost(archive: &Archive) -> BTreeSet<String> {
     let verified = if archive.signers().is_empty() { archive.verified().ok() } else { None };
     let lost = verified.unwrap_or_default().into_iter().filter(|(_, found)| found.level.is_none());
     lost.map(|(name, _)| name).collect()
 }
 
-/// The very same revision of the same history by another base, where the one that is meant is damaged: the log leads there from
-/// an earlier one, or a later one has it, too.
+/// Finds another base backup that provides the same revision on the same timeline, to replace a
+/// corrupt one: an earlier one plus the change log, or a later one that still contains the
+/// revision.
 fn instead_of(
     archive: &Archive,
     (listing, lost): (&Listing, &BTreeSet<String>),
@@ -352,7 +367,7 @@ fn instead_of(
     Some((Meant { perhaps: meant.perhaps, ..other }, base))
 }
 
-/// The base that a point stands on, and the listing in which it was found.
+/// Resolves `point` and reads its base backup. Also returns the listing that was used.
 fn find(archive: &Archive, point: &Point) -> Result<(Listing, Meant, Base), Failure> {
     let lost = known_as_lost(archive);
     loop {
@@ -360,14 +375,15 @@ fn find(archive: &Archive, point: &Point) -> Result<(Listing, Meant, Base), Fail
         let meant = point.find(archive, &listing)?;
         let entry = &meant.entry;
         let (meant, base) = match read_base(archive, entry) {
-            // A prune may have come between: then it is not listed any more, and another is meant.
+            // A concurrent prune deleted the base backup, so resolve the restore point again.
             Err(Error::Store(fault))
                 if fault.kind == StoreFaultKind::NotFound
                     && !archive.list()?.bases.contains(entry) =>
             {
                 continue;
             }
-            // What the store does not hand out now is not damaged.
+            // A storage error does not mean that the base backup is corrupt, so do not substitute
+            // another.
             Err(error @ Error::Store(_)) => {
                 return Err(with_what_remains(error.into(), archive, entry));
             }
@@ -382,7 +398,7 @@ fn find(archive: &Archive, point: &Point) -> Result<(Listing, Meant, Base), Fail
     }
 }
 
-/// A base, taken up to a revision.
+/// A base backup, extended or cut back to the requested revision.
 struct Taken {
     entry: BaseEntry,
     base: Base,
@@ -390,12 +406,13 @@ struct Taken {
     reckoned: bool,
     is_before: bool,
     leased_from: Option<Revision>,
-    /// Of when its users are, where that is not the point's own time: the log has none.
+    /// The time of the users and roles, if it is not the restore point's. The change log does not
+    /// record them.
     users_before: Option<Moment>,
 }
 
 impl Taken {
-    /// Without a revision it is taken as it is.
+    /// Extends or cuts back `base` to revision `to`. With `None`, uses the base backup unchanged.
     fn up_to(
         archive: &Archive,
         listing: &Listing,
@@ -433,7 +450,7 @@ impl Taken {
         let (compact, own_state) = (entry.header.facts.compact, entry.header.facts.state);
         let users_before = Some(before.map_or(own_state, |before| before.header.facts.state));
         let earlier = archive.as_of(&entry, base, to, before).map_err(|error| match error {
-            // Some versions of etcd keep no sign of it where it was a delete.
+            // Some etcd versions keep no trace of the compacted revision if it was a deletion.
             Error::LogMissing { .. } if Some(to) == compact => {
                 Failure::new(Code::NotFound, format!("revision {to} is not in the archive"))
                     .remedy("use the next revision; this revision was removed by compaction")
@@ -447,7 +464,7 @@ impl Taken {
 }
 
 impl ArchivedBase {
-    /// Opens the base that a point of an archive stands on.
+    /// Resolves `point` in the archive, and checks that it is safe to use.
     pub(super) fn open(archive: Archive, point: &Point, users: Users) -> Result<Self, Failure> {
         if let Point::Time(asked) = point.bare()
             && asked.0 > now().0.saturating_add(CLOCKS_DIFFER)
@@ -508,7 +525,7 @@ impl ArchivedBase {
         Ok(base)
     }
 
-    /// Tells how well it is what a time was asked for.
+    /// Reports how closely the selected revision matches the requested time.
     fn tell_of_time(
         &self,
         asked: Moment,
@@ -528,7 +545,8 @@ impl ArchivedBase {
         Ok(())
     }
 
-    /// Warns where it is of the newest history, and one before that got further: "ten minutes ago" etcd may have been empty already.
+    /// Warns if the restore point is on the newest timeline and an older timeline reached a higher
+    /// revision. At the requested time, etcd may already have been empty.
     fn tell_of_further(&self, listing: &Listing) -> Result<(), Failure> {
         if self.newest.header.facts.timeline != self.entry.header.facts.timeline {
             return Ok(());
@@ -537,10 +555,11 @@ impl ArchivedBase {
         check_none_got_further(&self.archive, listing, &self.entry, last, Users::Told)
     }
 
-    /// What another host types to get the very same: not any base of that revision, and not a time, which may mean another one.
+    /// The `ARCHIVE@POINT` argument that selects exactly this data on another host. A bare revision
+    /// or a time could resolve differently there.
     pub(crate) fn named(&self) -> String {
         match self.own_revision {
-            // Whoever looks for it finds the same later base.
+            // Every host resolves this timeline and revision to the same later base backup.
             Some(_) if self.pinned.is_none() => named(&self.archive, &self.entry, self.revision()),
             _ => {
                 let base = self.entry.name.rsplit('/').next().unwrap_or_default();
@@ -549,10 +568,10 @@ impl ArchivedBase {
         }
     }
 
-    /// What the archive has beyond it, in words: revisions and time.
+    /// Describes the cluster's changes after this restore point; `None` if the archive has none.
     pub(crate) fn left_out(&self) -> Option<String> {
         let facts = &self.newest.header.facts;
-        // What cannot be read of later ones keeps nobody from an earlier one.
+        // Unreadable later data must not block an earlier restore point.
         let behind = self.archive.following(&self.newest).and_then(|behind| behind.newest());
         let behind = behind.ok().flatten().map(|it| (it.revision, it.at));
         let (revision, at) = behind.unwrap_or((facts.last, facts.state));
@@ -576,7 +595,7 @@ impl ArchivedBase {
         })
     }
 
-    /// The clusters that came after its own, in words: nothing of them is in it.
+    /// Describes each successor cluster. None of their data is in this restore point.
     pub(crate) fn later_clusters(&self) -> impl Iterator<Item = String> {
         self.after.iter().map(|life| {
             let (cluster, until) = (life.cluster, shown(life.until));
@@ -586,12 +605,13 @@ impl ArchivedBase {
         })
     }
 
-    /// The cluster before its own: hosts that were not restored together with others are restored from that one, too.
+    /// The ID of the predecessor cluster. A host that is restored after the others must use that
+    /// cluster's backup, as they did.
     pub(crate) fn came_before(&self) -> Option<ClusterId> {
         came_before(&self.archive.list().ok()?, self.entry.header.facts.cluster)
     }
 
-    /// When the cluster was there, in words.
+    /// Formats the restore point's time, with a qualifier if it is not exact.
     pub(crate) fn when(&self) -> String {
         let certainty = match (self.is_before, self.reckoned) {
             (true, _) => "some time before ",
@@ -601,7 +621,7 @@ impl ArchivedBase {
         certainty.to_owned() + &shown(self.time())
     }
 
-    /// What is read of the archive for it, in words.
+    /// Describes the number and size of the objects that a restore downloads.
     pub(crate) fn to_be_read(&self) -> Result<String, Error> {
         let objects = objects_of(&self.archive, &self.entry, &self.base, self.tail.as_ref())?;
         let bytes = objects.iter().map(|object| object.bytes).sum();
@@ -613,39 +633,40 @@ impl ArchivedBase {
         ))
     }
 
-    /// What the log has changed since; none where more than [`CHANGED_BYTES_MAX`] would be read for that.
+    /// The keys that changed after this restore point; `None` if more than [`CHANGED_BYTES_MAX`]
+    /// would have to be read.
     pub(crate) fn changed_since(&self) -> Result<Option<Changed>, Error> {
         let following = self.archive.following(&self.entry)?;
         following.changed_behind(self.revision(), CHANGED_BYTES_MAX)
     }
 
-    /// Whether it is what a snapshot was, no more and no less.
+    /// Whether the restore point is exactly the base backup, neither extended nor cut back.
     pub(crate) fn is_as_saved(&self) -> bool {
         self.tail.is_none() && self.own_revision.is_none()
     }
 
-    /// Its revision.
+    /// The revision of the restore point.
     pub(crate) fn revision(&self) -> Revision {
         self.tail.as_ref().map_or(self.entry.header.facts.last, |tail| tail.to)
     }
 
-    /// When the cluster was there.
+    /// The time at which the cluster was at this restore point.
     pub(crate) fn time(&self) -> Moment {
         self.tail.as_ref().map_or(self.entry.header.facts.state, |tail| tail.at)
     }
 
-    /// Records and their bytes at most.
+    /// Upper bounds of the number of key versions and of their total size in bytes.
     pub(crate) fn size_at_most(&self) -> (u64, u64) {
         let facts = &self.entry.header.facts;
         let (records, bytes) = self.tail.as_ref().map_or((0, 0), |tail| (tail.records, tail.bytes));
         (facts.records.saturating_add(records), facts.logical_bytes.saturating_add(bytes))
     }
 
-    /// What is not known of the time that was asked for.
+    /// A warning if the archive does not determine the cluster's revision at the requested time.
     fn unknown_at(&self, asked: Moment, listing: &Listing) -> Result<Option<String>, Error> {
         let following = self.archive.following(&self.entry)?;
         let revision = self.revision();
-        // A later base has told when it was there, and when it was not there any more.
+        // Later data already shows when this revision was current and when it was superseded.
         if self.own_revision.is_some() || following.last() > revision {
             return Ok(None);
         }
@@ -658,7 +679,7 @@ impl ArchivedBase {
         let later = bases.filter(|facts| facts.timeline == timeline && facts.last > revision);
         let next = later.map(|facts| facts.last).chain(in_log).min();
         Ok(Some(match next {
-            // It was at this one until the other came.
+            // The next known revision follows directly, so this one was current until then.
             Some(next) if Some(next) == revision.later(1) => return Ok(None),
             Some(next) => format!(
                 "the archive has no timestamps between revisions {revision} and {next}, and the \
@@ -673,7 +694,7 @@ impl ArchivedBase {
         }))
     }
 
-    /// What may be from before the time that was asked for of the cluster that came next.
+    /// A note that the successor cluster may have revisions from before the requested time.
     fn perhaps_of_next(&self, asked: Moment, listing: &Listing) -> Option<String> {
         let next = self.after.iter().find(|life| life.first > asked)?.cluster;
         let bases = listing.bases.iter().map(|base| &base.header.facts);
@@ -687,7 +708,7 @@ impl ArchivedBase {
         ))
     }
 
-    /// What of the log may be from before the time that was asked for, too.
+    /// A warning that later revisions, up to `perhaps`, may also precede the requested time.
     fn perhaps_later(&self, perhaps: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(perhaps);
         format!(
@@ -697,8 +718,8 @@ impl ArchivedBase {
         )
     }
 
-    /// How far it is from the time that was asked for. Where it `is_certain` what the cluster was at then, nothing was written
-    /// since that revision.
+    /// Describes how the selected revision relates to the requested time. `is_certain` means that
+    /// nothing was written between the two.
     fn distance(&self, asked: Moment, is_certain: bool) -> String {
         let (revision, at) = (self.revision(), self.time());
         let before = SignedDuration::from_millis(asked.0.saturating_sub(at.0));
@@ -717,7 +738,7 @@ impl ArchivedBase {
     }
 }
 
-/// A time in UTC, and as a clock in that zone shows it: whoever has typed it sees whether it was understood.
+/// Formats a time in UTC and in `zone`, so that the user can check how their input was interpreted.
 fn with_local_time(moment: Moment, zone: &TimeZone) -> String {
     let local = Timestamp::from_millisecond(moment.0).map(|it| it.to_zoned(zone.clone()));
     match local.ok().filter(|local| !local.offset().is_zero()) {

@@ -26,7 +26,7 @@ pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
 /// A database that was unpacked into the spool.
 pub(super) struct Extracted {
     pub file: FileSource,
-    /// Its name in the bundle; `None` if the file was only compressed.
+    /// The database's name in the bundle; `None` if the file was only compressed.
     pub entry: Option<String>,
 }
 

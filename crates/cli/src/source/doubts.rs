@@ -1,4 +1,4 @@
-//! What capture has found out that speaks against a point of its log.
+//! Checks a restore point in the change log against problems that continuous backup recorded.
 
 use super::Users;
 use crate::archive::{Point, shown};
@@ -8,8 +8,8 @@ use rekindle_archive::{
     Archive, BaseEntry, Dispute, Error, Listing, StoreFaultKind, Tail, UsersFrom,
 };
 
-/// Nobody restores unasked what the next snapshot has contradicted. Whoever names the history may: the cluster's disk may be what
-/// is wrong.
+/// Refuses to restore a part of the change log that the next snapshot contradicted. Naming the
+/// timeline overrides this, because the member's disk may be at fault instead.
 pub(super) fn check_is_undisputed(
     archive: &Archive,
     listing: &Listing,
@@ -32,8 +32,8 @@ pub(super) fn check_is_undisputed(
     )))
 }
 
-/// Users may have changed after the last base of a history: its log knows that they have, and not how. `base` has the users that
-/// would come back.
+/// Checks whether users or roles changed after the timeline's last base backup. The change log
+/// records that they changed, but not how. `base` holds the users that would be restored.
 pub(super) fn check_users_of_log(
     archive: &Archive,
     listing: &Listing,
@@ -53,7 +53,8 @@ pub(super) fn check_users_of_log(
         Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
             return Err(fault.into());
         }
-        // What is damaged, or sealed to later keys, keeps nobody from an earlier point.
+        // Later data that is corrupt, or encrypted to newer keys, must not block an earlier restore
+        // point.
         Err(error) => {
             eprintln!(
                 "warning: cannot determine whether users or roles changed after the last base \

@@ -1,5 +1,5 @@
-//! What a command is pointed at: a snapshot, a bare database, a stopped member's data directory, a
-//! base of an archive.
+//! The input of a command: a snapshot, a db file, a stopped member's data directory, or a restore
+//! point in an archive.
 
 use crate::archive::{Point, ReadKeys, now, parse_source, shown, unlock, with_what_remains};
 use crate::args::{PointArgs, StoreArgs};
@@ -28,61 +28,62 @@ mod newest;
 pub(crate) use base::{ArchivedBase, CHANGED_BYTES_MAX, Users};
 pub(crate) use bundle::split_entry;
 
-/// Bytes that are read at once for a digest.
+/// Size of each read when computing a checksum, in bytes.
 const DIGEST_READ: usize = 256 << 10;
-/// How many such reads are begun before they are needed.
+/// Number of checksum reads that are prefetched.
 const DIGEST_AHEAD: u64 = 2;
 
-/// An opened source. Reads of it are reads of the database file.
+/// An opened source. Its [`ReadAt`] implementation reads the database file.
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// As it was named.
+    /// The path or URL as the user gave it.
     pub path: PathBuf,
     pub kind: Kind,
     /// The entry that was used, if the source is a tar or zip.
     pub entry: Option<String>,
-    /// Whether it was read from a file that has no SHA-256 at its end.
+    /// Whether the source was read from a file without a trailing SHA-256.
     lacks_hash: bool,
     bytes: Bytes,
-    /// An archive that is there for this command only, with what it lies in.
+    /// The directory of a temporary archive, which is removed on drop.
     _temporary: Option<TempDir>,
 }
 
-/// Where a source's database is.
+/// The storage behind a source's database.
 #[derive(Debug)]
 enum Bytes {
     File(FileSource),
-    /// The frame of a base.
+    /// A base backup's frame: its database without the key versions.
     Memory(Vec<u8>),
 }
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// A snapshot with this digest at its end, not yet compared.
+    /// A snapshot with this trailing SHA-256, which is not yet verified.
     Snapshot(Sha256Digest),
-    /// A database alone: copied out of a data directory, or a snapshot whose end is missing.
+    /// A database without a SHA-256: a db file copied from a data directory, or a truncated
+    /// snapshot.
     Database,
     /// A stopped member's directory. The lock keeps etcd from starting while it is read.
     DataDir(Box<Log>),
-    /// A base of an archive.
+    /// A restore point in an archive.
     Base(Box<ArchivedBase>),
 }
 
-/// A member's raft log.
+/// A summary of a member's WAL.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub state: LogState,
-    /// Segments that were read; none where the log lies elsewhere.
+    /// Number of WAL files found; 0 if the WAL is in another directory.
     pub segments: usize,
-    /// What ended the reading, if not the end.
+    /// The corruption that stopped the read, if any.
     pub damage: Option<WalDamage>,
-    /// The last segment, and where the last good record ends.
+    /// The last WAL file, and the position after the last valid record.
     pub end: Option<(SegmentName, SegmentEnd)>,
 }
 
 impl Log {
-    /// What is wrong with it. A last write that was cut off by a power failure is not: nobody was told that it was made, and
-    /// etcd mends that when it starts.
+    /// The WAL's corruption, if any. A torn final write after a power failure does not count: it
+    /// was never acknowledged, and etcd repairs it at startup.
     pub(crate) fn fault(&self) -> Option<&WalDamage> {
         let last = self.end.map(|(name, _)| name.to_string());
         let is_mended = |damage: &&WalDamage| {
@@ -92,22 +93,22 @@ impl Log {
     }
 }
 
-/// How a source is reached, where it is not a file.
+/// The options for opening a source that is remote, encrypted, or in an archive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Access<'a> {
     pub store: &'a StoreArgs,
-    /// Where a snapshot of a store is kept while it is read.
+    /// The staging directory for downloaded or unpacked snapshots.
     pub spool: Option<&'a Path>,
-    /// What opens an archive.
+    /// The keys that decrypt an archive or a snapshot.
     pub keys: &'a ReadKeys,
-    /// Which point of it is meant, if that is not said with its name.
+    /// The restore point flags, an alternative to `ARCHIVE@POINT`.
     pub point: Option<&'a PointArgs>,
-    /// Whose users are meant.
+    /// How to handle users and roles that changed after the restore point.
     pub users: Users,
 }
 
 impl Source {
-    /// Opens what `path` names, which may be an archive, with a point behind an `@`, or a URL.
+    /// Opens any kind of source: a local path, a URL, or `ARCHIVE[@POINT]`.
     pub(crate) fn open_any(
         path: &Path,
         wal_dir: Option<&Path>,
@@ -143,7 +144,7 @@ impl Source {
         let (text, entry) = split_entry(text);
         let (path, place) = (Path::new(text), Place::parse(text)?);
         if let Place::Directory(path) = &place {
-            // A name that was mistyped is nothing else, whatever goes with it.
+            // Report a mistyped path as not found, before any error about flags.
             std::fs::metadata(path).map_err(|error| Failure::io("opening", path, &error))?;
         }
         if entry.is_none()
@@ -175,7 +176,7 @@ impl Source {
         }
     }
 
-    /// Backups of another tool, as they were at a point.
+    /// Opens a restore point in etcdbrctl's backups through a temporary archive.
     fn of_others(path: &Path, objects: &Objects, access: &Access<'_>) -> Result<Self, Failure> {
         let point = access.point.map(|args| Point::of(args, now())).transpose()?.flatten();
         let point = point.unwrap_or(Point::Latest);
@@ -185,12 +186,12 @@ impl Source {
         Ok(Self { lacks_hash, _temporary: Some(directory), ..Self::of_base(path, base) })
     }
 
-    /// Whether it was put together for this command alone.
+    /// Whether the source is a temporary archive that was built for this command.
     pub(crate) fn is_temporary(&self) -> bool {
         self._temporary.is_some()
     }
 
-    /// A snapshot, which may have been compressed and sealed since it was saved.
+    /// Opens a snapshot file, decrypting and unpacking it first if necessary.
     fn of_packed(
         path: &Path,
         file: FileSource,
@@ -218,7 +219,7 @@ impl Source {
         }
     }
 
-    /// A snapshot that a file holds, or a database without a digest.
+    /// Opens an uncompressed file as a snapshot or, if it has no SHA-256, as a db file.
     pub(crate) fn of_file(path: &Path, file: FileSource) -> Result<Self, Failure> {
         let digest = stored_digest(&file).map_err(|error| Failure::io("reading", path, &error))?;
         let kind = digest.map_or(Kind::Database, Kind::Snapshot);
@@ -249,7 +250,8 @@ impl Source {
         ))
     }
 
-    /// Whether it is a base that is not in its archive any more, or of the log behind it something is not.
+    /// Whether the source's base backup, or a change log segment that it needs, has since been
+    /// removed from the archive.
     pub(crate) fn is_withdrawn(&self) -> bool {
         let Kind::Base(base) = &self.kind else { return false };
         let is_it = |other: &BaseEntry| other.name == base.entry.name;
@@ -258,7 +260,7 @@ impl Source {
         is_gone || base.tail.as_ref().is_some_and(lacks)
     }
 
-    /// Its HashKV, as etcd would answer it.
+    /// Computes the source's HashKV as etcd would report it.
     pub(crate) fn hash_kv(&self, request: &HashRequest) -> Result<HashKv, Failure> {
         let backend = self.backend()?;
         let hash = match self.records()? {
@@ -268,7 +270,8 @@ impl Source {
         hash.map_err(|failure| failure.at(&self.path))
     }
 
-    /// What came of reading it, with what remains where it is a base and damaged.
+    /// If `failure` is due to corrupt archive data, adds a remedy that names an intact restore
+    /// point.
     pub(crate) fn with_what_remains(&self, failure: Failure) -> Failure {
         match &self.kind {
             Kind::Base(base) => match before_damage(&failure, &base.archive, &base.entry) {
@@ -279,7 +282,7 @@ impl Source {
         }
     }
 
-    /// Opens what `path` names: a file or a data directory.
+    /// Opens a local file or data directory.
     pub(crate) fn open(path: &Path, wal_dir: Option<&Path>) -> Result<Self, Failure> {
         let found =
             std::fs::metadata(path).map_err(|error| Failure::io("opening", path, &error))?;
@@ -305,7 +308,8 @@ impl Source {
         Self::of_directory(path, wal_dir, &database, file)
     }
 
-    /// A data directory whose etcd may run: what that writes meanwhile may look like damage.
+    /// Opens a data directory without locking it, while etcd may be running. Concurrent writes can
+    /// look like corruption.
     pub(crate) fn open_beside_etcd(path: &Path, wal_dir: Option<&Path>) -> Result<Self, Failure> {
         let database = database_in(path)?;
         let file = open_file(&database)?;
@@ -328,7 +332,7 @@ impl Source {
         Ok(Self::new(path, kind, bytes))
     }
 
-    /// The same, read with a second thread: for a command that does nothing beside.
+    /// Enables prefetching on a second thread, for commands that do no other work in parallel.
     pub(crate) fn reading_ahead(self) -> Self {
         let bytes = match self.bytes {
             Bytes::File(file) => Bytes::File(file.reading_ahead()),
@@ -337,7 +341,7 @@ impl Source {
         Self { bytes, ..self }
     }
 
-    /// The file that its database is in, whatever that was fetched or unpacked from; an archive's has none.
+    /// The database file, after any download or unpacking; `None` for an archive.
     pub(crate) fn file(&self) -> Option<&File> {
         match &self.bytes {
             Bytes::File(file) => Some(file.file()),
@@ -345,19 +349,19 @@ impl Source {
         }
     }
 
-    /// The source as etcd's.
+    /// Opens the source as an etcd backend database.
     pub(crate) fn backend(&self) -> Result<Backend<&Self>, Failure> {
         Backend::open(self).map_err(|error| Failure::from(error).at(&self.path))
     }
 
-    /// The records, where they are not in the database.
+    /// A reader for an archive's key versions; `None` if they are in the database file itself.
     pub(crate) fn records(&self) -> Result<Option<BaseRecords>, Failure> {
         let Kind::Base(base) = &self.kind else { return Ok(None) };
         let ArchivedBase { archive, entry, base, tail, .. } = &**base;
         Ok(Some(BaseRecords::with_tail(archive, entry, base, tail.as_ref())?))
     }
 
-    /// The revision from which on records may hang on leases that nobody has told of.
+    /// The first revision whose keys may be attached to leases that the backup does not record.
     pub(crate) fn leased_from(&self) -> Option<Revision> {
         match &self.kind {
             Kind::Base(base) => base.leased_from,
@@ -365,7 +369,8 @@ impl Source {
         }
     }
 
-    /// What shows that a file's end is missing: it is no whole number of pages, nor that and a digest.
+    /// Describes the truncation if the file size is not a multiple of `page_size`, with or without
+    /// a SHA-256.
     pub(crate) fn cut(&self, page_size: usize) -> Option<String> {
         if matches!(self.kind, Kind::DataDir(_) | Kind::Base(_)) {
             return None;
@@ -380,7 +385,7 @@ impl Source {
         })
     }
 
-    /// What it is, in words.
+    /// Describes the source for display.
     pub(crate) fn describe(&self) -> String {
         let base = match &self.kind {
             Kind::Snapshot(_) => return "snapshot".to_owned(),
@@ -440,14 +445,14 @@ impl Source {
         }
     }
 
-    /// Compares the digest of a snapshot with its bytes, until `stop` is set.
+    /// Verifies a snapshot's SHA-256. Setting `stop` interrupts the verification.
     pub(crate) fn verify_digest(&self, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
         let mut digest = SnapshotDigest::new();
         self.read_all(stop, |bytes| digest.update(bytes))?;
         digest.finish().map_err(|fault| digest_failure(&fault).at(&self.path))
     }
 
-    /// Compares the CRC-32C of the whole file with what it was when the file was written.
+    /// Verifies the file's CRC-32C against `want`, which was computed when the file was written.
     pub(crate) fn verify_crc(&self, want: u32, stop: &AtomicBool) -> Result<(), Failure> {
         let mut crc = Crc32c::new();
         self.read_all(stop, |bytes| crc.update(bytes))?;
@@ -466,7 +471,7 @@ impl Source {
         }
     }
 
-    /// Reads the whole file, from front to back.
+    /// Reads the whole file sequentially, and passes each chunk to `each`.
     fn read_all(&self, stop: &AtomicBool, mut each: impl FnMut(&[u8])) -> Result<(), Failure> {
         let Bytes::File(file) = &self.bytes else {
             return Err(Failure::usage(
@@ -474,7 +479,7 @@ impl Source {
                  none",
             ));
         };
-        // The digest is the slowest part of a restore: it does not wait for its bytes.
+        // Hashing is the slowest part of a restore, so prefetch to keep it from waiting on reads.
         let file = file.shared().reading_ahead();
         let _ = rustix::fs::fadvise(file.file(), 0, None, rustix::fs::Advice::Sequential);
         let mut buffer = Vec::new();
@@ -496,7 +501,7 @@ impl Source {
     }
 }
 
-/// What is not encrypted, and is meant to be: it may be another one than was meant.
+/// Rejects key flags for an unencrypted source: the user may have named the wrong file.
 fn refuse_keys(path: &Path, keys: &ReadKeys) -> Result<(), Failure> {
     if keys.identities.is_empty() && keys.fingerprint.is_none() {
         return Ok(());
@@ -564,7 +569,7 @@ impl ReadAt for Source {
     }
 }
 
-/// The database of a data directory, or of the `member` directory in it.
+/// The path of the db file under `path`, which is a data directory or its `member` subdirectory.
 pub(crate) fn database_in(path: &Path) -> Result<PathBuf, Failure> {
     for below in ["member/snap/db", "snap/db"] {
         let database = path.join(below);
@@ -580,7 +585,7 @@ pub(crate) fn database_in(path: &Path) -> Result<PathBuf, Failure> {
         .remedy("specify a snapshot file, a db file, an etcd data directory or an archive"))
 }
 
-/// Whether something is there; who may not look does not know it.
+/// Whether `path` exists. Other errors, such as a denied permission, are failures.
 fn is_there(path: &Path) -> Result<bool, Failure> {
     match std::fs::metadata(path) {
         Ok(_) => Ok(true),
@@ -606,7 +611,7 @@ fn stored_digest(file: &FileSource) -> io::Result<Option<Sha256Digest>> {
     Ok(Some(Sha256Digest(bytes)))
 }
 
-/// The log in the directory that a user has named for it.
+/// Reads the WAL in a directory that the user named. Fails if the directory has no WAL files.
 fn named_log(directory: &Path) -> Result<Log, Failure> {
     let log = read_log(directory)?;
     if log.segments == 0 {
@@ -617,8 +622,9 @@ fn named_log(directory: &Path) -> Result<Log, Failure> {
     Ok(log)
 }
 
-/// Refuses a bare database on which an etcd is running. It stays unlocked: a restore may be about
-/// to set aside the very directory that it lies in. Not every file system has locks.
+/// Refuses a db file that a running etcd has locked. The lock is released again, because the
+/// restore may move aside the directory that contains the file. Lock errors are ignored, because
+/// some file systems have no locks.
 fn refuse_locked(file: &File, path: &Path) -> Result<(), Failure> {
     match file.try_lock_shared() {
         Ok(()) => file.unlock().map_err(|error| Failure::io("unlocking", path, &error)),
@@ -636,7 +642,8 @@ fn refuse_locked(file: &File, path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Keeps an etcd from starting on the directory; fails where one is running.
+/// Takes a shared lock that keeps etcd from starting on the data directory. Fails if etcd is
+/// running.
 fn lock_shared(file: &File, path: &Path) -> Result<(), Failure> {
     match file.try_lock_shared() {
         Ok(()) => Ok(()),
@@ -694,7 +701,7 @@ mod tests {
         let failure = open();
         assert_eq!(failure.code, Code::NotFound);
         assert!(failure.what.ends_with("does not contain member/snap/db"), "{failure}");
-        // As with a directory that one may not read, which root always may.
+        // A symlink loop stands in for a permission error, which root cannot get.
         std::os::unix::fs::symlink("member", directory.path().join("member")).unwrap();
         let failure = open();
         assert_eq!(failure.code, Code::Failed);

@@ -1,12 +1,12 @@
-//! Whether the newest point of an archive is the newest that it ever had.
+//! Checks that an archive's newest restore point is the newest that it ever had.
 
 use crate::archive::shown;
 use crate::failure::{Code, Failure};
 use rekindle_archive::{Archive, BaseEntry};
 use rekindle_etcd::Revision;
 
-/// Refuses the newest that is left where something is missing behind it: part of the log, or a later base. Those of other
-/// clusters are told of.
+/// Refuses the newest remaining restore point if later data is missing: part of the change log, or
+/// a later base backup. Missing base backups of other timelines only cause a warning.
 pub(super) fn check_nothing_is_missing(
     archive: &Archive,
     entry: &BaseEntry,
@@ -29,7 +29,8 @@ pub(super) fn check_nothing_is_missing(
     )))
 }
 
-/// How far the log goes before what is damaged of it, and what to do; none where a failure is about something else.
+/// A remedy that names the last restore point before a corrupt change log segment; `None` if
+/// `failure` concerns something else.
 pub(super) fn before_damage(
     failure: &Failure,
     archive: &Archive,
@@ -43,7 +44,7 @@ pub(super) fn before_damage(
     ))
 }
 
-/// A point as it is typed, whatever else the archive has.
+/// Formats `ARCHIVE@TIMELINE:REVISION`, which is unambiguous whatever else the archive contains.
 pub(crate) fn named(archive: &Archive, entry: &BaseEntry, revision: Revision) -> String {
     format!("{}@{}:{revision}", archive.store().place(), entry.header.facts.timeline)
 }
