@@ -159,7 +159,7 @@ fn shown(found: &[Record]) -> Output {
             record.slot.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             record.cluster.clone(),
             record.job.clone(),
-            record.outcome.name().to_owned(),
+            record.outcome.label().to_owned(),
             format!("{:.1} s", took.as_secs_f64()),
             record.bytes().map(output::bytes).unwrap_or_default(),
             record.host.clone(),

@@ -236,7 +236,7 @@ fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Fa
     let all: Vec<Value> = found.iter().map(told).collect();
     out.json.insert("differences".to_owned(), all.into());
     let rows: Vec<_> =
-        found.iter().map(|(path, is)| vec![is.word().to_owned(), path.clone()]).collect();
+        found.iter().map(|(path, is)| vec![is.label().to_owned(), path.clone()]).collect();
     out.text = output::table(&["DIFFERENCE", "PATH"], &rows);
     let count =
         format!("{} of {} entries differ", grouped(found.len()), grouped(files.entries.len()));
