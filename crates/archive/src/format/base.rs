@@ -1,31 +1,31 @@
-//! The state at one revision: which records of which packs and of which ranges of the log, and the
-//! small buckets in full.
+//! The format of a base backup, which is the cluster's state at one revision. It lists the packs
+//! and change-log ranges that hold its records, and contains etcd's small buckets in full.
 //!
 //! ```text
-//! base
-//!    4       HashKV at the base's revision and compact revision, by the rule of etcd 3.6
-//!    1       1 where keys of Kubernetes were seen; + 2 where records of it were erased
-//!    varint  records of it that were erased, where the byte before says so
-//!    varint  parts
-//!    one a part, in the order of their records, which do not overlap
-//!       1       1: a pack, 2: a range of the log
-//!       16      its timeline
-//!       varint  revision of its first record
-//!       varint  2 x sub-revision of it, + 1 for a tombstone
-//!       the same two of its last record
-//!       varint  records
-//!       varint  bytes as stored; of a range of the log as it was stored first
-//!       varint  bytes of the dead set
-//!       dead set: numbers of records, from 0, in Roaring's portable format; none where all live
-//!       of a pack:
-//!          16   id
-//!          32   BLAKE3 of its body, as its header says
-//!          32   BLAKE3 of its index
-//!       of a range of the log:
-//!          32   digest of its records
-//!    varint  bytes of the frame before compression
-//!    varint  bytes of the frame
-//!    frame: zstd of a bbolt file with all buckets, of which `key` holds the last record only
+//! base backup
+//!    4       HashKV at its revision and compact revision, by etcd 3.6's rule
+//!    1       flags: 1 if Kubernetes keys were seen, 2 if records were erased
+//!    varint  number of erased records; present only with flag 2
+//!    varint  number of parts
+//!    for each part, in record order and without overlap
+//!       1       type: 1 pack, 2 change-log range
+//!       16      timeline ID
+//!       varint  revision of the first record
+//!       varint  2 x its sub-revision, + 1 for a tombstone
+//!       the same two fields for the last record
+//!       varint  number of records
+//!       varint  stored size; for a change-log range, the size when it was first stored
+//!       varint  size of the dead set
+//!       dead set: zero-based record indices as a portable Roaring bitmap; empty if all are live
+//!       for a pack:
+//!          16   object ID
+//!          32   BLAKE3 of the body, as in the pack's header
+//!          32   BLAKE3 of the index
+//!       for a change-log range:
+//!          32   digest of the records
+//!    varint  uncompressed size of the frame
+//!    varint  compressed size of the frame
+//!    frame: a zstd-compressed bbolt file with all buckets; `key` has only the last record
 //! ```
 
 use super::block::{key, put_key};
@@ -36,78 +36,80 @@ use super::id::{ObjectId, TimelineId};
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 
-/// Most bytes of the frame before compression: leases are the bulk of it, some 40 bytes each.
+/// Maximum uncompressed size of the frame, in bytes. Leases make up most of a frame, at about 40
+/// bytes each.
 pub const FRAME_MAX: usize = 256 << 20;
-/// Parts of a base at most: with packs of 8 MiB that is 8 TiB.
+/// Maximum number of parts in a base backup. With 8 MiB packs, this allows 8 TiB.
 const PARTS_MAX: u64 = 1 << 20;
 
-/// The sorts of parts.
+/// Type bytes that distinguish a pack part from a change-log part.
 const A_PACK: u8 = 1;
 const A_RANGE: u8 = 2;
 
-/// Bits of a base's second field.
+/// Bits of the flags byte, which is the second field of a base backup.
 const KUBERNETES: u8 = 1;
 const ERASED: u8 = 2;
 
 const WHAT: &str = "the base backup";
 
-/// A base.
+/// The content of a base backup: the cluster's state at one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Base {
-    /// HashKV at the base's revision and compact revision, by the rule of etcd 3.6: tombstones at the
-    /// compact revision are left out.
+    /// HashKV at the base backup's revision and compact revision, by etcd 3.6's rule: tombstones at
+    /// the compact revision are excluded.
     pub hash: u32,
-    /// Keys of Kubernetes were seen in the records.
+    /// Whether any record has a Kubernetes key.
     pub kubernetes: bool,
-    /// Records that it had and that were erased on demand: [`Self::hash`] is over the others.
+    /// Number of records that were erased on request. [`Self::hash`] excludes them.
     pub erased: u64,
-    /// Where the records lie, in their order.
+    /// The packs and change-log ranges that store the records, in record order.
     pub parts: Vec<Part>,
-    /// A bbolt file with the small buckets, and the last record as the only one of `key`.
+    /// A bbolt file with all small buckets. Its `key` bucket contains only the last record.
     pub frame: Vec<u8>,
 }
 
-/// A pack or a range of the log that a base uses.
+/// A pack or a change-log range that a base backup refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Part {
-    /// Where it lies.
+    /// The timeline that stores the part.
     pub timeline: TimelineId,
-    /// Its first record.
+    /// Key of the part's first record.
     pub first: RecordKey,
-    /// Its last record.
+    /// Key of the part's last record.
     pub last: RecordKey,
-    /// Records in it, dead ones too.
+    /// Number of records in the part, including dead records.
     pub records: u64,
-    /// Bytes of the object; of a range of the log those of the segments that held it first.
+    /// Stored size in bytes: of the pack, or of the segments that originally held the change-log
+    /// range.
     pub bytes: u64,
-    /// Numbers of its records, from 0, that do not belong to the base.
+    /// Zero-based indices of the part's records that do not belong to the base backup.
     pub dead: RoaringBitmap,
-    /// What it is.
+    /// Whether the part is a pack or a change-log range.
     pub what: PartKind,
 }
 
-/// What a part of a base is.
+/// The storage type of a [`Part`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartKind {
-    /// An object of its own.
+    /// The records are stored in one pack object.
     Pack {
-        /// Its name.
+        /// The ID in the pack's object name.
         id: ObjectId,
-        /// BLAKE3 of its body.
+        /// BLAKE3 digest of the pack's body.
         body_digest: [u8; DIGEST],
-        /// BLAKE3 of its index.
+        /// BLAKE3 digest of the pack's index.
         index_digest: [u8; DIGEST],
     },
-    /// All records of the log from the first one's revision to the last one's, however they are cut
-    /// into segments.
+    /// All change-log records from the first record's revision to the last record's, regardless of
+    /// how they are split into segments.
     Log {
-        /// See [`super::LogDigest`].
+        /// Digest of the range's records; see [`super::LogDigest`].
         digest: [u8; DIGEST],
     },
 }
 
 impl Part {
-    /// Records that belong to the base.
+    /// Number of the part's records that belong to the base backup.
     #[must_use]
     pub fn living(&self) -> u64 {
         self.records.saturating_sub(self.dead.len())
@@ -115,17 +117,17 @@ impl Part {
 }
 
 impl Base {
-    /// Records that belong to it; none where their number makes no sense.
+    /// Number of records that belong to the base backup, or `None` if the sum overflows.
     #[must_use]
     pub fn living(&self) -> Option<u64> {
         self.parts.iter().try_fold(0_u64, |sum, part| sum.checked_add(part.living()))
     }
 
-    /// The content of the object.
+    /// Serializes the base backup as the content of its object.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] where zstd fails, which it does only without memory;
-    /// [`FormatFault::TooLarge`].
+    /// [`FormatFault::Compression`] if zstd runs out of memory; [`FormatFault::TooLarge`] if the
+    /// frame exceeds [`FRAME_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>, FormatFault> {
         check_frame(self.frame.len())?;
         let mut out = Vec::new();
@@ -145,10 +147,10 @@ impl Base {
         Ok(out)
     }
 
-    /// Reads the content of a base.
+    /// Parses the content of a base backup object.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the content is malformed or has an unknown part type.
     pub fn parse(content: &[u8]) -> Result<Self, FormatFault> {
         let mut cursor = Cursor::new(content, WHAT);
         let hash = u32::from_le_bytes(cursor.array()?);
@@ -194,7 +196,7 @@ impl Part {
         out.put_varint(self.bytes);
         let mut dead = Vec::new();
         if !self.dead.is_empty() {
-            // A Vec takes everything.
+            // Writing to a Vec cannot fail.
             let _ = self.dead.serialize_into(&mut dead);
         }
         out.put_sized(&dead);
@@ -234,7 +236,7 @@ impl Part {
     }
 }
 
-/// The dead set of a part with so many records.
+/// Parses the dead set of a part that has `records` records. Returns `None` if the set is invalid.
 fn dead_set(bytes: &[u8], records: u64) -> Option<RoaringBitmap> {
     if bytes.is_empty() {
         return Some(RoaringBitmap::new());

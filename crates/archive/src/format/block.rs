@@ -1,14 +1,14 @@
-//! Some records, compressed together: what is read and checked at once.
+//! The format of a block: a group of records that is compressed, read and verified as a unit.
 //!
 //! ```text
-//! block, as stored: one zstd frame that holds
-//!    varint  records
-//!    varint  bytes of the entries
-//!    entries, one a record
-//!       varint  revision, less that of the record before (of the first: as it is)
+//! stored block: one zstd frame that contains
+//!    varint  number of records
+//!    varint  total size of the entries
+//!    one entry for each record
+//!       varint  revision minus the previous record's revision (absolute for the first record)
 //!       varint  2 x sub-revision, + 1 for a tombstone
-//!       varint  bytes of the value
-//!    values, one behind the other: KeyValue bytes exactly as etcd stores them
+//!       varint  size of the value
+//!    the concatenated values: KeyValue bytes exactly as etcd stores them
 //! ```
 
 use super::cursor::{Cursor, Put};
@@ -21,32 +21,33 @@ use std::ops::Range;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::CParameter;
 
-/// Most bytes of a block of one record, before compression. etcd refuses requests of more than
-/// 1.5 MiB unless it is told otherwise.
+/// Maximum uncompressed size of a block, in bytes. Only a block with a single large record comes
+/// close: by default, etcd rejects requests above 1.5 MiB.
 pub const RAW_MAX: usize = 256 << 20;
 
-/// Most bytes of an entry, and more than stand before the entries: three varints.
+/// Maximum size of an entry (three varints), in bytes. This is also an upper bound for the fields
+/// before the entries.
 const ENTRY_MAX: usize = 30;
 
 const WHAT: &str = "a data block";
 
-/// How much is compressed together, and how hard that is tried.
+/// Block size and zstd settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Packing {
-    /// A block has at most so many bytes before compression, unless one record has more.
+    /// Maximum uncompressed size of a block, in bytes, unless a single record is larger.
     pub bytes: usize,
-    /// zstd's level.
+    /// The zstd compression level.
     pub level: i32,
-    /// Binary logarithm of the size of both of zstd's tables, where it is not the level's own. The window is
-    /// the whole block then.
+    /// Base-2 logarithm of the size of zstd's hash and chain tables; `None` keeps the level's
+    /// defaults. If set, the window covers the entire block.
     pub tables: Option<u32>,
 }
 
 impl Packing {
-    /// For what is waited for.
+    /// Fast settings, for writes that a caller is waiting for.
     pub const QUICK: Self = Self { bytes: 1 << 20, level: 1, tables: None };
-    /// For what stays. A cluster at work writes the same keys again and again, some seconds apart: the more is
-    /// compressed together, the less is new.
+    /// Settings for long-term storage. A busy cluster rewrites the same keys every few seconds, so
+    /// larger blocks compress better.
     pub const DENSE: Self = Self { bytes: 8 << 20, level: 3, tables: Some(20) };
 
     fn compressor(&self) -> io::Result<Compressor<'static>> {
@@ -60,26 +61,26 @@ impl Packing {
     }
 }
 
-/// A block as the index of its run knows it.
+/// The index entry of one block in a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The first record.
+    /// Key of the block's first record.
     pub first: RecordKey,
-    /// The last record.
+    /// Key of the block's last record.
     pub last: RecordKey,
-    /// Records, 1 at the least.
+    /// Number of records in the block; at least 1.
     pub records: u64,
-    /// Bytes as stored.
+    /// Compressed size of the block, in bytes.
     pub stored: usize,
-    /// Bytes before compression.
+    /// Uncompressed size of the block, in bytes.
     pub raw: usize,
-    /// BLAKE3 of the bytes as stored.
+    /// BLAKE3 digest of the compressed block.
     pub digest: [u8; DIGEST],
-    /// See [`filter`].
+    /// Bloom filter of the block's etcd keys; see [`filter`].
     pub filter: Vec<u8>,
 }
 
-/// A block that is being filled.
+/// Collects records for the next block.
 #[derive(Debug, Default)]
 pub struct Builder {
     records: Vec<Listed>,
@@ -87,17 +88,17 @@ pub struct Builder {
     values: Vec<u8>,
 }
 
-/// A record of a block that is being written.
+/// Metadata of one record in a block that is being built.
 #[derive(Clone, Copy, Debug)]
 struct Listed {
     key: RecordKey,
-    /// The key that it is about.
+    /// Hash of the record's etcd key.
     name: KeyHash,
-    /// Bytes of its value.
+    /// Length of the record's value, in bytes.
     len: usize,
 }
 
-/// A block that is full, not yet compressed.
+/// A complete block that has not been compressed yet.
 #[derive(Debug)]
 pub struct Filled {
     first: RecordKey,
@@ -108,11 +109,12 @@ pub struct Filled {
 }
 
 impl Builder {
-    /// Adds a record: its revision, its bytes, and the key that it is about. Records must come in
-    /// order.
+    /// Appends a record. `value` is its KeyValue bytes and `name` its etcd key. Records must be
+    /// added in ascending order.
     ///
     /// # Errors
-    /// [`FormatFault::Senseless`] for one out of order, [`FormatFault::TooLarge`].
+    /// [`FormatFault::Senseless`] if the record is out of order; [`FormatFault::TooLarge`] if the
+    /// block would exceed [`RAW_MAX`].
     pub fn add(&mut self, key: RecordKey, value: &[u8], name: &[u8]) -> Result<(), FormatFault> {
         let before = match self.last() {
             Some(last) if key <= last => {
@@ -134,27 +136,29 @@ impl Builder {
         Ok(())
     }
 
-    /// The record that was added last.
+    /// Key of the most recently added record.
     #[must_use]
     pub fn last(&self) -> Option<RecordKey> {
         self.records.last().map(|record| record.key)
     }
 
-    /// It holds enough to be closed before a value of so many bytes is added.
+    /// Whether the block must be closed before a value of `value` bytes is added. An empty block is
+    /// never full.
     #[must_use]
     pub fn is_full_before(&self, value: usize, packing: Packing) -> bool {
         !self.records.is_empty() && self.bytes().saturating_add(value) > packing.bytes
     }
 
-    /// About so many bytes before compression.
+    /// Approximate uncompressed size of the block, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.entries.len() + self.values.len()
     }
 
-    /// What was added; none where nothing was. The builder is empty then.
+    /// Returns the collected records as a block and resets the builder. Returns `None` if the
+    /// builder is empty.
     pub fn take(&mut self) -> Option<Filled> {
-        // The next block will have about as much, and does not grow to that step by step.
+        // The next block will be about the same size, so preallocate its buffers.
         let next = Self {
             records: Vec::with_capacity(self.records.len()),
             entries: Vec::with_capacity(self.entries.len()),
@@ -167,13 +171,14 @@ impl Builder {
 }
 
 impl Filled {
-    /// About so many bytes before compression.
+    /// Approximate uncompressed size of the block, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         (self.entries.len() + self.values.len()) as u64
     }
 
-    /// Its records, in order: where each belongs, the key that it is about, and its KeyValue bytes.
+    /// Iterates over the records in order, yielding the record key, the hash of the etcd key and
+    /// the KeyValue bytes.
     pub fn records(&self) -> impl Iterator<Item = (RecordKey, KeyHash, &[u8])> {
         let mut rest = self.values.as_slice();
         self.records.iter().map(move |record| {
@@ -183,43 +188,46 @@ impl Filled {
         })
     }
 
-    /// Compresses it, and gives the bytes to store with what the index says of them.
+    /// Compresses the block. Returns the bytes to store and the block's index entry.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] where zstd fails, which it does only without memory.
+    /// [`FormatFault::Compression`] if zstd runs out of memory.
     pub fn compress(self, packing: Packing) -> Result<(Vec<u8>, Entry), FormatFault> {
         Press::new(packing)?.compress(&self)
     }
 }
 
-/// Compresses blocks, one after the other in the same memory.
+/// A block compressor that reuses its zstd context and buffer between blocks.
 pub struct Press {
     zstd: Compressor<'static>,
     raw: Vec<u8>,
-    /// So many blocks are not compressed in full unless their end gets smaller.
+    /// Number of upcoming blocks that are stored uncompressed unless a sample from their end
+    /// compresses.
     in_vain: u32,
 }
 
-/// Of what does not get smaller by one byte in so many, as sealed secrets and pictures do not, nothing is gained.
+/// Data counts as incompressible unless compression saves at least 1/`WORTH` of its size. Encrypted
+/// Secrets and images are typical examples.
 const WORTH: usize = 16;
-/// Blocks that come behind such a one are tried by so many of their bytes, but for each that comes after so many others.
+/// After an incompressible block, the next `TRIED_AGAIN` blocks are first tested on a sample of
+/// this many bytes. The block after those is compressed in full again.
 const SAMPLE: usize = 32 << 10;
 const TRIED_AGAIN: u32 = 16;
 
 impl Press {
-    /// One for blocks of that kind.
+    /// Creates a compressor with the given settings.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] where zstd fails, which it does only without memory.
+    /// [`FormatFault::Compression`] if zstd runs out of memory.
     pub fn new(packing: Packing) -> Result<Self, FormatFault> {
         let zstd = packing.compressor().map_err(|_| FormatFault::Compression { what: WHAT })?;
         Ok(Self { zstd, raw: Vec::new(), in_vain: 0 })
     }
 
-    /// The bytes to store, with what the index says of them.
+    /// Compresses a block. Returns the bytes to store and the block's index entry.
     ///
     /// # Errors
-    /// As [`Self::new`].
+    /// See [`Self::new`].
     pub fn compress(&mut self, block: &Filled) -> Result<(Vec<u8>, Entry), FormatFault> {
         let raw = &mut self.raw;
         raw.clear();
@@ -244,7 +252,7 @@ impl Press {
     fn pack(&mut self) -> io::Result<Vec<u8>> {
         let Self { zstd, raw, in_vain } = self;
         let gains = |raw: usize, stored: usize| stored <= raw - raw / WORTH;
-        // The entries at the beginning say nothing of the values.
+        // Sample the end: the entries at the start do not show how well the values compress.
         let sample = raw.len().checked_sub(SAMPLE).and_then(|at| raw.get(at..));
         if let Some(sample) = sample.filter(|_| *in_vain > 0)
             && !gains(SAMPLE, zstd.compress(sample)?.len())
@@ -258,10 +266,11 @@ impl Press {
     }
 }
 
-/// A zstd frame that holds bytes as they are (RFC 8878, 3.1.1): its size, then blocks of at most 128 KiB.
+/// Wraps `raw` in a zstd frame without compression (RFC 8878, 3.1.1): the content size, then raw
+/// blocks of at most 128 KiB.
 fn uncompressed(raw: &[u8]) -> Vec<u8> {
     const MAGIC: u32 = 0xFD2F_B528;
-    /// The size has 8 bytes, and the window has as many as the content.
+    /// Frame header descriptor: an 8-byte content size, and a window as large as the content.
     const DESCRIPTOR: u8 = 0b1110_0000;
     const BLOCK: usize = 128 << 10;
     const HEADS: usize = 16;
@@ -271,7 +280,7 @@ fn uncompressed(raw: &[u8]) -> Vec<u8> {
     frame.push(DESCRIPTOR);
     frame.extend_from_slice(&(raw.len() as u64).to_le_bytes());
     for (number, block) in (1..).zip(raw.chunks(BLOCK)) {
-        // Its size, two bits of zeros for what is as it was, and whether it is the last one.
+        // Block header: the size, two zero bits for the raw block type, and the last-block bit.
         let head = (block.len() as u64) << 3 | u64::from(number == blocks);
         frame.extend_from_slice(head.to_le_bytes().get(..3).unwrap_or_default());
         frame.extend_from_slice(block);
@@ -280,7 +289,7 @@ fn uncompressed(raw: &[u8]) -> Vec<u8> {
 }
 
 impl Entry {
-    /// Compares the block as stored with its digest.
+    /// Verifies the compressed block against the digest in this entry.
     pub(crate) fn check(&self, stored: &[u8]) -> Result<(), FormatFault> {
         match Domain::Block.digest(&[stored]) == self.digest {
             true => Ok(()),
@@ -288,38 +297,40 @@ impl Entry {
         }
     }
 
-    /// Whether it has any revision from the first to the last of these.
+    /// Whether the block overlaps the inclusive revision range.
     pub(crate) fn overlaps(&self, (first, last): (Revision, Revision)) -> bool {
         self.last.revision >= first && self.first.revision <= last
     }
 
-    /// It is large enough to show that its records do not compress.
+    /// Whether the block did not compress, and is large enough for that result to be meaningful.
     pub(crate) fn is_incompressible(&self) -> bool {
         self.raw >= Packing::QUICK.bytes / 2 && self.stored > self.raw - self.raw / WORTH
     }
 
-    /// The block's records.
+    /// Verifies the block's digest and decompresses its records.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the block is corrupt or does not match this entry.
     pub fn open(&self, stored: &[u8]) -> Result<Records, FormatFault> {
         self.check(stored)?;
         self.open_unchecked(stored)
     }
 
-    /// The same without comparing the digest: for bytes out of a body whose digest was compared.
+    /// Like [`Self::open`], but skips the digest check. Use it only for a block from a body whose
+    /// digest was verified.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the block is malformed or does not match this entry.
     pub fn open_unchecked(&self, stored: &[u8]) -> Result<Records, FormatFault> {
         self.open_with(&mut Decompressor::default(), stored, Vec::with_capacity)
     }
 
-    /// The same for blocks that are opened one after the other: with what has opened others, and in memory that is
-    /// there, such as that of [`Records::into_memory`]. `memory` gives room for so many bytes.
+    /// Like [`Self::open_unchecked`], but reuses a decompressor and a buffer across blocks.
+    /// `memory` must return a buffer with the requested capacity, for example one from
+    /// [`Records::into_memory`].
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the block is malformed or does not match this entry.
     pub fn open_with(
         &self,
         zstd: &mut Decompressor<'_>,
@@ -364,19 +375,20 @@ impl Entry {
     }
 }
 
-/// The records of a block, one after the other. All entries were looked through before.
+/// A cursor over the records of a decompressed block. All entries are validated on construction.
 #[derive(Debug)]
 pub struct Records {
     raw: Vec<u8>,
     at: Place,
 }
 
-/// Where in a block its reader is.
+/// The read position within a decompressed block.
 #[derive(Clone, Debug)]
 struct Place {
-    /// The entries that are to come.
+    /// Byte range of the unread entries.
     entries: Range<usize>,
-    /// The value of the record that was come to; before the first an empty one where it begins.
+    /// Byte range of the current record's value. Before the first record, an empty range at the
+    /// start of the values.
     value: Range<usize>,
     before: Revision,
 }
@@ -412,19 +424,19 @@ impl Records {
         Ok(Self { raw, at })
     }
 
-    /// Goes on to the next record; none at the end.
+    /// Moves to the next record and returns its key, or `None` at the end of the block.
     pub fn advance(&mut self) -> Option<RecordKey> {
-        // The constructor has gone the same way.
+        // Cannot fail: the constructor has validated every entry.
         self.at.step(&self.raw).ok().flatten()
     }
 
-    /// The KeyValue bytes of the record that [`Self::advance`] has come to.
+    /// The KeyValue bytes of the record that [`Self::advance`] last returned.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.at.value(&self.raw)
     }
 
-    /// Looks at the values of all records that are still to come; they stay so.
+    /// Calls `look` with the value of each remaining record, without advancing the cursor.
     pub fn for_each_value(&self, mut look: impl FnMut(&[u8])) {
         let mut place = self.at.clone();
         while let Ok(Some(_)) = place.step(&self.raw) {
@@ -432,7 +444,7 @@ impl Records {
         }
     }
 
-    /// The memory that they lie in, for others.
+    /// Returns the block's buffer for reuse.
     #[must_use]
     pub fn into_memory(self) -> Vec<u8> {
         self.raw
@@ -461,12 +473,13 @@ impl Place {
     }
 }
 
-/// Twice the sub-revision, plus 1 for a tombstone.
+/// Packs a record's sub-revision and tombstone flag: twice the sub-revision, plus 1 for a
+/// tombstone.
 pub(crate) fn packed_sub(key: RecordKey) -> u64 {
     key.sub.unsigned_abs() << 1 | u64::from(key.tombstone)
 }
 
-/// The key of a record of that revision, see [`packed_sub`].
+/// Builds a record key from a revision and the result of [`packed_sub`].
 pub(crate) fn key_of(revision: Revision, packed: u64) -> RecordKey {
     RecordKey { revision, sub: (packed >> 1).cast_signed(), tombstone: packed & 1 == 1 }
 }
@@ -520,7 +533,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// What does not get smaller is stored as it is, and what does again soon is compressed.
+    /// Incompressible blocks are stored raw, and a compressible block that follows them is still
+    /// compressed.
     #[test]
     fn what_compresses_is_compressed_whatever_came_before() {
         let mut press = Press::new(Packing::QUICK).unwrap();

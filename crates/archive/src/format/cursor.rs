@@ -1,13 +1,13 @@
-//! Reading and writing the parts of a body. All integers are little-endian; a *varint* is a LEB128
-//! of at most 10 bytes, in its shortest form.
+//! Primitives for reading and writing object bodies. All integers are little-endian. A *varint* is
+//! a LEB128 number of at most 10 bytes, in its shortest form.
 
 use super::fault::FormatFault;
 
-/// Bytes that are read from front to back.
+/// A bounds-checked sequential reader over a byte slice.
 #[derive(Clone, Copy)]
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
-    /// What is being read, for the errors.
+    /// Name of the structure being read, for error messages.
     what: &'static str,
 }
 
@@ -44,7 +44,7 @@ impl<'a> Cursor<'a> {
             }
             value |= bits << shift;
             if byte < 0x80 {
-                // A longer form than needed would make two encodings of one thing.
+                // Reject overlong encodings, so that each value has exactly one encoding.
                 return match byte {
                     0 if shift > 0 => break,
                     _ => Ok(value),
@@ -54,19 +54,19 @@ impl<'a> Cursor<'a> {
         Err(self.senseless())
     }
 
-    /// A varint that counts or measures what is in memory.
+    /// Reads a varint that must fit into a `usize`, such as a length or a count.
     pub(crate) fn length(&mut self) -> Result<usize, FormatFault> {
         let value = self.varint()?;
         usize::try_from(value).map_err(|_| self.senseless())
     }
 
-    /// A varint that is a revision or a sub-revision.
+    /// Reads a varint that must fit into an `i64`, such as a revision or a sub-revision.
     pub(crate) fn signed(&mut self) -> Result<i64, FormatFault> {
         let value = self.varint()?;
         i64::try_from(value).map_err(|_| self.senseless())
     }
 
-    /// A length, and so many bytes.
+    /// Reads a varint length, followed by that number of bytes.
     pub(crate) fn sized(&mut self) -> Result<&'a [u8], FormatFault> {
         let len = self.length()?;
         self.bytes(len)
@@ -84,7 +84,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// What [`Cursor`] reads.
+/// Writes the encodings that [`Cursor`] reads.
 pub(crate) trait Put {
     fn put_varint(&mut self, value: u64);
     fn put_sized(&mut self, bytes: &[u8]);

@@ -1,45 +1,45 @@
-//! The digests of the format: BLAKE3 in its mode for deriving keys, so that no two sorts of bytes can
-//! have the same one.
+//! The digests of the archive format. They use BLAKE3 in key derivation mode, with a separate
+//! context for each kind of data, so that different kinds never share a digest.
 
 use super::block::packed_sub;
 use rekindle_etcd::RecordKey;
 
-/// Bytes of a digest.
+/// Length of a digest, in bytes.
 pub const DIGEST: usize = 32;
 
-/// What is digested.
+/// The kind of data being digested, which selects the BLAKE3 context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Domain {
-    /// The facts of a header.
+    /// The fields of a header that describe the object ([`super::Facts`]).
     Facts,
-    /// A header up to its digest.
+    /// All bytes of a header before its checksum.
     Header,
-    /// A body, as stored.
+    /// An object's body, as stored.
     Body,
-    /// A block, as stored.
+    /// A compressed block.
     Block,
-    /// The index of a run.
+    /// The block index of a pack or a segment.
     Index,
-    /// The sections of a segment.
+    /// The metadata sections of a segment.
     Sections,
-    /// The records of a range of the log.
+    /// The records in a range of the change log.
     Log,
-    /// What a timeline's id follows from.
+    /// The inputs from which a timeline ID is derived.
     Timeline,
-    /// The digest table of a spool.
+    /// The digest table in the spool.
     Table,
-    /// A generation of an archive's keys.
+    /// The public keys of one key generation.
     Fingerprint,
-    /// A sealed key, whole.
+    /// The entire content of an encrypted key file.
     KeyObject,
-    /// A secret key, from which follows the one that endorses the next generation.
+    /// A generation's private key. The digest seeds the key that endorses the next generation.
     Endorser,
-    /// What a host says in a store.
+    /// A signed message that a host publishes in a store.
     Statement,
 }
 
 impl Domain {
-    /// The context string.
+    /// The BLAKE3 context string of this domain. It is part of the stored format.
     #[must_use]
     pub const fn context(self) -> &'static str {
         match self {
@@ -59,7 +59,7 @@ impl Domain {
         }
     }
 
-    /// The digest of these parts, one behind the other.
+    /// The digest of the concatenation of `parts`.
     #[must_use]
     pub fn digest(self, parts: &[&[u8]]) -> [u8; DIGEST] {
         let mut hasher = self.hasher();
@@ -67,34 +67,35 @@ impl Domain {
         hasher.value()
     }
 
-    /// Begins a digest of what comes bit by bit.
+    /// Starts an incremental digest in this domain.
     #[must_use]
     pub fn hasher(self) -> Hasher {
         Hasher(blake3::Hasher::new_derive_key(self.context()))
     }
 }
 
-/// A digest that is being made.
+/// An incremental digest computation.
 #[derive(Clone)]
 pub struct Hasher(blake3::Hasher);
 
 impl Hasher {
-    /// Adds bytes.
+    /// Appends bytes to the digest's input.
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The digest of all that was added.
+    /// The digest of all bytes added so far.
     #[must_use]
     pub fn value(&self) -> [u8; DIGEST] {
         *self.0.finalize().as_bytes()
     }
 }
 
-/// The context from which the key of [`ValueDigests`] follows.
+/// The BLAKE3 context from which the key of [`ValueDigests`] is derived.
 const VALUE_CONTEXT: &str = "rekindle 2026 value";
 
-/// Digests of values: BLAKE3 with a key of its own, which costs less to begin than a context does.
+/// Computes digests of record values. Uses keyed BLAKE3, which is cheaper to initialize than a
+/// context.
 #[derive(Clone, Copy)]
 pub struct ValueDigests {
     key: [u8; DIGEST],
@@ -107,16 +108,18 @@ impl Default for ValueDigests {
 }
 
 impl ValueDigests {
-    /// Of the KeyValue bytes of a record.
+    /// The digest of a record's KeyValue bytes.
     #[must_use]
     pub fn of(&self, value: &[u8]) -> [u8; DIGEST] {
         *blake3::keyed_hash(&self.key, value).as_bytes()
     }
 }
 
-/// The digest of a range of the log, by which a base knows its records however they are cut into
-/// segments: over each record's revision and twice its sub-revision, plus 1 for a tombstone (8 bytes
-/// each), and the digest of its value.
+/// The digest of a change-log range. A base backup uses it to verify its records regardless of how
+/// they are split into segments.
+///
+/// For each record, it covers the revision (8 bytes), twice the sub-revision plus 1 for a tombstone
+/// (8 bytes), and the digest of the value.
 #[derive(Clone)]
 pub struct LogDigest(Hasher);
 
@@ -127,14 +130,14 @@ impl Default for LogDigest {
 }
 
 impl LogDigest {
-    /// Adds the next record.
+    /// Appends the next record, given its key and the digest of its value.
     pub fn add(&mut self, key: RecordKey, value: &[u8; DIGEST]) {
         self.0.add(&key.revision.get().to_le_bytes());
         self.0.add(&packed_sub(key).to_le_bytes());
         self.0.add(value);
     }
 
-    /// The digest of all that was added.
+    /// The digest of all records added so far.
     #[must_use]
     pub fn value(&self) -> [u8; DIGEST] {
         self.0.value()

@@ -1,104 +1,105 @@
-//! Why bytes are no object of an archive.
+//! Errors from parsing and encoding archive objects.
 
 use super::header::{Kind, VERSION};
 
-/// What is wrong with an object's bytes.
+/// The reason why an archive object cannot be parsed or encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatFault {
-    /// Another magic.
+    /// The object does not start with the archive's magic bytes.
     #[error("not an archive object: the data does not start with the magic bytes \"rekindle\"")]
     NotOurs,
-    /// Written by a later version of this program.
+    /// The object has an unsupported format version.
     #[error(
         "unsupported format version {got}: this version of Rekindle reads format versions up to \
          {VERSION}"
     )]
     Version {
-        /// What stands there.
+        /// The format version in the header.
         got: u16,
     },
-    /// A kind of object that this version does not know.
+    /// The object's kind is unknown to this version of Rekindle.
     #[error("unsupported object kind {got}: this version of Rekindle cannot read the object")]
     UnknownKind {
-        /// What stands there.
+        /// The kind byte in the header.
         got: u8,
     },
-    /// Another kind than its place says.
+    /// The kind in the header differs from the kind that the object's name implies.
     #[error("wrong object kind: expected {want}, found {got}")]
     Kind {
-        /// What it is.
+        /// The kind in the header.
         got: Kind,
-        /// What was wanted.
+        /// The expected kind.
         want: Kind,
     },
-    /// Flags that this version does not know.
+    /// The header has flags that are unknown to this version of Rekindle.
     #[error("unsupported header flags {got:#04x}: this version of Rekindle cannot read the object")]
     Flags {
-        /// What stands there.
+        /// The flags byte in the header.
         got: u8,
     },
-    /// The key of its generation does not open it.
+    /// The body cannot be decrypted with the key generation that the header names.
     #[error("cannot decrypt the object with the key generation named in its header: {cause}")]
     Sealed {
-        /// What the opening came to.
+        /// The decryption error.
         cause: String,
     },
-    /// Something that only a later version of this program writes.
+    /// The object uses a feature of a newer version of Rekindle.
     #[error("unsupported format: this version of Rekindle cannot read {what}")]
     NotYet {
-        /// What it is.
+        /// Description of the unsupported feature.
         what: &'static str,
     },
-    /// It ends too early.
+    /// The data is truncated.
     #[error("unexpected end of data in {what}")]
     Ends {
-        /// What was being read.
+        /// Name of the truncated structure.
         what: &'static str,
     },
-    /// There is more than there should be.
+    /// Unexpected bytes follow the end of a structure.
     #[error("{extra} unexpected bytes after {what}")]
     Extra {
-        /// What should have been the end.
+        /// Name of the structure that should have been last.
         what: &'static str,
-        /// How many bytes are left.
+        /// Number of trailing bytes.
         extra: usize,
     },
-    /// A digest says that bytes were changed.
+    /// The data does not match its digest.
     #[error("checksum mismatch in {what}")]
     Digest {
-        /// What was digested.
+        /// Name of the corrupt structure.
         what: &'static str,
     },
-    /// The body belongs to another header.
+    /// The body belongs to a different object's header.
     #[error("the object body does not match the header: the body belongs to a different object")]
     Foreign,
-    /// Something that no writer writes.
+    /// A field has a value that no valid writer produces.
     #[error("invalid data in {what}")]
     Senseless {
-        /// What it is.
+        /// Name of the invalid structure or field.
         what: &'static str,
     },
-    /// More than is ever written, and more than is read.
+    /// A structure exceeds the size limit that applies to both writing and reading.
     #[error("size limit exceeded: {what} would have {got} bytes (maximum: {max})")]
     TooLarge {
-        /// What it is.
+        /// Name of the oversized structure.
         what: &'static str,
-        /// What stands there.
+        /// The structure's size, in bytes.
         got: u64,
-        /// The most that there may be.
+        /// The size limit, in bytes.
         max: u64,
     },
-    /// Compressed bytes that do not come apart.
+    /// zstd failed: the compressed data is invalid, or memory ran out.
     #[error("cannot decompress {what}")]
     Compression {
-        /// What it is.
+        /// Name of the compressed structure.
         what: &'static str,
     },
 }
 
 impl FormatFault {
-    /// Nothing is wrong with the object: a later version of this program has written it.
+    /// Whether a newer version of Rekindle wrote the object. Such an object is unreadable, but not
+    /// corrupt.
     #[must_use]
     pub fn is_too_new(&self) -> bool {
         match self {

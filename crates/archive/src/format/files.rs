@@ -1,76 +1,78 @@
-//! Files of a host: certificates, manifests and what else brings its etcd and Kubernetes back.
+//! The format of a backup of host files: the certificates, manifests and other files that are
+//! needed to restore etcd and Kubernetes on a host.
 //!
 //! ```text
 //! files
-//!    sized   host
-//!    varint  number of paths that were asked for
-//!    sized   each of them
-//!    varint  number of paths that could not be read
-//!    sized   each of them
-//!    varint  number of entries, in the order of their paths
-//!    of each entry
-//!       1       1 a directory, 2 a file, 3 a symbolic link
-//!       sized   path, from / on
-//!       varint  permissions, with set-id and sticky bits
-//!       varint  owner's number
-//!       varint  group's number
-//!       sized   bytes of the file, or where the link leads
+//!    sized   host name
+//!    varint  number of requested paths
+//!    sized   each requested path
+//!    varint  number of missing or unreadable paths
+//!    sized   each missing or unreadable path
+//!    varint  number of entries
+//!    for each entry, sorted by path
+//!       1       type: 1 directory, 2 file, 3 symbolic link
+//!       sized   absolute path
+//!       varint  permissions, with set-ID and sticky bits
+//!       varint  user ID
+//!       varint  group ID
+//!       sized   file content or link target
 //! ```
 //!
-//! An object holds it compressed: a varint that says how many bytes it has, and zstd.
+//! An object stores this data compressed: the uncompressed size as a varint, then a zstd frame.
 //!
-//! What may never happen here: a path that leads out of where it is put, by itself or over a link that comes along.
+//! Invariant: no path can escape the target directory, either directly or through a symbolic link
+//! in the same backup.
 
 use super::cursor::{Cursor, Put};
 use super::fault::FormatFault;
 
-/// Most bytes of all that is read or written at once.
+/// Maximum uncompressed size of one backup of host files, in bytes.
 pub const FILES_MAX: usize = 64 << 20;
-/// The bits of permissions.
+/// Mask of the valid permission bits, including the set-ID and sticky bits.
 const MODES: u64 = 0o7777;
-/// Longest name of a host, as DNS has it.
+/// Maximum length of a host name, as in DNS.
 const HOST_MAX: usize = 253;
 
-/// What was there of a host.
+/// One backup of a host's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The host.
+    /// Name of the host that the files were read from.
     pub host: String,
-    /// The paths that were asked for: all below them is there.
+    /// The paths that were requested. Directories are included recursively.
     pub asked: Vec<String>,
-    /// What of it is not here: it was not there, or could not be read.
+    /// Paths that were skipped because they were missing or unreadable.
     pub left_out: Vec<String>,
-    /// What was there, in the order of paths.
+    /// The saved files, directories and links, sorted by path.
     pub entries: Vec<FileEntry>,
 }
 
-/// A file, a directory or a link.
+/// A saved file, directory or symbolic link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileEntry {
-    /// From / on, without a / at the end.
+    /// Absolute path, without a trailing slash.
     pub path: String,
-    /// Permissions, with set-id and sticky bits.
+    /// Permission bits, including the set-ID and sticky bits.
     pub mode: u32,
-    /// Owner's number.
+    /// User ID of the owner.
     pub owner: u32,
-    /// Group's number.
+    /// Group ID of the owner.
     pub group: u32,
-    /// What it is.
+    /// The entry's type and content.
     pub what: FileKind,
 }
 
-/// What an entry is.
+/// The type and content of a [`FileEntry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileKind {
-    /// A directory.
+    /// A directory. Its children are separate entries.
     Directory,
-    /// A file with these bytes.
+    /// A regular file and its content.
     File(Vec<u8>),
-    /// A symbolic link that leads there.
+    /// A symbolic link and its target.
     Link(String),
 }
 
-/// Whether a text is a host's name: letters, digits, `.`, `-` and `_`, no dot in front.
+/// Whether `text` is a valid host name: only letters, digits, `.`, `-` and `_`, and no leading dot.
 #[must_use]
 pub fn is_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
@@ -81,7 +83,7 @@ pub fn is_host(text: &str) -> bool {
 }
 
 impl Files {
-    /// Its bytes, before compression. `entries` are in the order of their paths.
+    /// Serializes the backup, without compression. `entries` must be sorted by path.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -107,10 +109,11 @@ impl Files {
         out
     }
 
-    /// Reads them.
+    /// Parses the output of [`Self::encode`].
     ///
     /// # Errors
-    /// Whatever no writer writes: also a path that is not in order, has `..` in it, or lies below what is no directory.
+    /// Fails if the data is malformed, or if a path is out of order, contains `..`, or is below a
+    /// file or link.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
         let mut cursor = Cursor::new(bytes, "the backup of host files");
         let host = text(&mut cursor)?;
@@ -119,7 +122,7 @@ impl Files {
         }
         let [asked, left_out] = [texts(&mut cursor)?, texts(&mut cursor)?];
         let mut entries: Vec<FileEntry> = Vec::new();
-        // Paths of files and links: nothing lies below one.
+        // Paths of files and links. No other entry may be below one of them.
         let mut ends = std::collections::BTreeSet::new();
         for _ in 0..cursor.varint()? {
             let entry = FileEntry::parse(&mut cursor)?;
@@ -177,7 +180,7 @@ fn utf8(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).map(str::to_owned)
 }
 
-/// Whether it is a whole path, in the one form that each has.
+/// Whether `path` is absolute and normalized: it has no empty, `.` or `..` component.
 fn is_path(path: &str) -> bool {
     let is_step = |step: &str| !["", ".", ".."].contains(&step);
     path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_step))
@@ -231,7 +234,7 @@ mod tests {
         check(vec![file("/b"), file("/a")]);
         check(vec![file("/a"), file("/a")]);
         check(vec![file("/a"), file("/a/b")]);
-        // What lies between in the order of names does not hide it.
+        // An entry that sorts between a link and a path below the link must not hide the conflict.
         check(vec![
             entry("/a", FileKind::Link("/etc".to_owned())),
             file("/a-b"),

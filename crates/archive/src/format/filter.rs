@@ -1,18 +1,17 @@
-//! Which blocks may hold a key: a Bloom filter a block.
+//! Per-block Bloom filters, which show whether a block may contain an etcd key.
 //!
-//! Of a key's BLAKE3 the first 8 bytes are *a* and the next 8 are *b*; the key sets bits
-//! `(a + i * b) mod m` for i from 0 to 6, in arithmetic of 64 bits, where m is the number of bits:
-//! ten a key, in whole bytes, and 64 at the least. Of the keys that a block does not hold, one in a
-//! hundred seems to be there.
+//! Let *a* be the first 8 bytes of a key's BLAKE3 hash and *b* the next 8. The key sets bits `(a +
+//! i * b) mod m` for i from 0 to 6, in 64-bit arithmetic. The filter size m is ten bits per key,
+//! rounded up to whole bytes, and at least 64 bits. The false positive rate is about 1%.
 
-/// Bits that a key sets.
+/// Number of filter bits that each key sets.
 const BITS: u64 = 7;
-/// Bits of the filter for each key.
+/// Filter size per distinct key, in bits.
 const BITS_A_KEY: usize = 10;
-/// Fewest bytes of a filter.
+/// Minimum filter size, in bytes.
 const LEN_MIN: usize = 8;
 
-/// What a filter knows a key by.
+/// The 128-bit hash that represents an etcd key in a Bloom filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash {
     a: u64,
@@ -20,7 +19,7 @@ pub struct KeyHash {
 }
 
 impl KeyHash {
-    /// Of a key of the keyspace.
+    /// Hashes an etcd key.
     #[must_use]
     pub fn of(key: &[u8]) -> Self {
         let digest = blake3::hash(key);
@@ -30,13 +29,13 @@ impl KeyHash {
         Self { a: next(), b: next() }
     }
 
-    /// As 16 bytes: the first of the key's BLAKE3.
+    /// Serializes the hash. The result is the first 16 bytes of the key's BLAKE3 hash.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.a) | u128::from(self.b) << 64).to_le_bytes()
     }
 
-    /// From its 16 bytes.
+    /// The inverse of [`Self::to_bytes`].
     #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let (a, b) = bytes.split_at(8);
@@ -44,7 +43,7 @@ impl KeyHash {
         Self { a: number(a), b: number(b) }
     }
 
-    /// Places of its bits in a filter of so many bytes: byte and mask.
+    /// The byte index and bit mask of each of the key's bits, in a filter of `len` bytes.
     fn places(self, len: usize) -> impl Iterator<Item = (usize, u8)> {
         let bits = (len as u64).saturating_mul(8).max(1);
         (0..BITS).map(move |i| {
@@ -54,7 +53,7 @@ impl KeyHash {
     }
 }
 
-/// The filter of a block that holds these keys.
+/// Builds the Bloom filter of a block that contains `keys`.
 #[must_use]
 pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
     keys.sort_unstable();
@@ -70,7 +69,7 @@ pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
     filter
 }
 
-/// Whether the block may hold the key; never false where it does.
+/// Whether the filter's block may contain `key`. There are no false negatives.
 #[must_use]
 pub fn may_hold(filter: &[u8], key: KeyHash) -> bool {
     let mut places = key.places(filter.len());

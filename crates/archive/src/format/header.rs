@@ -1,4 +1,4 @@
-//! The plain beginning of every object: what it is, without any key.
+//! The unencrypted header of every object, which identifies the object without any key.
 //!
 //! ```text
 //! header (256 bytes; 320 with a signature)
@@ -30,8 +30,8 @@
 //!  256  64  Ed25519 signature, where the flag says so
 //! ```
 //!
-//! The first 184 bytes are the *facts*. What a kind of object has no use for is zero, a compact
-//! revision -1.
+//! The first 184 bytes are the *facts*. Fields that a kind of object does not use are zero, except
+//! for the compact revision, which is -1.
 
 use super::Row;
 use super::digest::{DIGEST, Domain};
@@ -41,80 +41,83 @@ use super::keys::Generation;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
 use std::fmt;
 
-/// The first bytes of every object.
+/// The magic bytes at the start of every object.
 pub const MAGIC: [u8; 8] = *b"rekindle";
-/// The newest version that is written and read.
+/// The newest format version that this build writes and reads.
 pub const VERSION: u16 = 1;
-/// The body is sealed to the archive's key.
+/// Header flag: the body is encrypted with the archive's key.
 pub const FLAG_SEALED: u8 = 1;
-/// A signature follows the header.
+/// Header flag: a signature follows the header.
 pub const FLAG_SIGNED: u8 = 1 << 1;
-/// Records that belonged to the base or the segment were erased on demand.
+/// Header flag: records of this base backup or segment were erased on request.
 pub const FLAG_ERASED: u8 = 1 << 2;
-/// Bytes of a signature.
+/// Length of an Ed25519 signature, in bytes.
 pub const SIGNATURE: usize = 64;
 
-/// Where the fields lie.
+/// Byte offsets of the header fields.
 pub mod at {
     use super::{DIGEST, Row};
 
-    /// Always [`super::MAGIC`].
+    /// Offset of the magic bytes, [`super::MAGIC`].
     pub const MAGIC: usize = 0;
-    /// Of the format, 2 bytes.
+    /// Offset of the format version (2 bytes).
     pub const VERSION: usize = MAGIC + 8;
-    /// A [`super::Kind`].
+    /// Offset of the object's [`super::Kind`].
     pub const KIND: usize = VERSION + 2;
-    /// `FLAG_*` bits.
+    /// Offset of the `FLAG_*` bits.
     pub const FLAGS: usize = KIND + 1;
-    /// Of the keys that the body is sealed to; 0 where it is not.
+    /// Offset of the key generation that encrypts the body; the field is 0 if the body is
+    /// unencrypted.
     pub const GENERATION: usize = FLAGS + 1;
-    /// The archive's id.
+    /// Offset of the archive ID.
     pub const ARCHIVE: usize = GENERATION + 4;
-    /// The timeline's id.
+    /// Offset of the timeline ID.
     pub const TIMELINE: usize = ARCHIVE + 16;
-    /// The object's own id.
+    /// Offset of the object ID.
     pub const ID: usize = TIMELINE + 16;
-    /// Of the records.
+    /// Offset of the first record's revision.
     pub const FIRST: usize = ID + 16;
-    /// Of the records; of a base the revision that it restores.
+    /// Offset of the last record's revision. In a base backup, the field is the revision that it
+    /// restores.
     pub const LAST: usize = FIRST + 8;
-    /// The greater of scheduled and finished.
+    /// Offset of the compact revision: the greater of the scheduled and the finished compaction.
     pub const COMPACT: usize = LAST + 8;
-    /// Of the snapshot.
+    /// Offset of the snapshot's raft term.
     pub const TERM: usize = COMPACT + 8;
-    /// Of the snapshot.
+    /// Offset of the snapshot's raft index.
     pub const INDEX: usize = TERM + 8;
-    /// When the state was that of the records at the latest.
+    /// Offset of the latest time at which the cluster had the recorded state.
     pub const STATE: usize = INDEX + 8;
-    /// When it was ended.
+    /// Offset of the time at which the object was finished.
     pub const ENDED: usize = STATE + 8;
-    /// How many.
+    /// Offset of the number of records.
     pub const RECORDS: usize = ENDED + 8;
-    /// How many.
+    /// Offset of the number of live keys (base backup) or leases (segment).
     pub const KEYS: usize = RECORDS + 8;
-    /// Before compression.
+    /// Offset of the uncompressed size.
     pub const LOGICAL: usize = KEYS + 8;
-    /// Of the packs that were written for it.
+    /// Offset of the total size of the packs that were newly written for a base backup.
     pub const NEW: usize = LOGICAL + 8;
-    /// Whose records these are.
+    /// Offset of the source cluster's ID.
     pub const CLUSTER: usize = NEW + 8;
-    /// Who gave them.
+    /// Offset of the source member's ID.
     pub const MEMBER: usize = CLUSTER + 8;
-    /// Of that member.
+    /// Offset of the source member's etcd version.
     pub const ETCD: usize = MEMBER + 8;
-    /// Bytes behind the header.
+    /// Offset of the body length.
     pub const BODY: usize = ETCD + 16;
-    /// Of those bytes.
+    /// Offset of the body's digest.
     pub const BODY_DIGEST: usize = BODY + 8;
-    /// Of all before.
+    /// Offset of the header checksum, which covers all preceding bytes.
     pub const CHECKSUM: usize = BODY_DIGEST + DIGEST;
-    /// Bytes of a header without a signature.
+    /// Length of a header without a signature, in bytes.
     pub const END: usize = CHECKSUM + DIGEST;
-    /// Bytes of the facts.
+    /// Length of the facts at the start of a header, in bytes.
     pub const FACTS: usize = BODY;
     const _: () = assert!(END == 256);
 
-    /// The table in the module's head.
+    /// The header layout as table rows. A test compares it with the module documentation and
+    /// docs/format.md.
     pub const TABLE: [Row; 24] = [
         (MAGIC, VERSION - MAGIC, "magic \"rekindle\""),
         (VERSION, KIND - VERSION, "format version"),
@@ -143,20 +146,20 @@ pub mod at {
     ];
 }
 
-/// What an object is.
+/// The type of an archive object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Kind {
-    /// Records that were written in bulk.
+    /// A pack: records that were written in bulk for a base backup.
     Pack = 1,
-    /// The state at one revision.
+    /// A base backup: the cluster's state at one revision.
     Base = 2,
-    /// Records of the log.
+    /// A segment: the change-log records of a range of revisions.
     Segment = 3,
-    /// What a member has said of its keyspace.
+    /// A HashKV that a member reported.
     Witness = 4,
-    /// Files of a host.
+    /// A backup of host files.
     Files = 5,
 }
 
@@ -181,81 +184,88 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A moment: milliseconds since 1970, UTC.
+/// A point in time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub i64);
 
-/// What a header says of its object.
+/// The header fields that describe an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// What it is.
+    /// The object's type.
     pub kind: Kind,
-    /// The archive that it belongs to.
+    /// The archive that the object belongs to.
     pub archive: ArchiveId,
-    /// The timeline that it belongs to.
+    /// The timeline that the object belongs to.
     pub timeline: TimelineId,
-    /// Its own, which its name ends with.
+    /// The object's ID, which is also the last part of its name.
     pub id: ObjectId,
-    /// The least revision of its records.
+    /// The lowest revision of the object's records.
     pub first: Revision,
-    /// The greatest one; of a base the revision that it restores.
+    /// The highest revision of the object's records. For a base backup, the revision that it
+    /// restores.
     pub last: Revision,
-    /// The greater of the scheduled and the finished compaction; only of a base.
+    /// The greater of the scheduled and the finished compact revision, if the kind of object has
+    /// one.
     pub compact: Option<Revision>,
-    /// Raft term of the snapshot.
+    /// Raft term of the source snapshot.
     pub term: RaftTerm,
-    /// Raft index of the snapshot.
+    /// Raft index of the source snapshot.
     pub index: RaftIndex,
-    /// The records are what the cluster had at this moment or shortly before.
+    /// The time at which, or shortly before which, the cluster had the recorded state.
     pub state: Moment,
-    /// When it was ended.
+    /// The time at which the object was finished.
     pub ended: Moment,
-    /// Records in it; of a base those that it restores.
+    /// Number of records in the object. For a base backup, the number of records that it restores.
     pub records: u64,
-    /// Keys that live at its revision; only of a base, 0 where that is not known. Of a segment the
-    /// leases that it tells of.
+    /// For a base backup, the number of live keys at its revision (0 if unknown). For a segment,
+    /// the number of leases that it lists.
     pub keys: u64,
-    /// Bytes of its blocks before compression.
+    /// Uncompressed size of the object's blocks, in bytes.
     pub logical_bytes: u64,
-    /// Bytes of the packs that were written for it; only of a base.
+    /// Total size of the packs that were newly written for a base backup, in bytes. Zero for other
+    /// kinds.
     pub new_bytes: u64,
-    /// The cluster whose records these are.
+    /// The cluster that the records came from.
     pub cluster: ClusterId,
-    /// The member that gave them; 0 where that is not known.
+    /// The member that the records came from, or 0 if unknown.
     pub member: MemberId,
-    /// That member's version, at most 16 bytes; empty where it is not known.
+    /// The source member's etcd version, at most 16 bytes. Empty if unknown.
     pub etcd: String,
-    /// Records that belonged to it were erased on demand; only of a base or a segment.
+    /// Whether records were erased on request. Applies only to base backups and segments.
     pub erased: bool,
 }
 
-/// A header whose checksum is good.
+/// A parsed object header whose checksum has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What it says.
+    /// The fields that describe the object.
     pub facts: Facts,
-    /// `FLAG_*` bits.
+    /// The header's `FLAG_*` bits.
     pub flags: u8,
-    /// Of the keys that the body is sealed to; [`Generation::NONE`] where it is not.
+    /// The key generation that encrypts the body, or [`Generation::NONE`] if the body is
+    /// unencrypted.
     pub generation: Generation,
-    /// Bytes of the body as stored.
+    /// Length of the stored body, in bytes.
     pub body_bytes: u64,
-    /// BLAKE3 of the body as stored.
+    /// BLAKE3 digest of the stored body.
     pub body_digest: [u8; DIGEST],
 }
 
-/// Most bytes of a header.
+/// Maximum length of a header, including a signature, in bytes.
 pub const HEADER_MAX: usize = at::END + SIGNATURE;
 
 impl Facts {
-    /// Digest of the facts, with which an unsealed body begins. `flags` and `generation` are those of
-    /// the header; what the facts say of themselves need not be among the flags.
+    /// The digest of the facts. Every plaintext body starts with it, which binds the body to its
+    /// header.
+    ///
+    /// `flags` and `generation` are those of the header. [`FLAG_ERASED`] may be omitted, because it
+    /// is derived from the facts.
     #[must_use]
     pub fn digest(&self, flags: u8, generation: Generation) -> [u8; DIGEST] {
         Domain::Facts.digest(&[&self.encode(flags, generation)])
     }
 
-    /// The first bytes of a header.
+    /// Serializes the facts, which are the first [`at::FACTS`] bytes of a header.
     fn encode(&self, flags: u8, generation: Generation) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_MAX);
         out.extend_from_slice(&MAGIC);
@@ -286,7 +296,7 @@ impl Facts {
     }
 }
 
-/// Bytes of a header, but for a signature.
+/// Serializes a header, without its signature.
 #[must_use]
 pub fn encode(
     facts: &Facts,
@@ -303,17 +313,17 @@ pub fn encode(
     out
 }
 
-/// Bytes of a header with these flags, and of the signature where they say that there is one.
+/// Length in bytes of a header with these flags, including the signature if [`FLAG_SIGNED`] is set.
 #[must_use]
 pub fn size(flags: u8) -> usize {
     at::END + if flags & FLAG_SIGNED != 0 { SIGNATURE } else { 0 }
 }
 
 impl Header {
-    /// Reads the header at the start of an object, or of its first [`HEADER_MAX`] bytes.
+    /// Parses the header at the start of an object. The first [`HEADER_MAX`] bytes are sufficient.
     ///
     /// # Errors
-    /// Whatever no writer of a version up to [`VERSION`] writes.
+    /// Fails if the header is truncated or corrupt, or has an unsupported version, kind or flag.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
         let ends = FormatFault::Ends { what: "the object header" };
         if !bytes.starts_with(&MAGIC) {
@@ -349,14 +359,14 @@ impl Header {
         })
     }
 
-    /// Bytes of the header itself, and of its signature.
+    /// Length of this header in bytes, including its signature.
     #[must_use]
     pub fn size(&self) -> usize {
         size(self.flags)
     }
 
-    /// What a signature signs, and the signature, of an object that begins with this header; none
-    /// where the flags say that it has none, or where it ends before.
+    /// Returns the signed bytes and the signature of `object`, which must start with this header.
+    /// Returns `None` if the object is unsigned or truncated.
     #[must_use]
     pub fn signature<'a>(&self, object: &'a [u8]) -> Option<(&'a [u8], &'a [u8; SIGNATURE])> {
         let (signed, rest) = object.split_at_checked(at::END)?;
@@ -364,10 +374,11 @@ impl Header {
         (self.flags & FLAG_SIGNED != 0).then_some((signed, signature))
     }
 
-    /// The body of an object that begins with this header, whole and unchanged.
+    /// Returns the body of `object`, which must start with this header, after verifying its length
+    /// and digest.
     ///
     /// # Errors
-    /// It is shorter or longer than the header says, or its digest is another.
+    /// Fails if the body's length or digest differs from the header's.
     pub fn body<'a>(&self, object: &'a [u8]) -> Result<&'a [u8], FormatFault> {
         let body = object.get(self.size()..).unwrap_or_default();
         let have = body.len() as u64;
@@ -384,10 +395,11 @@ impl Header {
         Ok(body)
     }
 
-    /// What an unsealed body holds, once it is shown to belong to this header.
+    /// Verifies that a plaintext body belongs to this header, and returns the content after the
+    /// digest of the facts.
     ///
     /// # Errors
-    /// [`FormatFault::Foreign`].
+    /// [`FormatFault::Foreign`] if the body belongs to a different header.
     pub fn content<'a>(&self, unsealed: &'a [u8]) -> Result<&'a [u8], FormatFault> {
         let (digest, content) = unsealed
             .split_first_chunk::<DIGEST>()
@@ -399,7 +411,7 @@ impl Header {
     }
 }
 
-/// Fields by their place.
+/// Bounds-checked access to header fields by offset.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -408,8 +420,8 @@ impl Fields<'_> {
         found.copied().ok_or(FormatFault::Ends { what: "the object header" })
     }
 
-    /// Whether the digest fits once our own version stands there again: then the version was damaged, and no later
-    /// program has written it.
+    /// Whether the checksum matches if the version field is replaced with [`VERSION`]. If so, the
+    /// version field is corrupt, and the object is not from a newer release.
     fn is_ours_but_for_version(&self) -> bool {
         let before = self.0.get(..at::VERSION);
         before.zip(self.0.get(at::KIND..at::CHECKSUM)).is_some_and(|(before, behind)| {
@@ -451,7 +463,7 @@ impl Fields<'_> {
         }
         let (kind, [flags]) = (Kind::of(kind)?, self.array(at::FLAGS)?);
         let (first, last) = (self.revision(at::FIRST)?, self.revision(at::LAST)?);
-        // A segment without a record begins behind its end.
+        // In an empty segment, the first revision is the last revision plus one.
         let is_empty =
             kind == Kind::Segment && self.u64(at::RECORDS)? == 0 && last.later(1) == Some(first);
         if first > last && !is_empty {
@@ -524,7 +536,7 @@ pub(crate) mod tests {
         object
     }
 
-    /// The table in the head, and the one in docs/format.md.
+    /// The layout tables in the module documentation and in docs/format.md match the constants.
     #[test]
     fn tables_are_the_constants() {
         let rest = [
@@ -562,7 +574,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Whatever is changed, something says so.
+    /// Flipping any bit, truncating the object or appending to it is detected.
     #[test]
     fn no_bit_of_an_object_can_be_changed() {
         let facts = some_facts(Kind::Base);
@@ -592,7 +604,8 @@ pub(crate) mod tests {
         assert_eq!(read(&[&object[..], &[0]].concat()).unwrap_err(), extra);
     }
 
-    /// With a good checksum: only somebody who makes headers on purpose can do that.
+    /// Invalid fields are rejected even if the checksum is valid, as in a deliberately crafted
+    /// header.
     #[test]
     fn what_a_header_may_not_say() {
         let check = |change: fn(&mut Vec<u8>), want: FormatFault| {

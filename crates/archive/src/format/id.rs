@@ -1,4 +1,4 @@
-//! Names of 16 bytes, written as 32 hexadecimal digits.
+//! 16-byte identifiers, displayed as 32 hexadecimal digits.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ macro_rules! id {
         pub struct $name(pub [u8; 16]);
 
         impl $name {
-            /// From its 32 hexadecimal digits, in lower case.
+            /// Parses an ID from 32 lower-case hexadecimal digits.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 parse_hex(text).map(Self)
@@ -31,20 +31,22 @@ macro_rules! id {
 }
 
 id! {
-    /// An archive; chosen by chance when it is made.
+    /// The ID of an archive, chosen at random when the archive is created.
     ArchiveId
 }
 id! {
-    /// A timeline; follows from the cluster and from where its history begins.
+    /// The ID of a timeline, derived from the cluster ID and the point at which the timeline
+    /// starts.
     TimelineId
 }
 id! {
-    /// An object whose name says nothing else.
+    /// The ID that makes an object's name unique.
     ObjectId
 }
 
 impl ObjectId {
-    /// One that comes behind another in order, by its first half; the second one is its own.
+    /// Returns an ID that sorts after `other`: its first half is that of `other` plus one, and its
+    /// second half comes from `self`.
     #[must_use]
     pub(crate) fn behind(self, other: Self) -> Self {
         let next = (u128::from_be_bytes(other.0) >> 64).wrapping_add(1) << 64;
@@ -57,16 +59,18 @@ pub(super) fn write_hex(f: &mut fmt::Formatter<'_>, bytes: &[u8]) -> fmt::Result
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
-/// Two hexadecimal digits of each byte.
+/// Encodes bytes as lower-case hexadecimal digits.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    // Of a secret, too: a text that grows would leave a part of it behind.
+    // The input may be a secret. Preallocate, because reallocation would leave an unwiped copy in
+    // memory.
     let mut text = String::with_capacity(bytes.len() * 2);
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
     text
 }
 
-/// Bytes from two hexadecimal digits each, in lower case; none where they are more or fewer.
+/// Decodes exactly `N` bytes from lower-case hexadecimal digits. Returns `None` for any other
+/// input.
 pub(crate) fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let digit = |byte: &u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

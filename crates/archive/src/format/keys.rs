@@ -1,28 +1,29 @@
-//! The keys of an archive: what of them is public, and the text in which a secret one is kept.
+//! The formats of an archive's keys: the fingerprint of the public keys, and the plaintext of a key
+//! file.
 //!
-//! An archive's keys come in *generations*, numbered from 1. Each has a key pair that bodies are sealed
-//! with, and a key pair that follows from its secret and *endorses* the next generation. A generation's
-//! *fingerprint* is the digest of everything that is public of it and of the one before: who knows the
-//! newest one knows all.
+//! An archive's keys come in *generations*, numbered from 1. Each generation has a key pair that
+//! encrypts object bodies. A second key pair, derived from that private key, *endorses* the next
+//! generation. A generation's *fingerprint* is the digest of all its public data and of the
+//! previous fingerprint, so the newest fingerprint authenticates all generations.
 //!
 //! ```text
-//! what a fingerprint digests
-//!   16      archive
+//! input of a fingerprint
+//!   16      archive ID
 //!    4      generation
-//!   32      fingerprint of the generation before, zeros of the first
-//!   sized   public key that bodies are sealed to, in age's text; empty where they are not
-//!   32      public key that endorses the next generation; zeros where nothing is sealed
-//!   varint  signers
-//!   32      public key of each signer, ascending
+//!   32      fingerprint of the previous generation; zeros for the first
+//!   sized   public encryption key in age's text format; empty if unencrypted
+//!   32      public key that endorses the next generation; zeros if unencrypted
+//!   varint  number of signers
+//!   32      public key of each signer, in ascending order
 //!
-//! the secret of a generation: lines of text, which age itself can read
+//! plaintext of a key file, which is also a valid age identity file
 //!   # rekindle archive <id>
 //!   # generation <number>
-//!   # recipient <public key>         one for each that it was sealed to
+//!   # recipient <public key>         one line for each recipient
 //!   AGE-SECRET-KEY-1<...>
 //! ```
 //!
-//! What may never happen here: a secret that is printed by `{:?}`, or copied and not wiped.
+//! Invariant: a private key never appears in `{:?}` output, and every copy of it is wiped.
 
 use super::cursor::Put;
 use super::digest::{DIGEST, Domain};
@@ -31,9 +32,9 @@ use super::id::{ArchiveId, parse_hex, write_hex};
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Bytes of a public key for signatures.
+/// Length of an Ed25519 public key, in bytes.
 pub const PUBLIC_KEY: usize = 32;
-/// Most bytes of a sealed secret: some thousands of recipients.
+/// Maximum size of an encrypted key file, in bytes. This allows a few thousand recipients.
 pub const SECRET_TEXT_MAX: u64 = 1 << 20;
 
 const WHAT: &str = "the decrypted archive key";
@@ -41,17 +42,17 @@ const ARCHIVE: &str = "# rekindle archive ";
 const GENERATION: &str = "# generation ";
 const RECIPIENT: &str = "# recipient ";
 
-/// A generation of an archive's keys, from 1.
+/// The number of a key generation of an archive, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u32);
 
 impl Generation {
-    /// No generation: what is not sealed.
+    /// The generation number of unencrypted objects.
     pub const NONE: Self = Self(0);
-    /// The one that an archive is made with.
+    /// The generation that an archive is created with.
     pub const FIRST: Self = Self(1);
 
-    /// The one after this.
+    /// The generation that follows this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -64,18 +65,19 @@ impl fmt::Display for Generation {
     }
 }
 
-/// What tells one generation of one archive's public keys from everything else.
+/// A digest that uniquely identifies the public keys of one key generation of one archive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint(pub [u8; DIGEST]);
 
 impl Fingerprint {
-    /// From its 64 hexadecimal digits, in lower case.
+    /// Parses a fingerprint from 64 lower-case hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         parse_hex(text).map(Self)
     }
 
-    /// What the generation before signs to endorse the one with this fingerprint.
+    /// The message that the previous generation signs to endorse the generation with this
+    /// fingerprint.
     #[must_use]
     pub fn endorsed(&self) -> Vec<u8> {
         [b"rekindle 2026 endorsement".as_slice(), &self.0].concat()
@@ -94,32 +96,32 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// The public keys of a generation that seals.
+/// The public keys of one generation of an encrypted archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealingKeys {
-    /// What bodies are sealed to, as age writes it.
+    /// The public key that encrypts object bodies, in age's text format.
     pub recipient: String,
-    /// What the endorsement of the next generation is verified with.
+    /// The public key that verifies the endorsement of the next generation.
     pub endorser: [u8; PUBLIC_KEY],
 }
 
-/// Everything public of one generation.
+/// All public data of one key generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKeys {
-    /// Whose keys these are.
+    /// The archive that the keys belong to.
     pub archive: ArchiveId,
-    /// Which they are.
+    /// The generation that the keys belong to.
     pub generation: Generation,
-    /// The generation before; none of the first.
+    /// Fingerprint of the previous generation, or `None` for the first generation.
     pub previous: Option<Fingerprint>,
-    /// None where nothing is sealed.
+    /// The encryption and endorsement keys, or `None` if the archive is unencrypted.
     pub sealing: Option<SealingKeys>,
-    /// Whose signatures are good, ascending; where there are none, nothing is signed.
+    /// Public keys that may sign objects, in ascending order. If empty, objects are not signed.
     pub signers: Vec<[u8; PUBLIC_KEY]>,
 }
 
 impl PublicKeys {
-    /// What tells them from all others.
+    /// Computes the fingerprint, which covers every field.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         let mut bytes = Vec::new();
@@ -135,16 +137,16 @@ impl PublicKeys {
     }
 }
 
-/// The secret of a generation, as its text says it.
+/// The plaintext of a key file, which holds one generation's private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretText<'a> {
-    /// Whose key it is.
+    /// The archive that the key belongs to.
     pub archive: ArchiveId,
-    /// Which it is.
+    /// The generation that the key belongs to.
     pub generation: Generation,
-    /// Whom it was sealed to; at least one.
+    /// The recipients that the key file is encrypted to; at least one.
     pub recipients: Vec<&'a str>,
-    /// age's text of the identity.
+    /// The private key, in age's text format.
     pub secret: &'a str,
 }
 
@@ -155,14 +157,14 @@ impl fmt::Debug for SecretText<'_> {
 }
 
 impl<'a> SecretText<'a> {
-    /// The text; it is wiped when it is dropped.
+    /// Serializes the key file's plaintext into a buffer that is wiped on drop.
     #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let heads = [ARCHIVE, GENERATION, RECIPIENT, RECIPIENT];
         let recipients: usize =
             self.recipients.iter().map(|text| RECIPIENT.len() + text.len() + 1).sum();
         let room = heads.map(str::len).into_iter().sum::<usize>() + 64 + self.secret.len();
-        // A buffer that grows would leave the secret behind in the one before.
+        // Preallocate, because reallocation would leave an unwiped copy of the secret in memory.
         let mut text = Zeroizing::new(Vec::with_capacity(room + recipients));
         let head = format!("{ARCHIVE}{}\n{GENERATION}{}\n", self.archive, self.generation);
         text.extend_from_slice(head.as_bytes());
@@ -174,10 +176,11 @@ impl<'a> SecretText<'a> {
         text
     }
 
-    /// Reads what [`Self::encode`] writes, and nothing else.
+    /// Parses the output of [`Self::encode`], and rejects any other form.
     ///
     /// # Errors
-    /// [`FormatFault::Senseless`]; [`FormatFault::Ends`].
+    /// [`FormatFault::Senseless`] if a line is invalid; [`FormatFault::Ends`] if the text is
+    /// truncated.
     pub fn parse(text: &'a [u8]) -> Result<Self, FormatFault> {
         let senseless = FormatFault::Senseless { what: WHAT };
         let text = std::str::from_utf8(text).map_err(|_| senseless.clone())?;
@@ -212,7 +215,7 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#')
 }
 
-/// A generation in its one form.
+/// Parses a non-zero generation number in canonical form, without a sign or leading zeros.
 fn parse_generation(text: &str) -> Option<Generation> {
     let number = text.parse().ok().map(Generation)?;
     (number != Generation::NONE && number.to_string() == text).then_some(number)
@@ -257,7 +260,7 @@ mod tests {
         }
         assert_eq!(Fingerprint::parse(&fingerprint.to_string()), Some(fingerprint));
         assert_eq!(Fingerprint::parse(&fingerprint.to_string()[1..]), None);
-        // What hosts have pinned must be the same for ever.
+        // Hosts pin fingerprints, so this value must never change.
         let want = "9aac1698932f36a57941e00f3058535af97f3d7a14d56c73e846f8d5a1e3f41c";
         assert_eq!(fingerprint.to_string(), want);
     }

@@ -1,11 +1,13 @@
-//! The bytes of an archive: every object but the two JSON ones.
+//! The binary format of archive objects. JSON objects are defined elsewhere.
 //!
-//! An object is a plain [`Header`] and a body. The body, once unsealed, begins with a digest of the
-//! header's facts, so that nobody can put a body under another header. What the bodies hold: [`run`]
-//! and [`base`]. docs/format.md has the tables, and a test holds it to the constants here.
+//! An object is an unencrypted [`Header`] followed by a body. The plaintext body starts with a
+//! digest of the header's facts, so a body cannot be moved under a different header. See [`run`]
+//! and [`base`] for the contents of bodies. docs/format.md has the layout tables, and a test
+//! compares them with the constants here.
 //!
-//! What may never happen here: input, output, a clock, chance; a panic on any bytes; memory whose
-//! size only the bytes decide; an object of an unknown version, kind or flag that is read all the same.
+//! Invariants: this module does no I/O, reads no clock and uses no randomness. It never panics on
+//! any input, never allocates an unbounded size taken from the input, and never accepts an unknown
+//! version, kind or flag.
 #![cfg_attr(
     not(test),
     deny(
@@ -41,5 +43,5 @@ pub use id::{ArchiveId, ObjectId, TimelineId};
 pub(crate) use id::{hex, parse_hex};
 pub use keys::{Fingerprint, Generation};
 
-/// One row of a byte table: offset, size, name.
+/// One row of a layout table: offset, size in bytes, and field name.
 pub type Row = (usize, usize, &'static str);

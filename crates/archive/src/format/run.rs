@@ -1,21 +1,22 @@
-//! Records in the order of their revisions: the content of a pack.
+//! The format of a run: blocks of records in revision order, followed by their index. A pack
+//! contains one run, and so does a segment.
 //!
 //! ```text
 //! run
-//!    blocks, one behind the other
+//!    the concatenated blocks
 //!    index
-//!       varint  blocks
-//!       one a block
-//!          varint  revision of its first record
-//!          varint  2 x sub-revision of it, + 1 for a tombstone
-//!          the same two of its last record
-//!          varint  records
-//!          varint  bytes as stored
-//!          varint  bytes before compression
-//!          32      BLAKE3 of the bytes as stored
-//!          varint  bytes of the filter
-//!          filter
-//!    8   bytes of the index
+//!       varint  number of blocks
+//!       for each block
+//!          varint  revision of the first record
+//!          varint  2 x its sub-revision, + 1 for a tombstone
+//!          the same two fields for the last record
+//!          varint  number of records
+//!          varint  compressed size
+//!          varint  uncompressed size
+//!          32      BLAKE3 of the compressed block
+//!          varint  size of the Bloom filter
+//!          Bloom filter
+//!    8   size of the index
 //!    32  BLAKE3 of the index
 //! ```
 
@@ -29,7 +30,7 @@ use std::ops::Range;
 
 const WHAT: &str = "the block index";
 
-/// A run that is being written.
+/// Assembles a run from compressed blocks.
 #[derive(Debug, Default)]
 pub struct Builder {
     content: Vec<u8>,
@@ -37,32 +38,32 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// One that is put together in memory that is there, such as the content of the one before.
+    /// Creates a builder that reuses an existing buffer, such as the content of the previous run.
     #[must_use]
     pub fn with_memory(mut content: Vec<u8>) -> Self {
         content.clear();
         Self { content, index: Vec::new() }
     }
 
-    /// Adds a block, which must come behind those before it.
+    /// Appends a block. Its records must sort after those of all earlier blocks.
     pub fn add(&mut self, stored: &[u8], entry: Entry) {
         self.content.extend_from_slice(stored);
         self.index.push(entry);
     }
 
-    /// Bytes of the blocks so far.
+    /// Total size of the blocks added so far, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.content.len()
     }
 
-    /// The blocks that were added.
+    /// The index entries of the blocks added so far.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.index
     }
 
-    /// The content of the run, and the digest of its index.
+    /// Appends the index. Returns the run's content and the digest of its index.
     #[must_use]
     pub fn finish(self) -> (Vec<u8>, [u8; DIGEST]) {
         let Self { mut content, index } = self;
@@ -77,7 +78,7 @@ impl Builder {
     }
 }
 
-/// A run's index, which was checked as a whole.
+/// The parsed block index of a run, verified against its digest.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Run {
     blocks: Vec<(Range<usize>, Entry)>,
@@ -85,15 +86,15 @@ pub struct Run {
 }
 
 impl Run {
-    /// Reads the index of a run's content, which must be what the header says.
+    /// Parses the index from a run's content, and checks it against the object's header.
     ///
     /// # Errors
-    /// Whatever no writer writes, and what contradicts the header.
+    /// Fails if the index is corrupt or contradicts the header.
     pub fn parse(content: &[u8], facts: &Facts) -> Result<Self, FormatFault> {
         Self::parse_index(content)?.of(facts)
     }
 
-    /// The run, if it is what the header says.
+    /// Returns the run if its record count and revision range match the header.
     fn of(self, facts: &Facts) -> Result<Self, FormatFault> {
         let span = self.span().map(|(first, last)| (first.revision, last.revision));
         let own = Some((facts.first, facts.last)).filter(|(first, last)| first <= last);
@@ -103,10 +104,10 @@ impl Run {
         }
     }
 
-    /// Reads the index of a run's content.
+    /// Parses the index from a run's content, without comparing it with a header.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the index is corrupt or does not match the length of the content.
     pub fn parse_index(content: &[u8]) -> Result<Self, FormatFault> {
         let run = Self::parse_last(content)?;
         let blocks = usize::try_from(run.stored_bytes()).ok();
@@ -117,10 +118,11 @@ impl Run {
         }
     }
 
-    /// Reads the index of a run that is what the header says, out of its last bytes: [`last_bytes`] at least.
+    /// Parses the index from the end of a run, and checks it against the object's header. `end`
+    /// must contain at least the last [`last_bytes`] bytes.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the index is truncated or corrupt, or contradicts the header.
     pub fn parse_end(end: &[u8], facts: &Facts) -> Result<Self, FormatFault> {
         Self::parse_last(end)?.of(facts)
     }
@@ -153,25 +155,25 @@ impl Run {
         sum.map(|_| run).ok_or(senseless)
     }
 
-    /// Bytes of its blocks, as stored.
+    /// Total compressed size of the run's blocks, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |(range, _)| range.end as u64)
     }
 
-    /// BLAKE3 of its index, by which a base knows it.
+    /// BLAKE3 digest of the index. A base backup stores this digest to verify its packs.
     #[must_use]
     pub fn index_digest(&self) -> &[u8; DIGEST] {
         &self.index_digest
     }
 
-    /// Records in it.
+    /// Number of records in the run.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.blocks.iter().map(|(_, entry)| entry.records).sum()
     }
 
-    /// First and last record.
+    /// Keys of the first and the last record, or `None` if the run is empty.
     #[must_use]
     pub fn span(&self) -> Option<(RecordKey, RecordKey)> {
         let (_, first) = self.blocks.first()?;
@@ -179,12 +181,14 @@ impl Run {
         Some((first.first, last.last))
     }
 
-    /// The blocks in order: where in the content each lies, and what the index says of it.
+    /// Iterates over the blocks in order, yielding each block's byte range in the content and its
+    /// index entry.
     pub fn blocks(&self) -> impl ExactSizeIterator<Item = (Range<usize>, &Entry)> {
         self.blocks.iter().map(|(range, entry)| (range.clone(), entry))
     }
 
-    /// Only the blocks that have any of these revisions: where in the content they lie, and an index of them alone.
+    /// Selects the blocks that overlap the inclusive revision range. Returns their byte range in
+    /// the content, and an index of only those blocks.
     pub(crate) fn part(&self, revisions: (Revision, Revision)) -> (Range<usize>, Self) {
         let blocks = || self.blocks().filter(|(_, entry)| entry.overlaps(revisions));
         let place = blocks().map(|(range, _)| range).reduce(|all, next| all.start..next.end);
@@ -193,7 +197,8 @@ impl Run {
         (start..end, Self { blocks: moved.collect(), index_digest: self.index_digest })
     }
 
-    /// Cuts revisions into ranges of which each but the last has blocks of at least so many stored bytes.
+    /// Splits a revision range into subranges. Each subrange except the last covers at least
+    /// `bytes` of compressed blocks.
     pub(crate) fn split(
         &self,
         (first, last): (Revision, Revision),
@@ -214,10 +219,10 @@ impl Run {
         ranges
     }
 
-    /// A block as stored, out of the run's content.
+    /// Returns the compressed block at `range` in the run's content.
     ///
     /// # Errors
-    /// [`FormatFault::Ends`].
+    /// [`FormatFault::Ends`] if the range is outside the content.
     pub(crate) fn stored<'a>(
         content: &'a [u8],
         range: &Range<usize>,
@@ -225,10 +230,10 @@ impl Run {
         content.get(range.clone()).ok_or(FormatFault::Ends { what: "a data block" })
     }
 
-    /// The records of a block out of the run's content, whose digest was compared.
+    /// Decompresses one block of a run. The caller must have verified the digest of `content`.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the block is malformed or does not match its index entry.
     pub fn open(
         content: &[u8],
         range: &Range<usize>,
@@ -238,7 +243,8 @@ impl Run {
     }
 }
 
-/// Bytes behind the blocks of a run, by its last ones; none where these are too few, or make no sense.
+/// Length in bytes of the index and trailer that follow a run's blocks, read from the end of the
+/// run. Returns `None` if `end` is too short or the length is invalid.
 #[must_use]
 pub fn last_bytes(end: &[u8]) -> Option<usize> {
     let (rest, _) = end.split_last_chunk::<DIGEST>()?;
@@ -255,7 +261,7 @@ mod tests {
     use super::*;
     use rekindle_etcd::Revision;
 
-    /// A run of blocks of two records each.
+    /// Builds a run with two records in each block.
     fn a_run(blocks: i64) -> (Vec<u8>, Facts) {
         let mut run = Builder::default();
         for n in 0..blocks {

@@ -1,48 +1,49 @@
-//! A part of the log: all records of some revisions, and what is known of when they came.
+//! The format of a change-log segment: all records in a range of revisions, and metadata such as
+//! the times at which they were written.
 //!
 //! ```text
 //! segment
-//!    varint  sections
-//!    one a section
-//!       varint  sort: an even one may be passed over by who does not know it, an odd one may not
-//!       sized   its bytes
+//!    varint  number of sections
+//!    for each section
+//!       varint  type; a reader skips an unknown even type and rejects an unknown odd type
+//!       sized   content
 //!    run
 //!
 //! section 2: times
-//!    1       1 where what lies between two of them is reckoned and was not seen, else 0
-//!    varint  how many
-//!    one a time, in the order of their revisions
-//!       varint  revision, less that of the one before (of the first: as it is)
-//!       8       milliseconds since 1970 at which the cluster was at that revision
+//!    1       1 if the times between entries are estimated rather than observed, else 0
+//!    varint  number of entries
+//!    for each entry, in revision order
+//!       varint  revision minus the previous entry's revision (absolute for the first entry)
+//!       8       time at which the cluster was at that revision, in milliseconds since 1970
 //!
-//! section 4: leases that its records are the first to hang on, as far as whoever followed saw
-//!    varint  how many
-//!    one a lease
-//!       8       its id
-//!       varint  the seconds that it was granted
+//! section 4: leases that this segment's records are the first to use, as far as the writer saw
+//!    varint  number of leases
+//!    for each lease
+//!       8       lease ID
+//!       varint  granted TTL in seconds
 //!
-//! section 6: revisions that were there already when whoever followed was told of them: he was away, or had just begun
-//!    varint  how many ranges
-//!    one a range, in order
-//!       varint  its first revision, less the last one of the range before (of the first: as it is)
-//!       varint  how many come behind that
+//! section 6: revisions that the writer received late, because it was disconnected or starting
+//!    varint  number of ranges
+//!    for each range, in order
+//!       varint  first revision minus the previous range's last (absolute for the first range)
+//!       varint  number of further revisions in the range
 //!
-//! section 10: what whoever followed knew of users at its end
-//!    1       1 where the cluster asked for passwords, else 0
-//!    varint  the revision of its users and roles, at least
+//! section 10: the last authentication status that the writer knew
+//!    1       1 if authentication is enabled, else 0
+//!    varint  lower bound of the revision of users and roles
 //!
-//! section 12: compactions of the cluster: the newest one before the segment, and all later ones
-//!    varint  how many
-//!    one a compaction, in ascending order
+//! section 12: the newest compaction before the segment, and all later ones
+//!    varint  number of compactions
+//!    for each compaction, in ascending order
 //!       varint  the cluster's revision when the compaction was observed
-//!       varint  that revision, less the compact revision
+//!       varint  that revision minus the compact revision
 //!
-//! section 8, the last one: for whoever reads the sections without the rest
-//!    32      BLAKE3 of all bytes of the segment before these
+//! section 8, always last: lets a reader verify the sections without the rest of the body
+//!    32      BLAKE3 of all preceding bytes of the segment
 //! ```
 //!
-//! One without a record says that nothing had come: its first revision is the one behind its last, and
-//! its state is of when that was still so.
+//! An empty segment records that nothing changed. Its first revision is its last revision plus one,
+//! and its state time is a time at which that was still true.
 
 use super::cursor::{Cursor, Put};
 use super::digest::{DIGEST, Domain};
@@ -50,31 +51,32 @@ use super::fault::FormatFault;
 use super::header::Moment;
 use rekindle_etcd::Revision;
 
-/// The sort of the section of times.
+/// Section type: the times at which revisions were written.
 const TIMES: u64 = 2;
-/// The sort of the section of leases.
+/// Section type: lease grants.
 const LEASES: u64 = 4;
-/// The sort of the section of revisions that nobody saw come.
+/// Section type: revisions whose write time was not observed.
 const UNSEEN: u64 = 6;
-/// The sort of the section with the digest of all sections.
+/// Section type: the digest of all sections.
 const CHECKSUM: u64 = 8;
-/// The sort of the section of authentication.
+/// Section type: the authentication status.
 const AUTH: u64 = 10;
-/// The sort of the section of compactions. Even, so that older readers skip it.
+/// Section type: compactions. The number is even, so older readers skip the section.
 const COMPACTIONS: u64 = 12;
 
 const WHAT: &str = "the change-log segment";
 
-/// What a segment says beside its records.
+/// The metadata that a segment stores in addition to its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// When its revisions came.
+    /// The times at which the segment's revisions were written.
     pub times: Times,
-    /// Leases that its records are the first to hang on, as far as whoever followed saw.
+    /// The leases that this segment's records are the first to use, as far as the writer observed.
     pub leases: Vec<LeaseGrant>,
-    /// Revisions that were there already when whoever followed was told of them: the first and the last of each range.
+    /// Inclusive ranges of revisions that already existed when the writer received them, so their
+    /// write time is unknown.
     pub unseen: Vec<(Revision, Revision)>,
-    /// What whoever followed knew of users at its end.
+    /// The last authentication status that the writer knew at the end of the segment.
     pub auth: Option<Auth>,
     /// The newest compaction before the segment, and those observed since.
     pub compactions: Vec<Compaction>,
@@ -89,12 +91,13 @@ pub struct Compaction {
     pub revision: Revision,
 }
 
-/// All that etcd tells of its users without a snapshot (`Auth/AuthStatus`).
+/// The cluster's authentication status (`Auth/AuthStatus`). etcd reports no more than this without
+/// a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Auth {
-    /// It asks for passwords.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Grows with each change of users and roles; it is at least this.
+    /// A lower bound of the auth revision, which increases with each change to users or roles.
     pub revision: u64,
 }
 
@@ -106,7 +109,8 @@ impl Notes {
         observed.map(|compaction| compaction.revision).max()
     }
 
-    /// The last revision of the range of those that nobody saw come, of which this is one.
+    /// If `revision` is in one of the [`Self::unseen`] ranges, returns the last revision of that
+    /// range.
     #[must_use]
     pub fn unseen_with(&self, revision: Revision) -> Option<Revision> {
         let mut unseen = self.unseen.iter();
@@ -114,54 +118,57 @@ impl Notes {
     }
 }
 
-/// A lease as it was granted.
+/// A lease and the TTL that it was granted with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseGrant {
-    /// Its id.
+    /// The etcd lease ID.
     pub id: i64,
-    /// The seconds that it lives when nobody keeps it alive.
+    /// The granted time to live, in seconds.
     pub ttl_s: u64,
 }
 
-/// What a segment says of when its revisions came.
+/// The mapping between a segment's revisions and wall-clock times.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// Nobody watched between these: what lies between two of them is reckoned.
+    /// Whether the times between two marks are estimated, because the cluster was not being
+    /// watched.
     pub reckoned: bool,
-    /// At which moment the cluster was at which revision; revisions ascend.
+    /// Pairs of a revision and a time at which the cluster was at that revision, in ascending order
+    /// of revision.
     pub marks: Vec<(Revision, Moment)>,
 }
 
-/// A revision, and when the cluster was there.
+/// A revision and the time at which the cluster was at that revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Instant {
-    /// The revision.
+    /// The cluster's revision.
     pub revision: Revision,
-    /// When.
+    /// The time at which the cluster was at the revision.
     pub at: Moment,
-    /// Nobody saw when: it is reckoned from what was seen before and afterwards.
+    /// Whether the time was interpolated from neighbouring marks instead of observed.
     pub reckoned: bool,
 }
 
-/// What is known of where the cluster was at a moment.
+/// The result of looking up the cluster's revision at a given time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AtMoment {
-    /// The newest revision at which it was then or before, for certain.
+    /// The newest revision that the cluster had certainly reached at that time.
     pub seen: Option<Instant>,
-    /// The newest one behind that at which it may have been: nobody saw when it came, or clocks contradict each other.
+    /// The newest later revision that the cluster may have reached at that time. Its write time was
+    /// not observed, or the recorded times contradict each other.
     pub perhaps: Option<Revision>,
 }
 
 impl AtMoment {
-    /// Only what comes behind what is certain is open.
+    /// Builds a result, keeping `perhaps` only if it is later than the certain revision.
     pub(crate) fn of(seen: Option<Instant>, perhaps: Option<Revision>) -> Self {
         let perhaps = perhaps.filter(|it| seen.is_none_or(|seen| seen.revision < *it));
         Self { seen, perhaps }
     }
 }
 
-/// The place of the last of some moments before which none is later: those behind it a clock has told that had been set back,
-/// and nobody knows when they were.
+/// Returns the index of the last time that is not earlier than any time before it. The times after
+/// that index came from a clock that was set back, and are unreliable.
 #[must_use]
 pub fn last_certain(moments: impl IntoIterator<Item = Moment>) -> Option<usize> {
     let mut certain: Option<(usize, Moment)> = None;
@@ -174,8 +181,8 @@ pub fn last_certain(moments: impl IntoIterator<Item = Moment>) -> Option<usize> 
 }
 
 impl Times {
-    /// What is known of a moment: nothing behind the first mark that is later is taken for certain, whatever a clock that
-    /// was set back has told afterwards.
+    /// Finds the cluster's revision at `moment`. No mark after the first one that is later than
+    /// `moment` counts as certain, even if a clock that was set back gave it an earlier time.
     #[must_use]
     pub fn newest_at(&self, moment: Moment) -> AtMoment {
         let is_later = |mark: &&(Revision, Moment)| mark.1 > moment;
@@ -192,7 +199,8 @@ impl Times {
         AtMoment { seen, perhaps: told.max(unseen).map(|(revision, _)| *revision) }
     }
 
-    /// When the cluster was at a revision. None where nothing is known of that.
+    /// The time at which the cluster was at `revision`, or `None` if the marks do not cover that
+    /// revision.
     #[must_use]
     pub fn of(&self, revision: Revision) -> Option<Instant> {
         let place = self.marks.iter().position(|(marked, _)| *marked >= revision)?;
@@ -202,7 +210,7 @@ impl Times {
         let Some((before, earlier)) = before.filter(|_| marked > revision) else {
             return (marked == revision).then_some(seen);
         };
-        // It came behind the one mark, and had come when the other was made.
+        // The revision was written after the earlier mark, and no later than the next mark.
         let whole = i128::from(marked.get()) - i128::from(before.get());
         let parts = i128::from(revision.get()) - i128::from(before.get());
         let time = i128::from(at.0) - i128::from(earlier.0);
@@ -212,7 +220,7 @@ impl Times {
     }
 }
 
-/// The content of a segment, but for its run, which comes behind it.
+/// Serializes a segment's sections. The caller appends the run.
 #[must_use]
 pub fn encode(notes: &Notes) -> Vec<u8> {
     let mut out = Vec::new();
@@ -250,8 +258,8 @@ pub fn encode(notes: &Notes) -> Vec<u8> {
     out
 }
 
-/// Reads all that stands before a segment's run, without the rest. None where that is damaged, or has no digest: only that of
-/// the whole body tells which.
+/// Parses and verifies a segment's sections without the rest of the body. Returns `None` if they
+/// are corrupt or have no digest; only the digest of the entire body can distinguish these cases.
 #[must_use]
 pub fn parse_sections(sections: &[u8]) -> Option<Notes> {
     let (before, digest) = sections.split_last_chunk::<DIGEST>()?;
@@ -303,10 +311,10 @@ fn encode_times(times: &Times) -> Vec<u8> {
     section
 }
 
-/// Reads the content of a segment: what it says beside its records, and its run.
+/// Parses the content of a segment. Returns its metadata and the bytes of its run.
 ///
 /// # Errors
-/// Whatever no writer writes.
+/// Fails if a section is malformed, or is both unknown and required.
 pub fn parse(content: &[u8]) -> Result<(Notes, &[u8]), FormatFault> {
     let mut cursor = Cursor::new(content, WHAT);
     let mut notes = Notes::default();
@@ -460,12 +468,12 @@ mod tests {
         check(false, 1999, Some((10, 1000)), None);
         check(false, 2000, Some((30, 2000)), None);
         check(false, 9999, Some((31, 2500)), None);
-        // What nobody saw come may be from after a mistake.
+        // A revision with an unobserved write time may be later than the mistake to undo.
         check(true, 999, None, Some(10));
         check(true, 1777, Some((10, 1000)), Some(20));
         check(true, 2499, Some((30, 2000)), Some(31));
         check(true, i64::MAX, Some((31, 2500)), None);
-        // A clock was ahead, or was set back too far: nobody knows which.
+        // The clock was either ahead or set back too far; the marks do not show which.
         let back = [mark(10, 1000), mark(20, 5000), mark(30, 1500), mark(31, 2500), mark(40, 6000)];
         assert_eq!(newest_at(false, &back, 2600), (Some((10, 1000)), Some(31)));
         assert_eq!(newest_at(false, &back, 1400), (Some((10, 1000)), None));

@@ -1,26 +1,27 @@
-//! What a member has said of its keyspace: the content of a witness. Its header has the revision, up to where
-//! the member had compacted, when it was asked, and its version.
+//! The format of a witness: a HashKV that a member reported. The object's header holds the
+//! revision, the member's compact revision and etcd version, and the time of the request.
 //!
 //! ```text
 //! witness
-//!    4       HashKV: CRC-32C
-//!    varint  milliseconds that the member took
+//!    4       HashKV (CRC-32C)
+//!    varint  duration of the request in milliseconds
 //! ```
 
 use super::cursor::{Cursor, Put};
 use super::fault::FormatFault;
 
-/// What a witness holds.
+/// The content of a witness object: one member's response to a HashKV request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Testimony {
-    /// The member's HashKV.
+    /// The HashKV that the member reported.
     pub hash: u32,
-    /// So many milliseconds it took; its writes waited meanwhile.
+    /// Duration of the HashKV request, in milliseconds. The member's writes were blocked during
+    /// this time.
     pub took_ms: u64,
 }
 
 impl Testimony {
-    /// The content of a witness.
+    /// Serializes the content of a witness object.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let mut out = self.hash.to_le_bytes().to_vec();
@@ -28,10 +29,10 @@ impl Testimony {
         out
     }
 
-    /// Reads the content of a witness.
+    /// Parses the content of a witness object.
     ///
     /// # Errors
-    /// Whatever no writer writes.
+    /// Fails if the content is malformed, truncated or too long.
     pub fn parse(content: &[u8]) -> Result<Self, FormatFault> {
         let mut cursor = Cursor::new(content, "the stored member hash");
         let hash = u32::from_le_bytes(cursor.array()?);

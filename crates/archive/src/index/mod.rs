@@ -1,9 +1,10 @@
-//! Packs and segments by their index: only the blocks that somebody needs are read.
+//! Indexed access to packs and segments, which reads only the required blocks.
 //!
-//! A block has a digest in the index, the index and a segment's sections have their own, and of a pack its base knows that of
-//! the index. What is signed shows only as a whole whose it is: there all of an object is read.
+//! The index has a digest of each block. The index and a segment's sections have their own digests,
+//! and a base backup stores the index digest of each of its packs. A signature can only be verified
+//! for an entire object, so signed objects are always read in full.
 //!
-//! What may never happen here: bytes handed out that were not compared with a digest.
+//! Invariant: all bytes are verified against a digest before they are returned.
 
 mod ranged;
 
@@ -21,26 +22,28 @@ use ranged::Ranged;
 use rekindle_etcd::Revision;
 use std::ops::Range;
 
-/// Bytes that are read of an object's end at first: most indexes are shorter.
+/// Number of bytes in the first read from the end of an object. Most indexes are shorter than this.
 const END: usize = 64 << 10;
-/// So many more are read at both ends of one that is sealed: age's head, and one of its pieces.
+/// Additional bytes to read at both ends of an encrypted object: enough for the age header and one
+/// 64 KiB chunk.
 const SEALED_MORE: usize = 68 << 10;
-/// Objects that are asked for at once.
+/// Number of objects that are requested in one batch.
 const AHEAD: usize = 32;
-/// Bytes of an object that is held in memory at once by whoever needs most of it.
+/// Maximum size, in bytes, of an object that is loaded into memory at once when most of it is
+/// needed.
 const WHOLE_MAX: u64 = 16 << 20;
-/// Bytes of a larger one that are worth a request.
+/// Minimum number of bytes per range request when reading a large object.
 const SLICE: usize = 4 << 20;
 
-/// First and last revision.
+/// An inclusive range of revisions: the first and the last.
 pub(crate) type Clip = (Revision, Revision);
 
-/// Whether an object of so many bytes is read slice by slice, and only as far as it is needed.
+/// Whether an object of this size is read in slices on demand, instead of all at once.
 pub(crate) fn is_large(bytes: u64) -> bool {
     bytes > WHOLE_MAX
 }
 
-/// A pack or a segment.
+/// A pack or a segment whose index has been read, and whose blocks can be read on demand.
 pub(crate) struct Indexed {
     archive: Archive,
     pub object: Listed,
@@ -54,11 +57,11 @@ enum Body {
         notes: Notes,
         content: Bytes,
     },
-    /// With where its blocks begin.
+    /// The body is still in the store. The number is the offset of the first block in the body.
     InStore(Box<Ranged>, usize),
 }
 
-/// Objects one after the other, of which some are asked for ahead.
+/// An iterator that opens packs or segments in order, prefetching their indexes in batches.
 pub(crate) struct Indexes<'a, T> {
     archive: &'a Archive,
     waiting: std::vec::IntoIter<(T, Listed)>,
@@ -66,7 +69,8 @@ pub(crate) struct Indexes<'a, T> {
 }
 
 impl<'a, T> Indexes<'a, T> {
-    /// These objects, with what somebody wants to know of each again.
+    /// Creates an iterator over `objects`. Each object has a tag, which is returned with its
+    /// result.
     pub(crate) fn open(archive: &'a Archive, objects: Vec<(T, Listed)>) -> Self {
         Self { archive, waiting: objects.into_iter(), ready: Vec::new().into_iter() }
     }
@@ -95,7 +99,8 @@ fn kind_of(name: &str) -> Kind {
 }
 
 impl Indexed {
-    /// One of which much is needed: it is read at once unless it is large.
+    /// Opens an object of which most blocks will be needed. The object is read in full unless it is
+    /// large.
     pub(crate) fn open(archive: &Archive, name: &str, bytes: u64) -> Result<Self, Error> {
         let object = Listed { name: name.to_owned(), bytes };
         match is_large(bytes) {
@@ -138,7 +143,7 @@ impl Indexed {
         objects.into_iter().map(open).collect()
     }
 
-    /// Out of the first bytes of an object and its last ones.
+    /// Opens an object from its first and last bytes, which were already read.
     fn of_ends(archive: &Archive, object: Listed, start: Bytes, end: Bytes) -> Result<Self, Error> {
         let full_name = archive.store().full_name(&object.name);
         let damaged = |fault| Error::damaged(&full_name, fault);
@@ -163,19 +168,19 @@ impl Indexed {
         Error::damaged(&self.archive.store().full_name(&self.object.name), fault)
     }
 
-    /// Cuts revisions into ranges for [`Self::slice`], of some megabytes each.
+    /// Splits a revision range into subranges of a few megabytes each, for [`Self::slice`].
     pub(crate) fn slices(&self, clip: Clip) -> Vec<Clip> {
         self.run.split(clip, SLICE)
     }
 
-    /// The blocks that have any of these revisions, without notes.
+    /// Reads the blocks that overlap the revision range. The result has no segment metadata.
     pub(crate) fn slice(&self, clip: Clip) -> Result<OpenedRun, Error> {
         let (place, run) = self.run.part(clip);
         let content = self.stored(place, run.blocks())?;
         Ok(OpenedRun { header: self.header.clone(), notes: Notes::default(), run, content })
     }
 
-    /// The records of one of its blocks.
+    /// Reads and decompresses one block.
     pub(crate) fn records(
         &self,
         (place, entry): (Range<usize>, &Entry),
@@ -184,7 +189,8 @@ impl Indexed {
         entry.open_unchecked(&stored).map_err(|fault| self.damaged(fault))
     }
 
-    /// What lies at a place of the run: these blocks, counted from there.
+    /// Returns the verified bytes at `place` in the run. `blocks` lists the blocks in that range,
+    /// with offsets relative to its start.
     fn stored<'a>(
         &self,
         place: Range<usize>,
@@ -204,7 +210,7 @@ impl Indexed {
         stored.map_err(|fault| self.damaged(fault))
     }
 
-    /// What a segment says beside its records.
+    /// The segment's metadata. For a pack, the result is empty.
     pub(crate) fn notes(&self) -> Result<Notes, Error> {
         match &self.body {
             Body::Read { notes, .. } => Ok(notes.clone()),
@@ -219,7 +225,7 @@ impl Indexed {
     }
 }
 
-/// What segments say beside their records, one after the other.
+/// Iterates over the metadata of the given segments, in order.
 pub(crate) fn notes_of(
     archive: &Archive,
     segments: Vec<Listed>,

@@ -1,7 +1,7 @@
-//! The body of an object that stays in its store, read range by range.
+//! Range reads from the body of an object, without downloading the entire object.
 //!
-//! What may never happen here: bytes of a sealed body that come out before their tags were compared. Those of another one
-//! are compared by whoever reads them.
+//! Invariant: bytes of an encrypted body are returned only after their authentication tags are
+//! verified. For an unencrypted body, the caller must verify the digests.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -13,19 +13,20 @@ use crate::store::{Listed, Store};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// A body as it was before it was sealed.
+/// Random access to the plaintext of an object's body.
 pub(super) struct Ranged {
     store: Store,
     name: String,
-    /// Where in the object it lies.
+    /// Byte range of the body within the stored object.
     body: Range<usize>,
     sealed: Option<SealedBody>,
-    /// The first bytes of the object and its last ones, each with where they begin: these are not fetched again.
+    /// The cached first and last bytes of the object, each with its offset. They are not fetched
+    /// again.
     ends: [(usize, Bytes); 2],
 }
 
 impl Ranged {
-    /// Of an object with this header, of which the first bytes and the last ones were read.
+    /// Opens the body of an object, given its header and its first and last bytes.
     pub(super) fn of(
         archive: &Archive,
         object: &Listed,
@@ -52,12 +53,12 @@ impl Ranged {
         self.sealed.as_ref().map_or(self.body.len(), SealedBody::len)
     }
 
-    /// Its last bytes, or all where it has fewer.
+    /// Reads the last `bytes` bytes of the plaintext, or all of it if it is shorter.
     pub(super) fn read_last(&self, bytes: usize) -> Result<Bytes, Error> {
         self.read(self.len().saturating_sub(bytes)..self.len())
     }
 
-    /// Some of its bytes, with one request at most.
+    /// Reads a range of the plaintext, with at most one request.
     pub(super) fn read(&self, range: Range<usize>) -> Result<Bytes, Error> {
         let name = || self.store.full_name(&self.name);
         if range.end > self.len() {
@@ -73,7 +74,7 @@ impl Ranged {
         }
     }
 
-    /// Bytes of the body as it is stored.
+    /// Reads a range of the stored body, without decrypting it.
     fn stored(&self, range: Range<usize>) -> Result<Bytes, Error> {
         let (start, end) = (self.body.start + range.start, self.body.start + range.end);
         let known = self.ends.iter().find(|(at, bytes)| *at <= start && end <= at + bytes.len());

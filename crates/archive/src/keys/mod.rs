@@ -1,12 +1,13 @@
-//! The keys of an archive: the public ones that everybody sees, and what this process can do with the
-//! secrets that it was given.
+//! The keys of an archive: its public keys, and the private keys that this process was able to
+//! decrypt.
 //!
-//! Whoever writes needs public keys only, and his own signing key where signatures are demanded.
-//! Secrets of generations are there only where identities were given, and only in memory.
+//! A writer needs only the public keys, plus its own signing key if the archive requires
+//! signatures. The private key of a generation is available only if an identity was given, and only
+//! in memory.
 //!
-//! What may never happen here: an object that is taken for the archive's own although it is not sealed
-//! or signed as the archive's are; a generation that is believed without the endorsement of the one
-//! before; a secret that touches a store unsealed.
+//! Invariants: an object is accepted only if it is encrypted and signed as the archive requires. A
+//! generation is trusted only if the previous generation endorses it. A private key never reaches a
+//! store unencrypted.
 
 mod public;
 mod rekey;
@@ -32,46 +33,47 @@ use crate::error::Error;
 use crate::format::header::{FLAG_SEALED, FLAG_SIGNED};
 use crate::format::{Generation, Header};
 
-/// How a new archive is to be protected.
+/// The encryption and signing settings for a new archive.
 #[derive(Clone, Debug)]
 pub struct Protection {
-    /// Whether what it holds is sealed, and to whom.
+    /// Whether the archive is encrypted, and to which recipients.
     pub sealing: Sealing,
-    /// Whose signatures are demanded; where there are none, nothing is signed.
+    /// Public keys that may sign objects. If empty, objects are not signed.
     pub signers: Vec<Signer>,
 }
 
-/// Whether what an archive holds is sealed.
+/// The encryption setting for a new archive.
 #[derive(Clone, Debug)]
 pub enum Sealing {
-    /// Whoever reads the store reads the cluster's secrets.
+    /// No encryption. Anyone who can read the store can read the cluster's secrets.
     Unencrypted,
-    /// To a key pair of its own, whose secret is sealed to these.
+    /// Objects are encrypted with the archive's own key pair, whose private key is encrypted to
+    /// these recipients.
     To(Vec<Recipient>),
 }
 
-/// The keys of an archive that was opened.
+/// The public and private keys of an open archive.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     first: Public,
-    /// From the second on.
+    /// The generations after the first, in order.
     later: Vec<Public>,
     pub secrets: Secrets,
     pub signing: Option<SigningKey>,
 }
 
 impl Keys {
-    /// Public keys only.
+    /// Creates a key set that has only public keys.
     pub(crate) fn new(first: Public, later: Vec<Public>) -> Self {
         Self { first, later, secrets: Secrets::default(), signing: None }
     }
 
-    /// What new objects are sealed to and signed for.
+    /// The newest generation, whose keys apply to new objects.
     pub(crate) fn newest(&self) -> &Public {
         self.later.last().unwrap_or(&self.first)
     }
 
-    /// All generations, in their order.
+    /// Iterates over all key generations, oldest first.
     pub(crate) fn generations(&self) -> impl Iterator<Item = &Public> {
         std::iter::once(&self.first).chain(&self.later)
     }
@@ -84,7 +86,7 @@ impl Keys {
         self.first.recipient.is_some()
     }
 
-    /// The header's flags and generation of what is written now.
+    /// The header flags and key generation for a new object.
     pub(crate) fn marks(&self) -> (u8, Generation) {
         let newest = self.newest();
         let signed = if newest.signers.is_empty() { 0 } else { FLAG_SIGNED };
@@ -94,8 +96,8 @@ impl Keys {
         }
     }
 
-    /// Refuses a header that is not protected as the archive's own are. `object` begins with it, and
-    /// lies at `name`.
+    /// Checks that an object is encrypted and signed as this archive requires. `object` must start
+    /// with `header`; `name` is used in errors.
     pub(crate) fn check(&self, name: &str, header: &Header, object: &[u8]) -> Result<(), Error> {
         let (name, is) = (name.to_owned(), |flag| header.flags & flag != 0);
         let public = match (self.is_sealed(), is(FLAG_SEALED)) {
@@ -120,7 +122,7 @@ impl Keys {
         }
     }
 
-    /// The secret that opens what is sealed to a generation.
+    /// The private key that decrypts objects of `generation`. `object` is used in errors.
     pub(crate) fn secret(&self, object: &str, generation: Generation) -> Result<&Identity, Error> {
         let found = self.secrets.get(generation);
         found.map(|secret| &secret.identity).map_err(|why| Error::Closed {

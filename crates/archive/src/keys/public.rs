@@ -1,4 +1,4 @@
-//! The public keys of an archive, as `archive.json` and `keys/<generation>.json` state them.
+//! The public keys of an archive, as stored in `archive.json` and `keys/<generation>.json`.
 
 use super::seal::{Identity, Recipient};
 use super::sign::{Signer, SigningKey};
@@ -11,30 +11,31 @@ use crate::names::{self, KeyName};
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 
-/// What `requires` says of an archive that is not encrypted.
+/// The `requires` entry of an unencrypted archive.
 const UNENCRYPTED: &str = "unencrypted";
-/// What it says where bodies are sealed.
+/// The `requires` entry of an archive whose object bodies are encrypted.
 const SEALED: &str = "sealed";
-/// What it says where objects are signed.
+/// The `requires` entry of an archive whose objects are signed.
 const SIGNED: &str = "signed";
-/// All that this version knows to be required.
+/// All `requires` entries that this version supports.
 pub(crate) const KNOWN: [&str; 3] = [UNENCRYPTED, SEALED, SIGNED];
 
-/// The public keys of one generation, checked.
+/// The validated public keys of one generation.
 #[derive(Clone, Debug)]
 pub(crate) struct Public {
     pub keys: PublicKeys,
     pub fingerprint: Fingerprint,
-    /// What bodies are sealed to; none where nothing is sealed.
+    /// The public key that encrypts object bodies, or `None` if the archive is unencrypted.
     pub recipient: Option<Recipient>,
-    /// Who endorses the next generation.
+    /// The public key that verifies the endorsement of the next generation.
     endorser: Option<Signer>,
-    /// Whose signatures are good; where there are none, nothing is signed.
+    /// Public keys that may sign objects. If empty, objects are not signed.
     pub signers: Vec<Signer>,
 }
 
 impl Public {
-    /// Those of a generation with this secret.
+    /// Derives a generation's public keys from its private key, which is `None` for an unencrypted
+    /// archive.
     pub(crate) fn of(
         archive: ArchiveId,
         previous: Option<&Self>,
@@ -61,20 +62,21 @@ impl Public {
         Self { keys, fingerprint, recipient, endorser, signers }
     }
 
-    /// What a reader of its file has to know.
+    /// The `requires` list for this generation's file: the features that a reader must support.
     pub(crate) fn requires(&self) -> Vec<String> {
         let sealing = if self.recipient.is_some() { SEALED } else { UNENCRYPTED };
         let signed = (!self.signers.is_empty()).then_some(SIGNED);
         [sealing].into_iter().chain(signed).map(str::to_owned).collect()
     }
 
-    /// Whether its holder has endorsed the next one.
+    /// Whether `endorsement` is this generation's valid signature of the next generation's
+    /// fingerprint.
     fn has_endorsed(&self, next: &Fingerprint, endorsement: &[u8; SIGNATURE]) -> bool {
         self.endorser.is_some_and(|key| key.has_signed(&next.endorsed(), endorsement))
     }
 }
 
-/// What both files say of a generation's keys.
+/// The key fields that `archive.json` and `keys/<generation>.json` have in common.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ArchiveKeys {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +105,7 @@ impl ArchiveKeys {
         Self { sealing, signers, fingerprint }
     }
 
-    /// The keys, if everything fits together.
+    /// Parses the keys, and checks that they match the `requires` list and the stored fingerprint.
     pub(crate) fn check(
         &self,
         object: &str,
@@ -159,7 +161,7 @@ impl ArchiveKeys {
     }
 }
 
-/// `keys/<generation>.json`.
+/// The content of `keys/<generation>.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct GenerationFile {
     format: u16,
@@ -167,15 +169,15 @@ struct GenerationFile {
     archive: String,
     generation: u32,
     created: String,
-    /// The fingerprint of the generation before.
+    /// The fingerprint of the previous generation.
     previous: String,
     #[serde(flatten)]
     keys: ArchiveKeys,
-    /// That one's signature under this fingerprint.
+    /// The previous generation's signature of this generation's fingerprint.
     endorsement: String,
 }
 
-/// The file of a generation behind another, endorsed with that one's secret.
+/// Serializes the file of a new generation, endorsed with the previous generation's private key.
 pub(crate) fn generation_file(
     public: &Public,
     previous: &Fingerprint,
@@ -194,7 +196,7 @@ pub(crate) fn generation_file(
     })
 }
 
-/// All generations after the first, each endorsed by the one before.
+/// Loads all generations after the first, and verifies that each is endorsed by its predecessor.
 pub(crate) fn later_generations(
     store: &Store,
     archive: ArchiveId,
@@ -243,14 +245,15 @@ impl GenerationFile {
 mod tests {
     use super::*;
 
-    /// An archive's first keys, and the store that the next ones are put into.
+    /// Creates the first key generation of an archive, and an empty store for later generations.
     fn given_keys() -> (Store, ArchiveId, Identity, Public) {
         let (archive, secret) = (ArchiveId([1; 16]), Identity::generate());
         let first = Public::of(archive, None, Some(&secret), &[]);
         (Store::memory().unwrap(), archive, secret, first)
     }
 
-    /// What becomes of a second generation whose endorsement is by this secret.
+    /// Checks the result of loading a second generation that is endorsed with the key that `by`
+    /// returns.
     fn check_endorsed(by: impl Fn(&Identity) -> Identity, want: Result<u32, ()>) {
         let (store, archive, secret, first) = given_keys();
         let next = Public::of(archive, Some(&first), Some(&Identity::generate()), &[]);
@@ -269,7 +272,8 @@ mod tests {
         check_endorsed(|_| Identity::generate(), Err(()));
     }
 
-    /// The owner of generation 1 endorses another second one: what follows the true one is refused.
+    /// If generation 1 endorses a different generation 2, a successor of the original generation 2
+    /// is rejected.
     #[test]
     fn a_generation_follows_one_only() {
         let (store, archive, secret, first) = given_keys();
@@ -282,7 +286,7 @@ mod tests {
         let file = generation_file(&third, &one_public.fingerprint, &one, Moment(0));
         store.create(&names::public_keys(Generation(3)), file).unwrap();
         let refused = later_generations(&store, archive, &first).unwrap_err();
-        // Its fingerprint is over what came before.
+        // The fingerprint covers the previous generation's fingerprint.
         assert!(refused.to_string().contains("fingerprint mismatch"), "{refused}");
     }
 

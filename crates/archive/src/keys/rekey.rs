@@ -1,4 +1,5 @@
-//! Changing who can read an archive: a plan first, which touches nothing, then what it says.
+//! Changes an archive's recipients and signers. Planning has no side effects; execution follows the
+//! plan.
 
 use super::Keys;
 use super::public::{Public, generation_file};
@@ -11,71 +12,74 @@ use crate::format::{ArchiveId, Generation};
 use crate::names;
 use crate::store::{Store, StoreFaultKind};
 
-/// Who is to be able to read and to write from now on, and who is not.
+/// The recipients and signers to add to an archive or remove from it.
 #[derive(Clone, Debug, Default)]
 pub struct RekeyRequest {
-    /// Who comes.
+    /// Recipients to add.
     pub add: Vec<Recipient>,
-    /// Who goes.
+    /// Recipients to remove.
     pub remove: Vec<Recipient>,
-    /// Who may sign from now on.
+    /// Signers to add.
     pub add_signers: Vec<Signer>,
-    /// Who may not any more.
+    /// Signers to remove.
     pub remove_signers: Vec<Signer>,
 }
 
-/// Why a change of keys makes no sense.
+/// The reason why a key change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RekeyFault {
-    /// Neither adds nor removes anybody.
+    /// The request neither adds nor removes a key.
     #[error("nothing to change: no recipient or signer to add or remove was given")]
     Nothing,
-    /// Somebody is added who is there.
+    /// A key to be added is already a recipient or signer.
     #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]
     AlreadyThere {
-        /// The public key.
+        /// The public key that was to be added.
         who: String,
     },
-    /// Somebody is removed who is not there.
+    /// A key to be removed is not a current recipient or signer.
     #[error("cannot remove key {who}: the key is not a current recipient or signer of the archive")]
     NotThere {
-        /// The public key.
+        /// The public key that was to be removed.
         who: String,
     },
-    /// Nobody could read what is written then.
+    /// The request would remove every recipient.
     #[error("cannot remove the last recipient: no private key could decrypt new backups")]
     Nobody,
-    /// Objects of an archive without keys are not sealed.
+    /// The archive is not encrypted, so it has no keys to change.
     #[error("cannot change the archive's keys: the archive is not encrypted")]
     Unencrypted,
-    /// The plan was made when the archive had other keys.
+    /// The archive's keys changed after the plan was computed.
     #[error("another process changed the archive's keys while this command was running")]
     Overtaken,
 }
 
-/// What a change of keys does.
+/// The planned effects of a key change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RekeyPlan {
-    /// The generation that is the newest now.
+    /// The newest key generation before the change.
     pub newest: Generation,
-    /// The one that begins, where somebody goes or the signers change: its key pair is new.
+    /// The generation to create, with a new key pair. Set if a recipient is removed or the signers
+    /// change.
     pub begins: Option<Generation>,
-    /// Who can read what is written from then on.
+    /// The recipients that can decrypt objects written after the change.
     pub recipients: Vec<Recipient>,
-    /// Whose signatures are demanded then.
+    /// The signers that may sign objects after the change.
     pub signers: Vec<Signer>,
-    /// Who is added.
+    /// The recipients being added.
     pub added: Vec<Recipient>,
-    /// Who is removed; each keeps what he could read.
+    /// The recipients being removed. They can still decrypt the generations that they had access
+    /// to.
     pub removed: Vec<Recipient>,
-    /// Generations that are there, and that those who are added will open, too.
+    /// Existing generations that the added recipients will be able to decrypt.
     pub shared: Vec<Generation>,
-    /// Generations that stay closed to them, for the identities at hand do not open these.
+    /// Existing generations that cannot be shared with the added recipients, because the given
+    /// identities do not decrypt them.
     pub withheld: Vec<Generation>,
 }
 
-/// Decides what a change of keys does.
+/// Validates a key change and computes its plan. `place` is the archive's location, used in errors.
 pub(crate) fn plan(keys: &Keys, place: &str, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
     if !keys.is_sealed() {
         return Err(RekeyFault::Unencrypted.into());
@@ -113,7 +117,8 @@ pub(crate) fn plan(keys: &Keys, place: &str, request: &RekeyRequest) -> Result<R
     })
 }
 
-/// A list after somebody came and somebody went.
+/// Applies additions and removals to a list of keys. Fails if a key to add is present or a key to
+/// remove is absent.
 fn changed<T: Clone + PartialEq + ToString>(
     now: &[T],
     add: &[T],
@@ -132,8 +137,8 @@ fn changed<T: Clone + PartialEq + ToString>(
     Ok(then)
 }
 
-/// Does what a plan says. Secrets are there before what names them, so that a generation that was
-/// begun is whole or not there.
+/// Executes a key change. The private key is stored before the public file that refers to it, so a
+/// new generation is either complete or absent.
 pub(crate) fn execute(
     store: &Store,
     archive: ArchiveId,
@@ -153,7 +158,7 @@ pub(crate) fn execute(
     }
 }
 
-/// Opens a generation that is there to those who are added.
+/// Gives the added recipients access to an existing generation, by writing another key file.
 fn share(
     store: &Store,
     archive: ArchiveId,
@@ -163,7 +168,7 @@ fn share(
 ) -> Result<(), Error> {
     let closed = |why| Error::Closed { object: store.place().to_owned(), generation, why };
     let mut secret = keys.secrets.get(generation).map_err(closed)?.clone();
-    // Sealed to all, so that each of them learns of the others.
+    // Encrypt to all recipients, so that each of them can see the full recipient list.
     secret.recipients.retain(|who| !plan.removed.contains(who) && !plan.added.contains(who));
     secret.recipients.extend(plan.added.iter().cloned());
     create_key_object(store, archive, generation, &secret).map(drop)
@@ -186,7 +191,7 @@ fn begin(
     let file = generation_file(&public, &before.fingerprint, endorser, now);
     match store.create(&names::public_keys(generation), file) {
         Err(fault) if fault.kind == StoreFaultKind::Exists => {
-            // What cannot be removed is of no use to anybody: no public key leads to it.
+            // A leftover key file is harmless: no public key refers to it.
             let _ = store.remove(&object);
             Err(RekeyFault::Overtaken.into())
         }

@@ -1,7 +1,8 @@
-//! Sealing, which is age's: to public keys of recipients, opened with their identities. What has to do
-//! with keys the age crate does; the payload is ours ([`super::stream`]), for speed.
+//! Encryption in the age format: data is encrypted to recipients and decrypted with their
+//! identities. The age crate handles the keys and the header. For speed, the payload is handled by
+//! [`super::stream`].
 //!
-//! What may never happen here: a secret in an error or in `{:?}`.
+//! Invariant: a private key never appears in an error or in `{:?}` output.
 
 use super::stream::{Changed, FILE_KEY, NONCE, PIECE, PayloadKey, TAG};
 use age::secrecy::ExposeSecret;
@@ -17,53 +18,54 @@ use std::ops::Range;
 use std::str::FromStr;
 use zeroize::{Zeroize, Zeroizing};
 
-/// What age adds to a body at most, but for 16 bytes in each 64 KiB: its header and a nonce.
+/// Upper bound, in bytes, for age's header and nonce. It excludes the 16-byte tag of each 64 KiB
+/// chunk.
 const OVERHEAD: usize = 1024;
 
-/// Why text is no key of the sort that was wanted. The text itself is not repeated: it may be a secret
-/// in the wrong place.
+/// The reason why text is not a key of the expected type. The error never includes the text, which
+/// may be a misplaced private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyFault {
-    /// Neither of the below.
+    /// The text is not an age public key, and no more specific variant applies.
     #[error("invalid recipient: expected an age public key, which starts with age1")]
     NotARecipient,
-    /// A secret where a public key was wanted.
+    /// A private key was given instead of a public key.
     #[error("expected a public key, but got a private key")]
     IsSecret,
-    /// A public key where a secret was wanted.
+    /// A public key was given instead of a private key.
     #[error("expected a private key, but got a public key")]
     IsPublic,
-    /// A key of SSH.
+    /// The text is an SSH key, which is not supported.
     #[error("SSH keys are not supported")]
     Ssh,
-    /// A key that only a plugin of age can use.
+    /// The key requires an age plugin, which is not supported.
     #[error("keys that require an age plugin are not supported")]
     Plugin,
-    /// An identity file that is protected with a passphrase.
+    /// The identity file is protected with a passphrase, which is not supported.
     #[error("passphrase-protected identity files are not supported")]
     Passphrase,
-    /// No line of it is an identity of age.
+    /// The identity file contains no age private key.
     #[error("no age private key was found (expected a line that starts with AGE-SECRET-KEY-1)")]
     NoIdentity,
-    /// A line of an identity file that is nothing.
+    /// A line of the identity file is not a valid key.
     #[error("line {line} is not a valid age private key")]
     Line {
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// No signing key.
+    /// The file does not contain exactly one valid signing key.
     #[error(
         "invalid signing key file: expected exactly one key, which starts with \
          REKINDLE-SIGNING-KEY-"
     )]
     NotASigningKey,
-    /// No public key of a signing key.
+    /// The text is not a valid public signing key.
     #[error("invalid public signing key: expected 64 lower-case hexadecimal digits")]
     NotASigner,
 }
 
-/// Whom something is sealed to: a public X25519 key of age.
+/// An age X25519 public key that data can be encrypted to.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Recipient(pub(super) age::x25519::Recipient);
 
@@ -74,14 +76,14 @@ impl FromStr for Recipient {
         let fault = match text {
             _ if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") => KeyFault::IsSecret,
             _ if text.starts_with("ssh-") => KeyFault::Ssh,
-            // After age1 comes no other 1 in a key of age itself: 1 is no digit of Bech32.
+            // A native age key has no other "1" after "age1", because "1" is not a Bech32 digit.
             _ if text.strip_prefix("age1").is_some_and(|rest| rest.contains('1')) => {
                 KeyFault::Plugin
             }
             _ => KeyFault::NotARecipient,
         };
         let recipient = text.parse().map(Self).map_err(|_| fault)?;
-        // One key has one text, so that texts can be compared.
+        // Accept only the canonical form, so that keys can be compared as text.
         if recipient.to_string() == text { Ok(recipient) } else { Err(KeyFault::NotARecipient) }
     }
 }
@@ -98,7 +100,7 @@ impl fmt::Debug for Recipient {
     }
 }
 
-/// What opens things that were sealed to its public key. It is wiped when it is dropped.
+/// An age X25519 private key. Its memory is wiped on drop.
 #[derive(Clone)]
 pub struct Identity(age::x25519::Identity);
 
@@ -109,19 +111,19 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// A new one.
+    /// Generates a random private key.
     #[must_use]
     pub fn generate() -> Self {
         Self(age::x25519::Identity::generate())
     }
 
-    /// Its public key.
+    /// The public key that corresponds to this private key.
     #[must_use]
     pub fn public(&self) -> Recipient {
         Recipient(self.0.to_public())
     }
 
-    /// What is written into an identity file; age's own tools read it.
+    /// The content of an identity file for this key, compatible with the age tools.
     #[must_use]
     pub fn file_text(&self) -> Zeroizing<String> {
         let secret = self.text();
@@ -133,20 +135,20 @@ impl Identity {
         text
     }
 
-    /// age's text of it.
+    /// The private key in age's text format.
     pub(crate) fn text(&self) -> Zeroizing<String> {
         Zeroizing::new(self.0.to_string().expose_secret().to_owned())
     }
 
-    /// age's text, alone.
+    /// Parses a single private key in age's text format.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         text.parse().ok().map(Self)
     }
 
-    /// The identities in the text of an identity file, at least one.
+    /// Parses the private keys in an identity file. The result is never empty.
     ///
     /// # Errors
-    /// [`KeyFault`].
+    /// [`KeyFault`] if the file has no key, or has an invalid or unsupported one.
     pub fn parse_file(text: &str) -> Result<Vec<Self>, KeyFault> {
         let begins = |head: &str| text.trim_start().starts_with(head);
         if begins("age-encryption.org/") || begins("-----BEGIN AGE ENCRYPTED FILE-----") {
@@ -171,10 +173,11 @@ impl Identity {
     }
 }
 
-/// Opens what age's own tools have sealed, piece by piece. A piece that was changed is an error of the reader.
+/// Decrypts a standard age file as a stream. The returned reader fails when it reaches a corrupt
+/// chunk.
 ///
 /// # Errors
-/// In words: it was sealed to none of these, or is nothing of age's.
+/// Returns a message if none of the identities matches, or if the input is not a valid age file.
 pub fn open_sealed<'a>(
     identities: &[Identity],
     sealed: impl BufRead + 'a,
@@ -189,17 +192,17 @@ pub fn open_sealed<'a>(
     })
 }
 
-/// Why something that is sealed was not opened.
+/// The reason why decryption failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unopened {
-    /// It was sealed to none of these identities' public keys.
+    /// None of the identities matches a recipient of the data.
     NotOurs,
-    /// It was changed, or is nothing of age's.
+    /// The data is corrupt or is not in the age format.
     Damaged(String),
 }
 
-/// A public key or identities as age sees them, and the key of the file that went through: by that we
-/// seal and open the payload ourselves.
+/// Wraps recipients or identities for the age crate, and records the file key that passes through.
+/// The file key lets this module encrypt and decrypt the payload itself.
 struct Joint<'a, T> {
     inner: &'a [T],
     file_key: RefCell<Option<Zeroizing<[u8; FILE_KEY]>>>,
@@ -214,7 +217,7 @@ impl<'a, T> Joint<'a, T> {
         *self.file_key.borrow_mut() = Some(Zeroizing::new(*file_key.expose_secret()));
     }
 
-    /// The key of the payload behind this nonce.
+    /// Derives the payload key from the recorded file key and the payload's nonce.
     fn payload_key(self, nonce: Option<&[u8; NONCE]>) -> Option<PayloadKey> {
         let file_key = self.file_key.into_inner()?;
         PayloadKey::new(&file_key, nonce?).ok()
@@ -231,7 +234,7 @@ impl age::Recipient for Joint<'_, Recipient> {
         for recipient in self.inner {
             stanzas.extend(recipient.0.wrap_file_key(file_key)?.0);
         }
-        // Keys of this sort have no labels.
+        // X25519 recipients have no labels.
         Ok((stanzas, HashSet::new()))
     }
 }
@@ -246,27 +249,27 @@ impl age::Identity for Joint<'_, Identity> {
     }
 }
 
-/// Seals the parts, one behind the other, to all recipients, and puts that behind `out`.
+/// Encrypts the concatenation of `parts` to all recipients, and appends the result to `out`.
 ///
 /// # Errors
-/// What age says; it fails only where there is no recipient.
+/// Returns age's error message if `recipients` is empty.
 pub(crate) fn seal(
     recipients: &[Recipient],
     parts: &[&[u8]],
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
     let len: usize = parts.iter().map(|part| part.len()).sum();
-    // A buffer that grows would leave what is not sealed yet behind in the one before.
+    // Preallocate, because reallocation would leave an unwiped copy of the plaintext in memory.
     out.reserve_exact(len + len / PIECE * TAG + recipients.len() * 128 + OVERHEAD);
     let start = out.len();
     parts.iter().for_each(|part| out.extend_from_slice(part));
     seal_in_place(recipients, out, start).inspect_err(|_| out.zeroize())
 }
 
-/// Seals all bytes from `start` on to all recipients, where they lie.
+/// Encrypts `bytes[start..]` in place to all recipients.
 ///
 /// # Errors
-/// As [`seal`].
+/// See [`seal`].
 pub(crate) fn seal_in_place(
     recipients: &[Recipient],
     bytes: &mut Vec<u8>,
@@ -276,7 +279,7 @@ pub(crate) fn seal_in_place(
     let to = (!recipients.is_empty()).then_some(&joint as &dyn age::Recipient);
     let encryptor = age::Encryptor::with_recipients(to.into_iter());
     let encryptor = encryptor.map_err(|error| error.to_string())?;
-    // Head and nonce are written at once, and nothing else before something is to be sealed.
+    // age writes the header and the nonce immediately, and nothing else until it gets plaintext.
     let mut head = Vec::new();
     drop(encryptor.wrap_output(&mut head).map_err(|error| error.to_string())?);
     let key = joint.payload_key(head.last_chunk());
@@ -284,22 +287,23 @@ pub(crate) fn seal_in_place(
     sealed.map_err(|Changed| "encryption failed in the cipher library".to_owned())
 }
 
-/// Opens what was sealed, whole. What comes out is wiped when it is dropped.
+/// Decrypts an entire age file into a buffer that is wiped on drop.
 pub(crate) fn unseal(
     identities: &[Identity],
     sealed: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, Unopened> {
-    // A buffer that grows would leave a part of it behind in the one before.
+    // Preallocate, because reallocation would leave an unwiped copy of the plaintext in memory.
     let mut opened = Zeroizing::new(Vec::with_capacity(sealed.len()));
     unseal_into(identities, sealed, &mut opened)?;
     Ok(opened)
 }
 
-/// Opens a body. Nobody wipes it: it is the cluster's records, of which memory is full meanwhile.
+/// Decrypts an object's body. The plaintext is not wiped: it consists of the cluster's records,
+/// which are held elsewhere in memory anyway.
 pub(crate) fn unseal_body(identity: &Identity, sealed: Bytes) -> Result<Bytes, Unopened> {
     let (key, head) = payload_key(std::slice::from_ref(identity), &sealed)?;
     match sealed.try_into_mut() {
-        // Nobody else has them: no other memory is needed.
+        // The buffer is not shared, so decrypt in place.
         Ok(mut bytes) => {
             bytes.advance(head);
             let opened = key.open_in_place(&mut bytes).map_err(changed)?;
@@ -315,33 +319,33 @@ pub(crate) fn unseal_body(identity: &Identity, sealed: Bytes) -> Result<Bytes, U
     }
 }
 
-/// Opens ranges of a sealed body without the rest: each piece has a tag of its own, which binds its place and whether it
-/// is the last (age-encryption.org/v1, "Payload").
+/// Decrypts ranges of an encrypted body without reading the rest. Each chunk has its own tag, which
+/// authenticates its position and whether it is the last chunk (age-encryption.org/v1, "Payload").
 pub(crate) struct SealedBody {
     key: PayloadKey,
-    /// Where in the body its pieces lie.
+    /// Byte range of the encrypted chunks within the body.
     payload: Range<usize>,
 }
 
 impl SealedBody {
-    /// Out of the first bytes of a body that has `len`.
+    /// Parses the age header in `start`, the first bytes of an encrypted body of `len` bytes.
     pub(crate) fn of(identity: &Identity, start: &[u8], len: usize) -> Result<Self, Unopened> {
         let (key, head) = payload_key(std::slice::from_ref(identity), start)?;
         Ok(Self { key, payload: head..len })
     }
 
-    /// Bytes of what was sealed.
+    /// Length of the plaintext, in bytes.
     pub(crate) fn len(&self) -> usize {
         self.payload.len().saturating_sub(self.pieces() * TAG)
     }
 
-    /// Where in the body the pieces lie that hold a range of what was sealed.
+    /// Byte range, within the encrypted body, of the chunks that contain the plaintext `range`.
     pub(crate) fn place_of(&self, range: &Range<usize>) -> Range<usize> {
         let at = |piece: usize| self.payload.end.min(self.payload.start + piece * (PIECE + TAG));
         at(range.start / PIECE)..at(range.end.div_ceil(PIECE))
     }
 
-    /// That range, out of those pieces.
+    /// Decrypts the plaintext `range` from the chunks that [`Self::place_of`] selected.
     pub(crate) fn open(&self, range: &Range<usize>, pieces: Bytes) -> Result<Bytes, Unopened> {
         let (mut bytes, skip) = (BytesMut::from(pieces), range.start % PIECE);
         let opened = self.key.open_part(range.start / PIECE..self.pieces(), &mut bytes);
@@ -369,7 +373,8 @@ fn unseal_into(
     key.open(sealed.get(head..).unwrap_or_default(), opened).map_err(changed)
 }
 
-/// What opens a payload, and the bytes of the head before it.
+/// Decrypts the age header. Returns the payload key and the length of the header, including the
+/// nonce.
 fn payload_key(identities: &[Identity], sealed: &[u8]) -> Result<(PayloadKey, usize), Unopened> {
     let damaged = |error: age::DecryptError| match error {
         age::DecryptError::NoMatchingKeys => Unopened::NotOurs,
@@ -380,7 +385,7 @@ fn payload_key(identities: &[Identity], sealed: &[u8]) -> Result<(PayloadKey, us
     if decryptor.is_scrypt() {
         return Err(Unopened::NotOurs);
     }
-    // This compares the head's MAC; the reader that it gives has read nothing yet.
+    // This verifies the header's MAC. The reader that it returns has not consumed any payload.
     let joint = Joint::new(identities);
     let head = decryptor.decrypt(iter::once(&joint as &dyn age::Identity)).map(drop);
     head.map_err(damaged)?;
@@ -389,7 +394,7 @@ fn payload_key(identities: &[Identity], sealed: &[u8]) -> Result<(PayloadKey, us
     Ok((key.ok_or(Changed).map_err(changed)?, len))
 }
 
-/// age's errors in our words: its own come in the language of the environment.
+/// Describes an age error in English. age's own messages follow the locale.
 fn plain(error: &age::DecryptError) -> &'static str {
     match error {
         age::DecryptError::InvalidMac => "the age encryption header is corrupt (MAC mismatch)",
@@ -430,7 +435,7 @@ mod tests {
         assert!(seal(&[], &[b"x"], &mut Vec::new()).is_err());
     }
 
-    /// The age crate opens what we seal, and we open what it seals.
+    /// The age crate decrypts our output, and we decrypt its output.
     #[test]
     fn it_is_what_age_does() {
         let (one, other) = (Identity::generate(), Identity::generate());

@@ -1,4 +1,5 @@
-//! The secrets of an archive's generations: sealed to its owners in `keys/`, opened in memory.
+//! The private keys of an archive's generations. They are stored in `keys/`, encrypted to the
+//! archive's recipients, and decrypted only in memory.
 
 use super::public::Public;
 use super::seal::{Identity, Recipient, Unopened, seal, unseal};
@@ -10,30 +11,30 @@ use crate::store::{Store, StoreFaultKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Why a generation's secret is not at hand.
+/// The reason why the private key of a generation is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Closed {
-    /// Nobody asked for any.
+    /// No identity was given.
     NoIdentity,
-    /// It is sealed to others; the identities open these.
+    /// The generation's key is encrypted to other recipients than the given identities.
     Others {
-        /// Generations that they do open.
+        /// The generations that the given identities do decrypt.
         open: Vec<Generation>,
     },
-    /// The archive states no such generation.
+    /// The archive has no such generation.
     Unknown,
-    /// Nothing that holds it is left.
+    /// All key files of the generation are missing.
     Gone,
-    /// What should hold it is damaged.
+    /// The generation's key file is corrupt.
     Damaged {
-        /// What is wrong with it.
+        /// The error from reading the key file.
         fault: String,
     },
 }
 
 impl Closed {
-    /// Whether it is lost, and not somebody else's.
+    /// Whether the key is lost, as opposed to being accessible only with a different identity.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Self::Gone | Self::Damaged { .. })
     }
@@ -62,21 +63,21 @@ impl fmt::Display for Closed {
     }
 }
 
-/// The secret of one generation.
+/// The decrypted private key of one generation.
 #[derive(Clone, Debug)]
 pub(crate) struct Secret {
     pub identity: Identity,
-    /// Whom it is sealed to, by all objects that were opened.
+    /// The generation's recipients, combined from all key files that could be decrypted.
     pub recipients: Vec<Recipient>,
 }
 
-/// The secrets that the identities given have opened.
+/// The generations' private keys that the given identities could decrypt.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Secrets {
     open: BTreeMap<Generation, Secret>,
-    /// Objects that could not be used, of each generation the first.
+    /// For each generation with an unusable key file, the error from the first such file.
     damaged: BTreeMap<Generation, String>,
-    /// Generations of which there is any object.
+    /// Generations that have at least one key file.
     sealed: BTreeSet<Generation>,
 }
 
@@ -84,15 +85,16 @@ impl Secrets {
     pub(crate) fn get(&self, generation: Generation) -> Result<&Secret, Closed> {
         self.open.get(&generation).ok_or_else(|| match self.damaged.get(&generation) {
             Some(fault) => Closed::Damaged { fault: fault.clone() },
-            // At least one is open where identities were given.
+            // If identities were given, at least one generation was decrypted.
             None if self.open.is_empty() => Closed::NoIdentity,
             None if !self.sealed.contains(&generation) => Closed::Gone,
             None => Closed::Others { open: self.open.keys().copied().collect() },
         })
     }
 
-    /// Opens what these identities open; at least one generation. What is lost in the archive's own store, the first,
-    /// may be in another one, which has a copy.
+    /// Decrypts all key files that the identities match, and fails if they match none. The first
+    /// store is the archive's own. The others hold copies, which can supply key files that the
+    /// first has lost.
     pub(crate) fn open<'a>(
         stores: &[&Store],
         generations: impl Iterator<Item = &'a Public>,
@@ -109,7 +111,7 @@ impl Secrets {
             let Some(KeyName::Object(generation, _)) = names::parse_key(&name) else {
                 continue;
             };
-            // Of a generation that was being begun when its writer was killed.
+            // Skip a key file left by a writer that was killed while creating a generation.
             let Some(public) = publics.get(&generation) else { continue };
             secrets.sealed.insert(generation);
             let object = store.full_name(&name);
@@ -150,7 +152,7 @@ impl Secrets {
     }
 }
 
-/// The secret in a key object; none where it is sealed to others.
+/// Decrypts and validates a key file. Returns `None` if it is encrypted to other recipients.
 fn read_key_object(
     object: &str,
     sealed: &[u8],
@@ -189,7 +191,7 @@ fn read_key_object(
     }
 }
 
-/// Compares a key object with its name, which takes no identity.
+/// Verifies a key file against the digest in its name. This requires no identity.
 pub(crate) fn check_key_object(object: &str, sealed: &[u8]) -> Result<(), Error> {
     match object.ends_with(&format!("-{}.age", key_object_id(sealed))) {
         true => Ok(()),
@@ -202,7 +204,8 @@ pub(crate) fn check_key_object(object: &str, sealed: &[u8]) -> Result<(), Error>
     }
 }
 
-/// A key object is named by what it holds, so that damage is no riddle to those who cannot open it.
+/// Derives a key file's ID from its content, so that corruption can be detected without decrypting
+/// the file.
 fn key_object_id(sealed: &[u8]) -> ObjectId {
     let digest = Domain::KeyObject.digest(&[sealed]);
     let mut id = [0; 16];
@@ -210,7 +213,8 @@ fn key_object_id(sealed: &[u8]) -> ObjectId {
     ObjectId(id)
 }
 
-/// Seals the secret of a generation to its owners and puts it into the store; its name.
+/// Encrypts a generation's private key to its recipients and stores it. Returns the name of the new
+/// object.
 pub(crate) fn create_key_object(
     store: &Store,
     archive: ArchiveId,

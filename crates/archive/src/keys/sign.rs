@@ -1,6 +1,6 @@
-//! Signatures: Ed25519.
+//! Ed25519 signing keys and signature verification.
 //!
-//! What may never happen here: a secret in an error or in `{:?}`.
+//! Invariant: a private key never appears in an error or in `{:?}` output.
 
 use super::seal::{Identity, KeyFault};
 use crate::error::Error;
@@ -13,10 +13,10 @@ use std::fmt;
 use std::str::FromStr;
 use zeroize::Zeroizing;
 
-/// The first letters of a signing key, so that who finds one knows what it is.
+/// Prefix of a signing key in text form, which makes a stray key recognizable.
 const PREFIX: &str = "REKINDLE-SIGNING-KEY-";
 
-/// Who signs objects. It is wiped when it is dropped.
+/// A private Ed25519 key that signs objects. Its memory is wiped on drop.
 #[derive(Clone)]
 pub struct SigningKey(ed25519_dalek::SigningKey);
 
@@ -27,10 +27,10 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// A new one.
+    /// Generates a random signing key.
     ///
     /// # Errors
-    /// [`Error::Machine`]: it gives no randomness.
+    /// [`Error::Machine`] if the operating system provides no random bytes.
     pub fn generate() -> Result<Self, Error> {
         let mut seed = Zeroizing::new([0; PUBLIC_KEY]);
         getrandom::fill(seed.as_mut()).map_err(|error| Error::Machine {
@@ -40,19 +40,19 @@ impl SigningKey {
         Ok(Self(ed25519_dalek::SigningKey::from_bytes(&seed)))
     }
 
-    /// The one that endorses the generation after the one with this secret.
+    /// Derives, from a generation's private key, the key that endorses the next generation.
     pub(crate) fn endorser(secret: &Identity) -> Self {
         let seed = Zeroizing::new(Domain::Endorser.digest(&[secret.text().as_bytes()]));
         Self(ed25519_dalek::SigningKey::from_bytes(&seed))
     }
 
-    /// Its public key.
+    /// The public key that verifies this key's signatures.
     #[must_use]
     pub fn public(&self) -> Signer {
         Signer(self.0.verifying_key())
     }
 
-    /// What is written into its file.
+    /// The content of a signing key file for this key.
     #[must_use]
     pub fn file_text(&self) -> Zeroizing<String> {
         let digits = Zeroizing::new(hex(self.0.as_bytes()));
@@ -64,10 +64,10 @@ impl SigningKey {
         text
     }
 
-    /// Reads what [`Self::file_text`] writes.
+    /// Parses the output of [`Self::file_text`].
     ///
     /// # Errors
-    /// [`KeyFault::NotASigningKey`].
+    /// [`KeyFault::NotASigningKey`] unless the text contains exactly one valid key.
     pub fn parse_file(text: &str) -> Result<Self, KeyFault> {
         let lines = text.lines().map(str::trim);
         let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -87,7 +87,7 @@ impl SigningKey {
     }
 }
 
-/// Whose signatures are good: the public part of a [`SigningKey`].
+/// The public key of a [`SigningKey`], used to verify signatures.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Signer(VerifyingKey);
 
@@ -104,7 +104,8 @@ impl FromStr for Signer {
 }
 
 impl Signer {
-    /// None where these bytes are no public key, or one for which anybody can sign.
+    /// Returns `None` if the bytes are not a valid public key, or are a weak key for which anyone
+    /// can forge signatures.
     pub(crate) fn from_bytes(bytes: &[u8; PUBLIC_KEY]) -> Option<Self> {
         VerifyingKey::from_bytes(bytes).ok().filter(|key| !key.is_weak()).map(Self)
     }
@@ -162,7 +163,7 @@ mod tests {
         for bad in ["", "# nothing", &secret[..80], &secret.to_lowercase(), &twice] {
             assert_eq!(SigningKey::parse_file(bad).unwrap_err(), KeyFault::NotASigningKey);
         }
-        // The neutral element: anybody signs for it.
+        // The identity element is a weak key: anyone can forge its signatures.
         let weak = format!("01{}", "0".repeat(62));
         for bad in ["", "00", &key.public().to_string().to_uppercase(), &weak] {
             assert_eq!(bad.parse::<Signer>(), Err(KeyFault::NotASigner), "{bad}");

@@ -1,8 +1,9 @@
-//! What a host says in a store for others to read: signed, and good under one name only.
+//! Signed messages that a host publishes in a store for other hosts. The signature covers the
+//! object name, so a message is valid only under that name.
 //!
 //! ```text
-//! rekindle-statement 1 <public key> <signature>     in hexadecimal digits
-//! what is said, to the end
+//! rekindle-statement 1 <public key> <signature>     both in hexadecimal
+//! the message, up to the end of the object
 //! ```
 
 use super::sign::{Signer, SigningKey};
@@ -12,7 +13,7 @@ use crate::format::{Domain, hex, parse_hex};
 const HEAD: &str = "rekindle-statement 1 ";
 
 impl SigningKey {
-    /// The object with which this is said under a name.
+    /// Signs the message `said` for the object name `name`, and returns the content of that object.
     #[must_use]
     pub fn state(&self, name: &str, said: &[u8]) -> Vec<u8> {
         let signature = hex(&self.sign(&digest(name, said)));
@@ -22,7 +23,8 @@ impl SigningKey {
     }
 }
 
-/// What an object says that [`SigningKey::state`] has made for this name, and who says it; none where it is no such object.
+/// Verifies an object that [`SigningKey::state`] created for `name`, and returns its signer and
+/// message. Returns `None` if the object is malformed or its signature is invalid.
 #[must_use]
 pub fn stated<'a>(name: &str, object: &'a [u8]) -> Option<(Signer, &'a [u8])> {
     let end = object.iter().position(|byte| *byte == b'\n')?;

@@ -1,34 +1,35 @@
-//! age's payload: pieces of 64 KiB, each under a nonce that counts them and says which is the last.
+//! The age payload encryption: 64 KiB chunks, each with a nonce that holds its index and a
+//! last-chunk flag.
 //!
-//! The age crate does this, too, and the tests hold the two to each other. ring's cipher is several
-//! times as fast as the one there, and a body's pieces are opened on several threads: a restore reads
-//! everything through here.
+//! The age crate implements the same format, and tests check that the two interoperate. This module
+//! exists because a restore decrypts all data through it: ring's cipher is several times faster,
+//! and the chunks of a body are decrypted on several threads.
 //!
-//! What may never happen here: bytes that come out before their tag was compared; a payload that was
-//! cut, lengthened or put together anew and is taken for whole.
+//! Invariants: plaintext is returned only after its tag is verified. A truncated, extended or
+//! reordered payload is always rejected.
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, Tag, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use std::ops::Range;
 use std::thread;
 
-/// Bytes of a piece.
+/// Plaintext size of a full chunk, in bytes.
 pub(super) const PIECE: usize = 64 << 10;
-/// Bytes of its tag, which stands behind it.
+/// Length of the authentication tag that follows each chunk, in bytes.
 pub(super) const TAG: usize = 16;
-/// Bytes of a key that age makes for each file.
+/// Length of the key that age generates for each file, in bytes.
 pub(super) const FILE_KEY: usize = 16;
-/// Bytes of the nonce that a payload begins with.
+/// Length of the nonce at the start of a payload, in bytes.
 pub(super) const NONCE: usize = 16;
-/// Pieces that are worth a thread: what one takes to start is less than these take to be opened.
+/// Minimum number of chunks per thread. Decrypting this many takes longer than starting a thread.
 const PIECES_A_THREAD: usize = 16;
-/// Threads that open one payload at most.
+/// Maximum number of threads that decrypt one payload.
 const THREADS_MAX: usize = 4;
 
-/// What one payload is sealed with.
+/// The ChaCha20-Poly1305 key of one payload.
 pub(super) struct PayloadKey(LessSafeKey);
 
-/// A payload is not what was sealed.
+/// The error for a payload that is corrupt or truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Changed;
 
@@ -39,7 +40,7 @@ impl PayloadKey {
         Ok(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
-    /// Seals all bytes from `start` on where they lie, and puts `head` before them.
+    /// Encrypts `bytes[start..]` in place, and inserts `head` before the ciphertext.
     pub(super) fn seal(
         &self,
         head: &[u8],
@@ -49,7 +50,8 @@ impl PayloadKey {
         let end = bytes.len();
         let pieces = end.checked_sub(start).ok_or(Changed)?.div_ceil(PIECE).max(1);
         bytes.resize(end + head.len() + pieces * TAG, 0);
-        // The last one first: each moves back by the tags before it, over what has moved already.
+        // Start with the last chunk: each one shifts towards the end, into space that the later
+        // chunks have vacated.
         for number in (0..pieces).rev() {
             let from = start + number * PIECE;
             let (len, to) = (PIECE.min(end - from), from + head.len() + number * TAG);
@@ -63,7 +65,8 @@ impl PayloadKey {
         Ok(())
     }
 
-    /// Puts what was sealed behind `out`. An empty payload is refused: nothing of ours is.
+    /// Decrypts a payload and appends the plaintext to `out`. An empty payload is rejected, because
+    /// Rekindle never writes one.
     pub(super) fn open(&self, sealed: &[u8], out: &mut Vec<u8>) -> Result<(), Changed> {
         let pieces = sealed.len().div_ceil(PIECE + TAG);
         let last = sealed.chunks(PIECE + TAG).next_back().unwrap_or_default();
@@ -80,7 +83,7 @@ impl PayloadKey {
             let first = index * share;
             move || self.open_pieces(first..pieces, sealed, out)
         });
-        // The first share is done here.
+        // The current thread decrypts the first share of the chunks.
         let Some(mut mine) = shares.next() else { return Err(Changed) };
         thread::scope(|scope| {
             let others: Vec<_> = shares.map(|work| scope.spawn(work)).collect();
@@ -90,12 +93,15 @@ impl PayloadKey {
         })
     }
 
-    /// Opens what was sealed where it lies, and tells how many bytes of it are what was sealed.
+    /// Decrypts a payload in place. Returns the length of the plaintext, which starts at the
+    /// beginning of the buffer.
     pub(super) fn open_in_place(&self, sealed: &mut [u8]) -> Result<usize, Changed> {
         self.open_part(0..sealed.len().div_ceil(PIECE + TAG), sealed)
     }
 
-    /// The same of whole pieces from the first of `numbers` on, of a payload that ends where those end.
+    /// Like [`Self::open_in_place`], for some consecutive chunks of a payload. `numbers.start` is
+    /// the index of the first chunk in `sealed`, and `numbers.end` is the payload's total number of
+    /// chunks.
     pub(super) fn open_part(
         &self,
         numbers: Range<usize>,
@@ -104,7 +110,7 @@ impl PayloadKey {
         let (pieces, here) = (numbers.end, sealed.len().div_ceil(PIECE + TAG));
         let (mut rest, mut opened) = (sealed, 0);
         for (before, number) in numbers.take(here).enumerate() {
-            // What stands before it are the tags of those before.
+            // The tags of the earlier chunks leave a gap between the plaintext and this chunk.
             let gap = before * TAG;
             let end = rest.len().min(gap + PIECE + TAG);
             let piece = rest.get_mut(..end).unwrap_or_default();
@@ -119,7 +125,8 @@ impl PayloadKey {
         if opened == 0 { Err(Changed) } else { Ok(opened) }
     }
 
-    /// Opens pieces from the first of `numbers` on, of a payload that ends where those end.
+    /// Decrypts consecutive chunks into `out`. `numbers.start` is the index of the first chunk in
+    /// `sealed`, and `numbers.end` is the payload's total number of chunks.
     fn open_pieces(
         &self,
         numbers: Range<usize>,
@@ -141,7 +148,7 @@ impl PayloadKey {
     }
 }
 
-/// 11 bytes that count, and one that says whether it is the last.
+/// Builds a chunk's nonce: an 11-byte counter, then one byte that is 1 for the last chunk.
 fn nonce(number: usize, last: bool) -> Nonce {
     let counter = (number as u128) << 8 | u128::from(last);
     let [_, _, _, _, nonce @ ..] = counter.to_be_bytes();
@@ -156,7 +163,7 @@ mod tests {
         PayloadKey::new(&[1; FILE_KEY], &[2; NONCE]).unwrap()
     }
 
-    /// Both ways do the same.
+    /// Decrypts both in place and into a separate buffer, and asserts that the results are equal.
     fn opened(sealed: &[u8]) -> Result<Vec<u8>, Changed> {
         let mut out = b"before".to_vec();
         let opened = a_key().open(sealed, &mut out).map(|()| out.split_off(6));

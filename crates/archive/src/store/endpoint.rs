@@ -49,7 +49,8 @@ pub(super) struct Endpoint {
     pub url: String,
     /// Whether the bucket is addressed as `BUCKET.HOST` instead of `HOST/BUCKET`.
     pub virtual_host: bool,
-    /// Whether it is a Google Cloud Storage emulator, for which credentials are neither looked up nor sent.
+    /// Whether the endpoint is a Google Cloud Storage emulator, for which credentials are neither
+    /// looked up nor sent.
     pub anonymous: bool,
 }
 
@@ -153,7 +154,8 @@ impl Objects {
         }
     }
 
-    /// The fault of a failed listing.
+    /// Converts the error of a failed listing, and detects an endpoint that already selects a
+    /// bucket.
     pub(super) fn listing_fault(&self, folder: &str, error: &object_store::Error) -> StoreFault {
         let fault = self.fault("listing", folder, error);
         match fault.kind {

@@ -1,71 +1,71 @@
-//! Why a store did not do what it was asked, and what kind of fault that is.
+//! Storage errors and their classification.
 
 use super::http::{Answer, HttpFault};
 use std::error::Error as StdError;
 use std::io;
 
-/// Why a store did not do what it was asked.
+/// A failed storage operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{doing} {object}: {cause}")]
 pub struct StoreFault {
-    /// What was being done.
+    /// The operation that failed, such as "reading".
     pub doing: &'static str,
-    /// With which object, with the place.
+    /// The full name of the affected object, including the store's location.
     pub object: String,
-    /// What kind of fault it is.
+    /// The category of the failure.
     pub kind: StoreFaultKind,
-    /// What the store says.
+    /// The error message from the storage backend.
     pub cause: String,
 }
 
-/// What to make of a store's fault.
+/// The category of a storage failure, which determines how callers react.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreFaultKind {
-    /// It is not there, definitely.
+    /// The object definitely does not exist.
     NotFound,
-    /// The bucket or container itself is not there.
+    /// The bucket or container does not exist.
     NoBucket,
-    /// The directory that the store was opened with is gone, or another one is there.
+    /// The store's directory was removed, unmounted or replaced after the store was opened.
     Unmounted,
-    /// Another object has that name.
+    /// A different object with the same name already exists.
     Exists,
-    /// One may not.
+    /// Permission was denied.
     Denied,
-    /// The store does not know these credentials, or their secret is wrong.
+    /// The storage server does not know the credentials, or their secret is wrong.
     Credentials,
     /// No credentials were found.
     NoCredentials,
-    /// The credentials were good once.
+    /// The credentials have expired.
     Expired,
-    /// The clocks of this host and of the store are too far apart.
+    /// The clocks of this host and the storage server differ too much.
     ClockSkew,
     /// The bucket is in another region.
     Region,
-    /// The certificate of the store is not trusted.
+    /// The storage server's certificate is not trusted.
     Certificate,
-    /// One of both speaks TLS, and the other does not.
+    /// The TLS handshake failed, typically because only one side uses TLS.
     Tls,
-    /// Somebody answers there who does not speak the store's language.
+    /// The server at the endpoint does not implement the storage API.
     NoStore,
-    /// Nobody answers there, or the host has no address.
+    /// The connection failed, or the host name cannot be resolved.
     Unreachable,
-    /// The store wants to be asked less often.
+    /// The storage server is rate-limiting requests.
     Throttled,
-    /// The store has a fault of its own, or stopped answering; it may be over soon.
+    /// The storage server had an internal error or stopped responding. A retry may succeed.
     Unavailable,
-    /// There is no room.
+    /// The storage is full, or its quota is exceeded.
     Full,
-    /// It is larger than any object of its kind: it was damaged.
+    /// The object exceeds the size limit for its kind, so it must be corrupt.
     TooLarge,
-    /// What was named makes no place.
+    /// The storage location or its settings are invalid.
     Place,
-    /// Anything else.
+    /// A failure that fits no other category.
     Failed,
 }
 
 impl StoreFault {
-    /// Whether what was asked for may have been done all the same.
+    /// Whether the operation may have taken effect despite the error.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
         use StoreFaultKind as K;
@@ -73,7 +73,8 @@ impl StoreFault {
     }
 }
 
-/// What an error of `object_store` is. All its layers are looked at: what counts lies deep within.
+/// Classifies an `object_store` error. The entire source chain is inspected, because the relevant
+/// cause is deeply nested.
 pub(super) fn fault(
     doing: &'static str,
     object: String,
@@ -87,7 +88,7 @@ pub(super) fn fault(
     StoreFault { doing, object, kind, cause }
 }
 
-/// Whether the store rejected a request for good, with a status but without an error code.
+/// Whether the store rejected a request permanently, with a status but without an error code.
 pub(super) fn lacks_error_code(error: &object_store::Error) -> bool {
     layers(error).iter().any(|layer| match layer.downcast_ref() {
         Some(HttpFault::Answer(answer)) => answer.code.is_empty() && !answer.may_pass(),
@@ -95,7 +96,8 @@ pub(super) fn lacks_error_code(error: &object_store::Error) -> bool {
     })
 }
 
-/// An error and what is within it. What an `io::Error` was made of is not among its sources.
+/// Lists an error and all its nested causes. Includes the inner error of an `io::Error`, which
+/// `source()` skips.
 fn layers<'a>(error: &'a (dyn StdError + 'static)) -> Vec<&'a (dyn StdError + 'static)> {
     let (mut layers, mut next) = (Vec::new(), Some(error));
     while let Some(layer) = next {
@@ -132,12 +134,12 @@ fn http_fault(layer: &(dyn StdError + 'static)) -> Option<(StoreFaultKind, Strin
     Some((kind, fault.to_string()))
 }
 
-/// Where clouds answer their own hosts, for credentials.
+/// Whether `host` is a cloud provider's instance metadata service, which supplies credentials.
 fn is_metadata_service(host: &str) -> bool {
     host.starts_with("169.254.") || host == "[fd00:ec2::254]" || host.starts_with("metadata.")
 }
 
-/// What a store's answer means, by the code that it gives, else by its status.
+/// Classifies an error response by its error code, or by its HTTP status if the code is unknown.
 fn answer_kind(answer: &Answer) -> StoreFaultKind {
     use StoreFaultKind as K;
     let skewed = ["time frame", "clock", "RequestTime", "Request date header"];
@@ -159,7 +161,7 @@ fn answer_kind(answer: &Answer) -> StoreFaultKind {
         | "InvalidIdentityToken" => {
             return K::Credentials;
         }
-        // What a firewall of Azure's says, too, in other words.
+        // Azure's firewall returns the same code, with a different message.
         "AuthorizationFailure" if answer.message.contains("failed to authenticate") => {
             return K::Credentials;
         }
@@ -182,7 +184,8 @@ fn answer_kind(answer: &Answer) -> StoreFaultKind {
         400 if answer.message.contains("HTTP request to an HTTPS server") => K::Tls,
         401 => K::Credentials,
         403 => K::Denied,
-        // Any web server answers this. A store adds a code, except to a HEAD, which `head` repeats as a GET.
+        // Any web server can return these statuses. A store adds an error code, except for HEAD
+        // requests, which `head` repeats as a GET.
         404 | 405 if answer.code.is_empty() => K::NoStore,
         409 | 412 | 304 => K::Exists,
         429 => K::Throttled,
@@ -192,7 +195,7 @@ fn answer_kind(answer: &Answer) -> StoreFaultKind {
     }
 }
 
-/// The kind of a fault that came over no HTTP.
+/// Classifies an error that did not come from the HTTP layer.
 fn plain_kind(error: &object_store::Error, layers: &[&(dyn StdError + 'static)]) -> StoreFaultKind {
     use StoreFaultKind as K;
     use io::ErrorKind as I;

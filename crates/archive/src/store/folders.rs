@@ -1,6 +1,7 @@
-//! Folders of a directory in which nothing is any more. Other stores have none: there a folder is a part of names.
+//! Removes empty folders from a directory store. Object storage has no real folders, only name
+//! prefixes.
 //!
-//! What may never happen here: a folder removed that has anything in it, or the directory itself.
+//! Invariant: neither a non-empty folder nor the store's root directory is ever removed.
 
 use super::{Store, StoreFault};
 use std::fs;
@@ -8,11 +9,11 @@ use std::io;
 use std::path::Path;
 
 impl Store {
-    /// Removes what is empty of the folders in one, where their names are such: they, and what folders are in them. Nobody
-    /// may be about to create anything in these.
+    /// Removes the empty subfolders of `folder` whose names match `such`, including nested empty
+    /// folders. No other process may be about to create objects in them.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// Fails if `folder` cannot be read.
     pub fn remove_empty_folders(
         &self,
         folder: &str,
@@ -34,13 +35,14 @@ impl Store {
     }
 }
 
-/// Links are none.
+/// Lists the subdirectories of `path`, excluding symbolic links.
 fn folders_in(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
     let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
     Ok(entries.into_iter().filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).collect())
 }
 
-/// What cannot be removed, because there is something in it or for another reason, does no harm.
+/// Removes a tree of empty directories. Failures are ignored, because a leftover directory is
+/// harmless.
 fn remove_empty(path: &Path) {
     folders_in(path).unwrap_or_default().iter().for_each(|inner| remove_empty(&inner.path()));
     let _ = fs::remove_dir(path);

@@ -1,9 +1,11 @@
-//! HTTP as stores are spoken to: TLS by ring, time limits by progress, a limit on bytes a second.
+//! The HTTP client for object storage, with TLS from ring, progress-based timeouts and a bandwidth
+//! limit.
 //!
-//! A request may take as long as bytes move. Every answer that is no success becomes an [`Answer`]
-//! with the code that the store gives, and every failure an [`HttpFault`]. Requests are safe to
-//! repeat, for objects never change; so each failure that may pass is handed on as one to repeat.
-//! Only what has never answered is not asked again and again: there the address is wrong, or somebody is to look.
+//! A request has no deadline as long as data is transferred. Each error response becomes an
+//! [`Answer`] with the store's error code, and each failure becomes an [`HttpFault`]. Objects never
+//! change, so requests are safe to repeat, and transient failures are marked as retryable. The
+//! exception is a server that has never responded: its address is probably wrong, so the user
+//! should see the error without delay.
 
 use super::pace::Pace;
 use super::unverified::Unverified;
@@ -27,24 +29,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// A connection must be there within this time.
+/// Timeout for establishing a connection.
 const CONNECT: Duration = Duration::from_secs(10);
-/// Without a byte for so long, a request has failed. A store may think for a while before it
-/// answers: one that puts a large object together does.
+/// A request fails if no data is transferred for this long. A server may be slow to respond, for
+/// example while it assembles a large object.
 const STALL: Duration = Duration::from_secs(60);
-/// The same of one that has never answered: it is first asked for small things, and somebody may wait.
+/// The shorter stall timeout for a server that has never responded. The first requests are small,
+/// and a user may be waiting.
 const FIRST_STALL: Duration = Duration::from_secs(20);
-/// Bytes that are handed to the network at once: the limit on bytes a second is kept by these.
+/// Size in bytes of each write to the network. The bandwidth limit is enforced at this granularity.
 const FRAME: usize = 64 << 10;
-/// Bytes of an answer that is no success that are looked at.
+/// Maximum number of bytes to read from the body of an error response.
 const ANSWER_MAX: usize = 64 << 10;
-/// Characters of a message that are shown.
+/// Maximum number of characters to show from a server's error message.
 const MESSAGE_MAX: usize = 300;
 
-/// Why there is no answer that is a success.
+/// The reason why an HTTP request to the storage server failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HttpFault {
-    /// The store has answered.
+    /// The server returned an error response.
     #[error(transparent)]
     Answer(Answer),
     #[error("TLS certificate verification failed for {host}: {cause}")]
@@ -60,7 +63,7 @@ pub(super) enum HttpFault {
 }
 
 impl HttpFault {
-    /// Whom it was asked of.
+    /// The host that the request was sent to.
     pub(super) fn host(&self) -> &str {
         match self {
             Self::Answer(answer) => &answer.host,
@@ -73,18 +76,19 @@ impl HttpFault {
     }
 }
 
-/// An answer that is no success.
+/// An HTTP error response from the storage server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Answer {
     pub host: String,
     pub status: u16,
-    /// What the store calls it; empty where it does not say.
+    /// The store's error code, or empty if the response has none.
     pub code: String,
-    /// What the store says of it, on one line.
+    /// The store's error message, as a single line.
     pub message: String,
-    /// Where the bucket is, if not where it was looked for.
+    /// The bucket's region, if the response names it. S3 does so when a request goes to the wrong
+    /// region.
     pub region: Option<String>,
-    /// The store's clock.
+    /// The server's time, from the `Date` header.
     pub date: Option<String>,
 }
 
@@ -143,7 +147,7 @@ impl Answer {
     }
 }
 
-/// Code and message of S3, of Azure, and of Google's XML.
+/// Extracts the error code and message from an XML response of S3, Azure or Google Cloud Storage.
 fn xml(text: &str) -> Option<(String, String)> {
     let element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
@@ -153,7 +157,8 @@ fn xml(text: &str) -> Option<(String, String)> {
     Some((element("Code")?, element("Message").unwrap_or_default()))
 }
 
-/// Code and message of Google's JSON, and of services that hand out tokens.
+/// Extracts the error code and message from a JSON response of Google Cloud Storage or a token
+/// service.
 fn json(text: &str) -> Option<(String, String)> {
     let value: serde_json::Value = serde_json::from_str(text).ok()?;
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
@@ -163,21 +168,23 @@ fn json(text: &str) -> Option<(String, String)> {
     Some((code.unwrap_or_default(), message.and_then(text).unwrap_or_default()))
 }
 
-/// Whose certificates are taken for the store's.
+/// The policy for verifying the storage server's certificate.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Trust<'a> {
-    /// Those that an authority of the system has signed, or one of these in PEM.
+    /// Trust the system's certificate authorities, and optionally the CA certificates in this PEM
+    /// data.
     Authorities(Option<&'a [u8]>),
-    /// Anybody's.
+    /// Accept any certificate.
     Anybody,
 }
 
-/// Gives the stores of `object_store` our way of speaking HTTP.
+/// Plugs this module's HTTP client into `object_store`.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     client: reqwest::Client,
     pace: Option<Arc<Pace>>,
-    /// Somebody has answered.
+    /// Whether any request has received a response. Until then, connection failures are not
+    /// retried.
     answered: Arc<AtomicBool>,
 }
 
@@ -188,7 +195,8 @@ impl Connector {
             .connect_timeout(CONNECT)
             // HTTP/2 puts all requests on one connection, which is slower here.
             .http1_only()
-            // Where to look for a bucket is said by who asks; a redirect is told as what it is.
+            // The user specifies the bucket's location. A redirect is reported as an error, not
+            // followed.
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("rekindle/", env!("CARGO_PKG_VERSION")))
             .build();
@@ -272,13 +280,14 @@ impl HttpService for Connector {
     }
 }
 
-/// `object_store` repeats what is called a request that was not sent.
+/// Wraps a fault for `object_store`, which retries errors of kind `Request` because it assumes they
+/// were never sent.
 fn http_error(fault: HttpFault, may_pass: bool) -> HttpError {
     let kind = if may_pass { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
     HttpError::new(kind, fault)
 }
 
-/// When bytes last moved.
+/// The time at which a request last transferred data.
 #[derive(Debug)]
 struct Progress(Mutex<Instant>);
 
@@ -293,7 +302,7 @@ impl Progress {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Returns when nothing has moved for too long.
+    /// Completes when no data has been transferred for the duration `time`.
     async fn stalled(&self, time: Duration) {
         loop {
             let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -306,14 +315,14 @@ impl Progress {
     }
 }
 
-/// A body as it goes out.
+/// Streams a request body, applying the bandwidth limit and recording progress.
 fn sent(
     body: HttpRequestBody,
     pace: Option<Arc<Pace>>,
     progress: Arc<Progress>,
 ) -> impl Stream<Item = Result<Bytes, io::Error>> + Send + 'static {
     let body = body.into_data_stream().flat_map(|bytes| {
-        // A body that lies in memory does not fail.
+        // Reading an in-memory body cannot fail.
         let mut bytes = bytes.unwrap_or_default();
         let mut frames = Vec::new();
         while !bytes.is_empty() {
@@ -333,7 +342,7 @@ fn sent(
     })
 }
 
-/// A body as it comes in.
+/// Streams a response body, applying the bandwidth limit and the stall timeout.
 fn received(
     body: reqwest::Body,
     pace: Option<Arc<Pace>>,
@@ -352,13 +361,13 @@ fn received(
             Ok(Some(Err(error))) => HttpFault::Cut { host, cause: innermost(&error) },
             Err(_) => HttpFault::Stalled { host, time: STALL },
         };
-        // `object_store` asks for the rest of a body that ends so.
+        // After an `Interrupted` error, `object_store` requests the rest of the body.
         let error = HttpError::new(HttpErrorKind::Interrupted, fault);
         Some((Err(error), None))
     })
 }
 
-/// As much of an answer as is looked at.
+/// Reads at most [`ANSWER_MAX`] bytes of an error response.
 async fn start_of(body: impl Stream<Item = Result<Frame<Bytes>, HttpError>>) -> Vec<u8> {
     let (mut start, mut body) = (Vec::new(), Box::pin(body));
     while start.len() < ANSWER_MAX {
@@ -380,7 +389,7 @@ fn tls(trust: Trust<'_>) -> Result<rustls::ClientConfig, String> {
         return Ok(config.with_no_client_auth());
     };
     let mut roots = rustls::RootCertStore::empty();
-    // A system without authorities is no fault yet: the store may need none, or ours.
+    // Missing system CAs are not an error here: the store may use plain HTTP or a custom CA.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if let Some(pem) = ca {
         let mut count = 0;
@@ -396,7 +405,8 @@ fn tls(trust: Trust<'_>) -> Result<rustls::ClientConfig, String> {
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// What rustls said, however deep. What an `io::Error` was made of is not among its sources.
+/// Finds the rustls error in an error chain. Also inspects the inner error of an `io::Error`, which
+/// `source()` skips.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(layer) = next {
@@ -427,7 +437,7 @@ fn certificate_fault(why: &rustls::CertificateError) -> String {
     }
 }
 
-/// The innermost cause: what is around it repeats the URL, which is nobody's to see.
+/// The message of the innermost cause. The outer errors repeat the URL, which may contain secrets.
 fn innermost(error: &(dyn StdError + 'static)) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {

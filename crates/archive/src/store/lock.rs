@@ -1,7 +1,8 @@
-//! Retention by S3's object lock: what was created can be removed by nobody before its time.
+//! Retention with S3 Object Lock, which prevents the deletion of an object until its lock expires.
 //!
-//! `object_store` knows nothing of it. So requests that create an object get two headers more and are
-//! signed anew; and what a new base shares with older ones is locked for longer by a request of ours.
+//! `object_store` does not support Object Lock. Requests that create an object therefore get two
+//! additional headers and are signed again. If a new base backup shares objects with older ones, a
+//! separate request extends their locks.
 
 use super::http::Connector;
 use super::{Store, StoreFault, probe};
@@ -23,12 +24,12 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How a lock is kept.
+/// The S3 Object Lock retention mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetentionMode {
-    /// Whoever has the right to may lift it.
+    /// Users with the bypass permission can remove the lock.
     Governance,
-    /// Nobody can lift it, not even the account's owner.
+    /// No user can remove the lock, not even the account owner.
     Compliance,
 }
 
@@ -41,12 +42,13 @@ impl fmt::Display for RetentionMode {
     }
 }
 
-/// For how long what is created in an S3 bucket is locked.
+/// The Object Lock settings for new objects in an S3 bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// How.
+    /// The retention mode: governance or compliance.
     pub mode: RetentionMode,
-    /// From its creation, or from when a base was made that shares it.
+    /// Duration of the lock, counted from the object's creation or from the newest base backup that
+    /// shares the object.
     pub period: Duration,
 }
 
@@ -62,7 +64,7 @@ impl Retention {
         }
     }
 
-    /// Until when, as S3 writes times.
+    /// The expiry time of a lock that starts now, in S3's timestamp format.
     fn until(&self) -> String {
         let period = SignedDuration::try_from(self.period).unwrap_or(SignedDuration::MAX);
         let until = Timestamp::now().checked_add(period).unwrap_or(Timestamp::MAX);
@@ -70,22 +72,23 @@ impl Retention {
     }
 }
 
-/// The first wait before a lock is asked for again, and the one that is not waited any more.
+/// Backoff for retrying a lock extension. The delay starts at `WAIT` and doubles; retries stop when
+/// it reaches `WAIT_MAX`.
 const WAIT: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// What lies here comes and goes by its nature.
+/// Folders whose objects are temporary, and therefore not locked.
 const UNLOCKED: [&str; 2] = [names::PRUNE, probe::FOLDER];
 
-/// HTTP in which whatever creates an object locks it.
+/// An HTTP client that adds Object Lock headers to every request that creates a long-lived object.
 #[derive(Clone, Debug)]
 pub(super) struct Locking {
     pub connector: Connector,
     pub retention: Retention,
     pub region: String,
-    /// What all names begin with.
+    /// The prefix of all object names in the store.
     pub prefix: String,
-    /// Those of the store, once it is there.
+    /// The store's credential provider, set after the store has been built.
     pub credentials: Arc<OnceLock<AwsCredentialProvider>>,
 }
 
@@ -120,7 +123,7 @@ impl Locking {
         self.sign(request, digest.as_ref().map(<[u8; 32]>::as_slice)).await
     }
 
-    /// Locks an object until later.
+    /// Extends the lock of the object at `url` to a full retention period from now.
     async fn extend(&self, url: &str) -> Result<(), HttpError> {
         let Retention { mode, .. } = self.retention;
         let until = self.retention.of_object(url).until();
@@ -141,8 +144,8 @@ impl Locking {
     }
 }
 
-/// Whether a request is one that makes an object, and one that may stay for long, in an archive whose
-/// names begin with `prefix`.
+/// Whether the request creates an object that must be locked. `prefix` is the archive's prefix in
+/// the bucket.
 fn creates(request: &HttpRequest, prefix: &str) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let creates = match *request.method() {
@@ -154,7 +157,7 @@ fn creates(request: &HttpRequest, prefix: &str) -> bool {
     let comes_and_goes = UNLOCKED.iter().any(|unlocked| {
         let above = folder.strip_suffix(unlocked).and_then(|above| above.strip_suffix('/'));
         above.is_some_and(|above| match prefix {
-            // Before it stands the bucket, or nothing.
+            // Without a prefix, only the bucket name can precede the folder.
             "" => above.matches('/').count() <= 1,
             prefix => above.ends_with(&format!("/{prefix}")),
         })
@@ -178,7 +181,7 @@ impl HttpService for Locking {
     }
 }
 
-/// Locks what is there for longer.
+/// Extends the locks of existing objects.
 #[derive(Clone, Debug)]
 pub(super) struct Lock {
     pub s3: Arc<AmazonS3>,
@@ -208,12 +211,13 @@ impl Lock {
 }
 
 impl Store {
-    /// Whether what is created is locked.
+    /// Whether new objects are protected with Object Lock.
     pub(crate) fn locks(&self) -> bool {
         self.objects.lock.is_some()
     }
 
-    /// Locks what is there already as long as what is created now, where that is locked.
+    /// Extends the locks of existing objects to match those of new objects. Does nothing if Object
+    /// Lock is not enabled.
     pub(crate) fn lock_for_longer(&self, names: &[String]) -> Result<(), StoreFault> {
         let Some(lock) = &self.objects.lock else { return Ok(()) };
         let extend = |name: &String| {
@@ -247,7 +251,7 @@ mod tests {
         check("PUT", "/x/prune/1.json", "x", false);
         check("PUT", "/b/prune/1.json", "", false);
         check("PUT", "/prune/1.json", "", false);
-        // An archive may have such a name itself.
+        // An archive's own prefix may be named like a temporary folder.
         check("PUT", "/b/probe/archive.json", "probe", true);
         check("PUT", "/b/probe/prune/1.json", "probe", false);
         check("PUT", "/b/a/prune/archive.json", "a/prune", true);

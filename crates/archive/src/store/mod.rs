@@ -1,6 +1,8 @@
-//! Where objects are kept. Those of an archive are created once; nothing here changes one.
+//! Object storage backends: local directories, S3, Google Cloud Storage and Azure. Archive objects
+//! are created once and never modified.
 //!
-//! What may never happen here: a secret in a message; an object that is seen before it is whole.
+//! Invariants: error messages never contain secrets, and an object is never visible before it is
+//! complete.
 
 mod endpoint;
 mod fault;
@@ -49,24 +51,24 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::runtime::Runtime;
 
-/// Requests that are under way at once.
+/// Maximum number of concurrent requests in a batch.
 const PARALLEL: usize = 16;
-/// Threads that requests run on beside those that wait for them.
+/// Number of runtime threads that run requests, in addition to the callers' threads.
 const WORKERS: usize = 2;
-/// Files are read and written at a time. With as many threads as there are requests the allocator keeps
-/// what each of them once had.
+/// Maximum number of threads for file I/O. One thread per request would waste memory, because the
+/// allocator retains each thread's peak usage.
 const BLOCKING: usize = 4;
 
-/// A place for objects, by their names. Its calls wait, and may be made from any thread that is not
-/// of an async runtime.
+/// A storage location that holds named objects. Its methods block, and must not be called from a
+/// thread of an async runtime.
 #[derive(Clone)]
 pub struct Store {
     objects: Objects,
     runtime: Arc<Runtime>,
 }
 
-/// The runtime of all stores that there are: threads are begun once, however many there are, and end with
-/// the last.
+/// Returns the async runtime that all stores share. Its threads start with the first store and stop
+/// when the last store is dropped.
 fn shared_runtime() -> io::Result<Arc<Runtime>> {
     static SHARED: Mutex<Weak<Runtime>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -80,20 +82,21 @@ fn shared_runtime() -> io::Result<Arc<Runtime>> {
     Ok(runtime)
 }
 
-/// What a request needs. It must not hold the runtime that it runs on, which would end with it.
+/// The store state that an async request needs. It must not own the runtime, or a request could
+/// drop the runtime that it runs on.
 #[derive(Clone)]
 struct Objects {
     store: Arc<dyn ObjectStore>,
     place: Arc<str>,
-    /// What no message may show.
+    /// Secret values that are redacted from error messages.
     secrets: Arc<[String]>,
-    /// Where what is created is locked.
+    /// The Object Lock client, if new objects are locked.
     lock: Option<lock::Lock>,
     /// The whole bucket, without the prefix, if it is reached through a custom endpoint.
     bucket_at_endpoint: Option<Arc<dyn ObjectStore>>,
-    /// The directory that it is.
+    /// The root directory, if the store is a local directory.
     root: Option<root::Root>,
-    /// Memory of objects that were read.
+    /// A pool of reusable buffers from earlier reads.
     spare: Spare,
 }
 
@@ -103,28 +106,29 @@ impl fmt::Debug for Store {
     }
 }
 
-/// An object that was listed.
+/// An entry in an object listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
+    /// The object's name, relative to the store.
     pub name: String,
-    /// Its bytes.
+    /// The object's size, in bytes.
     pub bytes: u64,
 }
 
 impl Store {
-    /// A directory of this machine, or one that is mounted. Everything is synced before it counts.
+    /// Opens a local or mounted directory as a store. Every write is synced to disk before it
+    /// succeeds.
     ///
     /// # Errors
-    /// [`StoreFaultKind::NotFound`] where it is not there.
+    /// [`StoreFaultKind::NotFound`] if the directory does not exist.
     pub fn directory(path: &std::path::Path) -> Result<Self, StoreFault> {
         Self::in_directory(path, true)
     }
 
-    /// A directory for what is gone when the command ends: nothing waits for the disk.
+    /// Opens a directory as a store for temporary data. Writes are not synced to disk.
     ///
     /// # Errors
-    /// As [`Self::directory`].
+    /// See [`Self::directory`].
     pub fn scratch(path: &std::path::Path) -> Result<Self, StoreFault> {
         Self::in_directory(path, false)
     }
@@ -143,18 +147,19 @@ impl Store {
         Ok(store)
     }
 
-    /// In memory, for tests.
+    /// Creates an in-memory store, for tests.
     ///
     /// # Errors
-    /// The machine gives no threads.
+    /// Fails if the runtime's threads cannot be started.
     pub fn memory() -> Result<Self, StoreFault> {
         Self::from_objects(Arc::new(InMemory::new()), "memory")
     }
 
-    /// Any store of `object_store`, such as one that fails on purpose. It is shown as `place`.
+    /// Wraps any `object_store` backend, such as one that injects faults. `place` is the location
+    /// shown in messages.
     ///
     /// # Errors
-    /// The machine gives no threads.
+    /// Fails if the runtime's threads cannot be started.
     pub fn from_objects(objects: Arc<dyn ObjectStore>, place: &str) -> Result<Self, StoreFault> {
         Self::new(objects, place.to_owned(), Vec::new(), None)
     }
@@ -184,27 +189,28 @@ impl Store {
         Ok(Self { objects, runtime })
     }
 
-    /// Where it is.
+    /// The store's location (a path or a URL), for display.
     #[must_use]
     pub fn place(&self) -> &str {
         &self.objects.place
     }
 
-    /// An object's name with the place.
+    /// The object's name prefixed with the store's location, for display.
     #[must_use]
     pub fn full_name(&self, name: &str) -> String {
         self.objects.full_name(name)
     }
 
-    /// Creates an object. Where the same one is there already, an answer was lost, and all is well.
+    /// Creates an object. Succeeds if an identical object already exists, because the response to
+    /// an earlier attempt may have been lost.
     ///
     /// # Errors
-    /// [`StoreFaultKind::Exists`] where another one is there.
+    /// [`StoreFaultKind::Exists`] if a different object has this name.
     pub fn create(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreFault> {
         self.create_later(name, bytes).wait()
     }
 
-    /// Begins to create an object.
+    /// Starts creating an object in the background; see [`Self::create`].
     #[must_use]
     pub fn create_later(&self, name: &str, bytes: Vec<u8>) -> Pending<()> {
         let (objects, name) = (self.objects.clone(), name.to_owned());
@@ -217,20 +223,21 @@ impl Store {
         })
     }
 
-    /// An empty buffer with room for an object of so many bytes, for [`Self::create_later`].
+    /// Returns an empty buffer with capacity for `bytes` bytes, for use with
+    /// [`Self::create_later`].
     pub(crate) fn room_for(&self, bytes: usize) -> Vec<u8> {
         self.objects.spare.take(bytes)
     }
 
-    /// A whole object of at most so many bytes.
+    /// Reads an entire object of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the read fails or the object is too large.
     pub fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, StoreFault> {
         self.read_later(name, bytes_max).wait()
     }
 
-    /// Begins to read a whole object of at most so many bytes.
+    /// Starts reading an entire object in the background; see [`Self::read`].
     #[must_use]
     pub fn read_later(&self, name: &str, bytes_max: u64) -> Pending<Bytes> {
         let (objects, name) = (self.objects.clone(), name.to_owned());
@@ -238,15 +245,15 @@ impl Store {
         self.later(object, async move { objects.get(&name, bytes_max).await })
     }
 
-    /// Takes back the memory of an object that was read, for the next one, unless somebody else has any of it.
+    /// Returns the buffer of a finished read to the pool, unless other references to it exist.
     pub(crate) fn take_back(&self, bytes: Bytes) {
         self.objects.take_back(bytes);
     }
 
-    /// Removes an object; one that is not there is removed already.
+    /// Deletes an object. Succeeds if the object does not exist.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the request fails.
     pub fn remove(&self, name: &str) -> Result<(), StoreFault> {
         let path = Path::from(name);
         let removed = self.runtime.block_on(self.objects.store.delete(&path));
@@ -256,20 +263,20 @@ impl Store {
         }
     }
 
-    /// The first bytes of many objects, at most `len` of each, in their order.
+    /// Reads at most the first `len` bytes of each object. The results are in the order of `names`.
     #[must_use]
     pub fn read_starts(&self, names: Vec<Listed>, len: u64) -> Vec<Result<Bytes, StoreFault>> {
         self.read_ranges(names.into_iter().map(|it| (it.name, 0..len.min(it.bytes))).collect())
     }
 
-    /// Some bytes of each of many objects, in their order.
+    /// Reads byte ranges of several objects concurrently. The results are in the order of `ranges`.
     pub(crate) fn read_ranges(
         &self,
         ranges: Vec<(String, Range<u64>)>,
     ) -> Vec<Result<Bytes, StoreFault>> {
         let read = |(name, range): (String, Range<u64>)| async move {
             if range.is_empty() {
-                // No such range can be asked for.
+                // An empty range cannot be requested.
                 return Ok(Bytes::new());
             }
             let (path, len) = (Path::from(name.as_str()), range.end - range.start);
@@ -288,8 +295,8 @@ impl Store {
         self.list_in(folder, None)
     }
 
-    /// The same, but only those whose names sort behind `after`, which is below the folder: many stores need not go over all
-    /// others for that.
+    /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside
+    /// `folder`. Many stores can skip the earlier names on the server.
     pub(crate) fn list_behind(&self, folder: &str, after: &str) -> Result<Vec<Listed>, StoreFault> {
         self.list_in(folder, Some(&Path::from(after)))
     }
@@ -309,24 +316,24 @@ impl Store {
         Ok(listed)
     }
 
-    /// When an object was created, by the store's own clock.
+    /// The time at which an object was created, by the store's clock.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the request fails.
     pub fn modified(&self, name: &str) -> Result<Moment, StoreFault> {
         let head = self.runtime.block_on(self.objects.head(name))?;
         Ok(Moment(head.last_modified.timestamp_millis()))
     }
 
-    /// Whether nothing at all is there.
+    /// Whether the store contains no objects.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the listing fails.
     pub fn is_empty(&self) -> Result<bool, StoreFault> {
         self.has_only(|_| false)
     }
 
-    /// Whether nothing is there but objects of such names.
+    /// Whether the name of every object in the store matches `such`.
     pub(crate) fn has_only(&self, such: impl Fn(&str) -> bool) -> Result<bool, StoreFault> {
         self.objects.check_root("listing", "")?;
         let other = |found: &object_store::Result<ObjectMeta>| {
@@ -347,7 +354,7 @@ impl Store {
     ) -> Pending<T> {
         let (send, answer) = sync_channel(1);
         self.runtime.spawn(async move {
-            // Nobody may want it any more.
+            // The caller may have dropped the receiver.
             let _ = send.send(work.await);
         });
         Pending { answer, object }
@@ -366,7 +373,7 @@ impl Objects {
 
     fn take_back(&self, mut bytes: Bytes) {
         if self.root.is_some() && bytes.is_unique() {
-            // Nothing of it is to be copied.
+            // Truncate first, so that the conversion to a Vec copies nothing.
             bytes.truncate(0);
             self.spare.give(bytes.into());
         }
@@ -381,7 +388,8 @@ impl Objects {
                 Ok(there) if there == bytes => Ok(()),
                 Ok(_) => Err(fault),
                 Err(unread) if unread.kind == StoreFaultKind::TooLarge => Err(fault),
-                // It may be this very object: a lost answer, and a second try of the client's.
+                // The existing object may be ours: the client may have retried after a lost
+                // response.
                 Err(unread) => {
                     let cause = format!(
                         "an object with this name already exists and cannot be read: {}",
@@ -407,7 +415,8 @@ impl Objects {
             });
         }
         let bytes = match found.payload {
-            // The store's own way writes zeros first.
+            // Read the file directly, because `object_store` would first fill the buffer with
+            // zeros.
             GetResultPayload::File(file, _) if range == (0..size) => {
                 let memory = self.spare.take(usize::try_from(size).unwrap_or_default());
                 read_file(file, size, memory).await.map_err(failed)?
@@ -417,7 +426,7 @@ impl Objects {
         self.whole(name, bytes, size)
     }
 
-    /// What a store hands over without an error is not always all of it.
+    /// Checks the length of a read, because a store can return truncated data without an error.
     fn whole(&self, name: &str, bytes: Bytes, want: u64) -> Result<Bytes, StoreFault> {
         let got = bytes.len() as u64;
         if got == want {
@@ -432,8 +441,9 @@ impl Objects {
     }
 }
 
-/// Bytes of one write into a local store. Larger ones get pieces of the page cache of 2 MiB, which a virtual machine's
-/// host may have taken back while they were free: then they cost several times as much.
+/// Size in bytes of each write to a local store. Larger writes use 2 MiB page cache allocations. In
+/// a virtual machine, the hypervisor may have reclaimed those while they were free, which makes
+/// them several times slower.
 const WRITE: usize = 64 << 10;
 
 fn in_pieces(bytes: &Bytes) -> PutPayload {
@@ -441,7 +451,7 @@ fn in_pieces(bytes: &Bytes) -> PutPayload {
     starts.map(|start| bytes.slice(start..bytes.len().min(start + WRITE))).collect()
 }
 
-/// All of a file that should have so many bytes, which `bytes` has room for.
+/// Reads `size` bytes of a file into `bytes`, which must already have enough capacity.
 async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_store::Result<Bytes> {
     let read = tokio::task::spawn_blocking(move || {
         file.by_ref().take(size).read_to_end(&mut bytes).map(|_| bytes.into())
@@ -453,7 +463,7 @@ async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_stor
     })
 }
 
-/// An answer that is to come.
+/// The future result of a storage request that runs in the background.
 #[derive(Debug)]
 pub struct Pending<T> {
     answer: Receiver<Result<T, StoreFault>>,
@@ -461,10 +471,10 @@ pub struct Pending<T> {
 }
 
 impl<T> Pending<T> {
-    /// Waits for it.
+    /// Blocks until the request has finished.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the request failed.
     pub fn wait(self) -> Result<T, StoreFault> {
         self.answer.recv().unwrap_or_else(|_| {
             Err(StoreFault {
@@ -479,7 +489,7 @@ impl<T> Pending<T> {
     }
 }
 
-/// A text without these secrets.
+/// Replaces each of `secrets` in `text` with `***`.
 fn without(secrets: &[String], text: &str) -> String {
     secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
 }
@@ -495,7 +505,7 @@ mod tests {
         (objects, store)
     }
 
-    /// What an archive has may be on no disk yet, where that is forgotten, and only a host that loses power shows it.
+    /// A missing fsync would only show after a power loss, so the setting is checked directly.
     #[test]
     fn a_directory_is_synced() {
         let place = tempfile::tempdir().unwrap();
@@ -550,7 +560,8 @@ mod tests {
         assert!(exists.kind == StoreFaultKind::Exists && !exists.may_be_done());
     }
 
-    /// Once it was taken for another object, and a base that was there lost its packs.
+    /// Mistaking our own object for a conflicting one would make the writer delete the packs of a
+    /// stored base backup.
     #[test]
     fn what_is_there_and_cannot_be_read_may_be_ours() {
         let (objects, store) = faulty();

@@ -1,4 +1,4 @@
-//! Stores as they are asked for: a place, and how it is reached.
+//! Opens a store from its location and connection options.
 
 use super::endpoint::Endpoint;
 use super::fault::fault;
@@ -18,42 +18,44 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a request is made before its fault is told.
+/// Maximum number of retries of a failed request.
 const TRIES: usize = 10;
-/// How long it is made again.
+/// Maximum total time for retrying a request.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The first wait between two tries, and the longest. Each is a matter of chance within its bounds.
+/// The initial and the maximum delay between retries. Each delay is chosen at random within these
+/// bounds.
 const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(15));
-/// The region of a bucket that nobody has named one for.
+/// The S3 region to use if none is configured.
 const REGION: &str = "us-east-1";
-/// Secrets shorter than this are not looked for in messages: too much else would be taken for them.
+/// Minimum length of a secret that is redacted from messages. Shorter values would match too much
+/// ordinary text.
 const SECRET_MIN: usize = 6;
 
-/// How a store is reached. What is not set here comes from the variables of the environment, which
-/// are those of the providers' own tools.
+/// Connection options for a store. Unset options come from the environment variables that the
+/// providers' own tools use.
 #[derive(Clone, Default)]
 pub struct StoreOptions {
-    /// Where the store is, if not at its provider's usual place. `http://` only where nothing
-    /// secret goes over the network.
+    /// A custom endpoint URL instead of the provider's default. Use `http://` only if no secrets
+    /// cross the network.
     pub endpoint_url: Option<String>,
     /// The region of an S3 bucket.
     pub region: Option<String>,
-    /// Put the bucket into the host's name although there is an endpoint of one's own.
+    /// Whether to put the bucket name into the host name even with a custom endpoint.
     pub virtual_host_style: bool,
-    /// Authorities in PEM that are trusted beside the system's.
+    /// CA certificates in PEM format, trusted in addition to the system's.
     pub ca: Option<Vec<u8>>,
-    /// Take any certificate for the store's: whoever is on the way there can be it.
+    /// Whether to accept any server certificate. This allows man-in-the-middle attacks.
     pub skip_tls_verify: bool,
-    /// Most bytes a second, both ways together.
+    /// Bandwidth limit in bytes per second, for uploads and downloads combined.
     pub bandwidth: Option<NonZeroU64>,
-    /// How what is created in an S3 bucket is locked.
+    /// The Object Lock settings for new objects. Supported only for S3.
     pub retention: Option<Retention>,
-    /// The environment.
+    /// The environment variables to read provider settings and credentials from.
     pub variables: BTreeMap<String, String>,
 }
 
 impl fmt::Debug for StoreOptions {
-    /// Without the variables: they hold secrets.
+    /// Omits the environment variables, because they contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StoreOptions").field("region", &self.region).finish_non_exhaustive()
     }
@@ -64,7 +66,7 @@ impl StoreOptions {
         self.variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// What must never be shown.
+    /// The secret values in the environment, which must be redacted from messages.
     pub(super) fn secrets(&self) -> Vec<String> {
         let providers = ["AWS_", "GOOGLE_", "AZURE_", "ECS_"];
         let words = ["KEY", "SECRET", "TOKEN", "SAS", "PASSWORD"];
@@ -75,7 +77,7 @@ impl StoreOptions {
         };
         let variables = self.variables.iter().filter(|(name, _)| is_secret(name));
         variables
-            // A shared access signature is shown piece by piece where a URL is.
+            // The parts of a shared access signature can appear separately in a URL.
             .flat_map(|(_, value)| value.split(['&', '?', ',']).chain([value.as_str()]))
             .flat_map(|part| [part, part.split_once('=').map_or("", |(_, value)| value)])
             .filter(|secret| secret.len() >= SECRET_MIN)
@@ -85,11 +87,11 @@ impl StoreOptions {
 }
 
 impl Store {
-    /// The store at a place. Nothing is asked of it yet, but that a directory must be there.
+    /// Opens the store at `place`. No request is sent yet, but a local directory must exist.
     ///
     /// # Errors
-    /// [`StoreFaultKind::NotFound`](super::StoreFaultKind::NotFound) of a directory;
-    /// [`StoreFaultKind::Place`](super::StoreFaultKind::Place) where the options make no sense.
+    /// [`StoreFaultKind::NotFound`](super::StoreFaultKind::NotFound) if the directory does not
+    /// exist; [`StoreFaultKind::Place`](super::StoreFaultKind::Place) if the options are invalid.
     pub fn open(place: &Place, options: &StoreOptions) -> Result<Self, StoreFault> {
         let (provider, bucket, prefix) = match place {
             Place::Directory(_) if options.retention.is_some() => {
@@ -137,7 +139,7 @@ impl Store {
     }
 }
 
-/// A store of a bucket that is about to be.
+/// The settings for building the `object_store` client of a bucket.
 struct Opening<'a> {
     bucket: &'a str,
     prefix: &'a str,
@@ -162,7 +164,7 @@ impl Opening<'_> {
         }
         let virtual_host = match &self.endpoint {
             Some(endpoint) => endpoint.virtual_host,
-            // A certificate for all buckets of a host has no name for one with dots.
+            // A wildcard certificate does not match a bucket name that contains dots.
             None => self.options.virtual_host_style || !self.bucket.contains('.'),
         };
         if let Some(Endpoint { url, .. }) = &self.endpoint {
@@ -176,9 +178,10 @@ impl Opening<'_> {
         let builder = builder
             .with_bucket_name(self.bucket)
             .with_virtual_hosted_style_request(virtual_host)
-            // The digest of what is sent is signed anyway; so the store compares it, too.
+            // The payload's SHA-256 is computed for the signature anyway, so let the server verify
+            // it too.
             .with_checksum_algorithm(Checksum::SHA256)
-            // Not all that speak S3 know how to remove many at once.
+            // Not every S3-compatible server supports bulk deletion.
             .with_disable_bulk_delete(true)
             .with_allow_http(true)
             .with_retry(retry());
@@ -193,7 +196,7 @@ impl Opening<'_> {
             credentials: Arc::default(),
         };
         let s3 = Arc::new(builder.with_http_connector(http.clone()).build()?);
-        // It is set once.
+        // Cannot fail: this is the only place that sets the credentials.
         let _ = http.credentials.set(Arc::clone(s3.credentials()));
         let lock = Lock { s3: Arc::clone(&s3), http };
         Ok((s3, Some(lock)))
@@ -210,7 +213,7 @@ impl Opening<'_> {
         if let Some(endpoint) = &self.endpoint {
             builder = builder.with_config(GoogleConfigKey::BaseUrl, &endpoint.url);
             if endpoint.anonymous {
-                // An emulator wants none, and none must be looked for.
+                // An emulator needs no credentials. A dummy token prevents the credential lookup.
                 builder = builder.with_bearer_token("none");
             }
         }
@@ -225,7 +228,7 @@ impl Opening<'_> {
     fn azure(self) -> Built {
         let mut builder = MicrosoftAzureBuilder::new();
         for (name, value) in self.variables("AZURE_") {
-            // As Azure's command line calls them.
+            // The variable names of the Azure CLI.
             let key = match name.as_str() {
                 "azure_storage_account" => Ok(AzureConfigKey::AccountName),
                 "azure_storage_key" => Ok(AzureConfigKey::AccessKey),
@@ -250,7 +253,8 @@ impl Opening<'_> {
         Ok(Arc::new(store))
     }
 
-    /// The variables of a provider, by their names in small letters.
+    /// The non-empty environment variables with the prefix `provider`, with their names in lower
+    /// case.
     fn variables<'a>(&'a self, provider: &'a str) -> impl Iterator<Item = (String, &'a str)> {
         let variables = self.options.variables.iter();
         let ours =

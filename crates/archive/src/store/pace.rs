@@ -1,15 +1,15 @@
-//! A limit on bytes a second.
+//! Bandwidth limiting for storage requests.
 
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Bytes may pass at this rate, whichever way they go and however many wait for it.
+/// A rate limiter in bytes per second, shared by all concurrent uploads and downloads.
 #[derive(Debug)]
 pub(super) struct Pace {
     per_second: NonZeroU64,
-    /// When the next ones may.
+    /// The earliest time at which the next transfer may start.
     free_at: Mutex<Instant>,
 }
 
@@ -18,7 +18,7 @@ impl Pace {
         Self { per_second, free_at: Mutex::new(Instant::now()) }
     }
 
-    /// Waits until so many bytes may pass.
+    /// Waits until the rate limit allows transferring `bytes` bytes.
     pub(super) async fn pass(&self, bytes: usize) {
         let begins = self.reserve(bytes, Instant::now());
         sleep_until(begins).await;

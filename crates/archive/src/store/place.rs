@@ -1,4 +1,4 @@
-//! What a store is called by: a path, or a URL.
+//! Parses and displays storage locations, which are paths or URLs.
 
 use super::typo::mistyped_url;
 use super::{StoreFault, StoreFaultKind};
@@ -6,26 +6,26 @@ use object_store::path::Path as ObjectPath;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Where objects are kept.
+/// The location of a store: a directory, or a prefix in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// A directory of this machine, or one that is mounted: a path, or `file://PATH`.
+    /// A local or mounted directory, given as a path or as `file://PATH`.
     Directory(PathBuf),
-    /// A part of a bucket: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX`.
+    /// A prefix in a bucket: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
     Bucket {
-        /// Who keeps it.
+        /// The storage API of the bucket's provider.
         provider: Provider,
-        /// The bucket, or Azure's container.
+        /// The name of the bucket, or of the Azure container.
         bucket: String,
-        /// What all names begin with; empty for the whole bucket.
+        /// The prefix of all object names; empty for the entire bucket.
         prefix: String,
     },
 }
 
-/// Whose language a store speaks.
+/// The API that an object storage service implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Provider {
-    /// S3, of Amazon and of many others.
+    /// Amazon S3 or an S3-compatible service.
     S3,
     /// Google Cloud Storage.
     Gcs,
@@ -34,10 +34,10 @@ pub enum Provider {
 }
 
 impl Provider {
-    /// Every provider.
+    /// All supported providers.
     pub const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Azure];
 
-    /// What a URL begins with.
+    /// The provider's URL scheme, without `://`.
     #[must_use]
     pub fn scheme(self) -> &'static str {
         match self {
@@ -49,10 +49,11 @@ impl Provider {
 }
 
 impl Place {
-    /// Reads a path or a URL.
+    /// Parses a path or a URL.
     ///
     /// # Errors
-    /// [`StoreFaultKind::Place`]. What may hold a secret is not repeated.
+    /// [`StoreFaultKind::Place`] if the location is invalid. The error omits any part that may
+    /// contain a secret.
     pub fn parse(text: &str) -> Result<Self, StoreFault> {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let Some((scheme, rest)) = path.split_once("://") else {
@@ -63,10 +64,7 @@ impl Place {
             };
         };
         if path.len() < text.len() {
-            return Err(no_place(
-                "file://…",
-                "invalid URL: file:// is followed by a second scheme",
-            ));
+            return Err(no_place("file://…", "invalid URL: a second scheme follows file://"));
         }
         let Some(provider) = Provider::ALL.into_iter().find(|known| known.scheme() == scheme)
         else {
@@ -111,7 +109,8 @@ impl Place {
         Err(no_place(&format!("{start}…"), &cause))
     }
 
-    /// The place and the name of an object of which this is the whole name.
+    /// Splits the URL of an object into its parent location and its name. Returns `None` for a
+    /// local path or a bare bucket.
     #[must_use]
     pub fn split_object(&self) -> Option<(Self, String)> {
         let Self::Bucket { provider, bucket, prefix } = self else { return None };

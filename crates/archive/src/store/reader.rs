@@ -1,4 +1,4 @@
-//! A large object from front to back, in pieces that are asked for ahead.
+//! Sequential reading of a large object, with concurrent read-ahead.
 
 use super::{Objects, Store, StoreFault, StoreFaultKind};
 use bytes::Bytes;
@@ -9,23 +9,23 @@ use std::sync::Arc;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Bytes that are asked for at once.
+/// Size of each range request, in bytes.
 const PIECE: u64 = 8 << 20;
-/// Requests that are under way at once.
+/// Maximum number of concurrent range requests.
 const AHEAD: usize = 4;
 
-/// An object that is being read. All pieces are of the same object, also where another one takes
-/// its place meanwhile: that is a fault.
+/// An iterator over the consecutive chunks of an object. All chunks come from the same version of
+/// the object: replacing the object during the read causes an error.
 #[derive(Debug)]
 pub struct Reader {
     size: u64,
-    /// What the requests run on.
+    /// Keeps the runtime alive while requests are running.
     _runtime: Arc<Runtime>,
     pieces: Receiver<Result<Bytes, StoreFault>>,
 }
 
 impl Reader {
-    /// Bytes of the object.
+    /// Size of the object, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
@@ -35,22 +35,22 @@ impl Reader {
 impl Iterator for Reader {
     type Item = Result<Bytes, StoreFault>;
 
-    /// The next piece.
+    /// Blocks until the next chunk is available.
     fn next(&mut self) -> Option<Self::Item> {
         self.pieces.blocking_recv()
     }
 }
 
 impl Store {
-    /// Begins to read a large object.
+    /// Starts reading a large object sequentially.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the first request fails.
     pub fn reader(&self, name: &str) -> Result<Reader, StoreFault> {
         let first = self.runtime.block_on(self.objects.piece(name, 0..PIECE, None));
         let first = match first {
             Ok(first) => first,
-            // The range of an empty object is none.
+            // A range request always fails for an empty object.
             Err(fault) => return self.empty(name).ok_or(fault),
         };
         let (size, tag) = (first.meta.size, first.meta.e_tag.clone());
@@ -90,7 +90,7 @@ impl Objects {
         })
     }
 
-    /// All pieces, in order, until nobody wants them.
+    /// Sends the object's chunks to `to` in order, until a read fails or the receiver is dropped.
     async fn hand_over(
         &self,
         name: &str,

@@ -1,16 +1,16 @@
-//! The directory that a store was opened with, and whether it is still there: what is unmounted leaves an empty
-//! directory behind, on a disk where nobody wants backups.
+//! Detects that a store's directory was removed, replaced or unmounted. Unmounting leaves an empty
+//! directory on the parent disk, and backups must not be written there.
 
 use super::{Objects, StoreFault, StoreFaultKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A directory, and what it is known by.
+/// A store's root directory, with the identity that it had when the store was opened.
 #[derive(Clone, Debug)]
 pub(super) struct Root(Arc<(PathBuf, Option<Identity>)>);
 
-/// File system and number, as stat(2) has them.
+/// The device and inode numbers of a directory, as reported by stat(2).
 type Identity = (u64, u64);
 
 impl Root {
@@ -28,7 +28,8 @@ fn identity(path: &Path) -> Option<Identity> {
 }
 
 impl Objects {
-    /// Nothing is made below a directory that has gone, and what lies below another one is not what this store has.
+    /// Fails if the root directory is no longer the one that was opened. Otherwise a write would
+    /// recreate it, and a listing would show unrelated content.
     pub(super) fn check_root(&self, doing: &'static str, name: &str) -> Result<(), StoreFault> {
         let Some(Root(root)) = &self.root else { return Ok(()) };
         let (path, known) = &**root;
@@ -74,7 +75,7 @@ mod tests {
                 assert!(fault.cause.ends_with(want), "{fault}");
             }
         };
-        // As a file system that is unmounted, and one that is mounted over it.
+        // Simulate unmounting the file system, then mounting a different one.
         fs::rename(&here, &away).unwrap();
         check("no longer exists");
         assert!(!here.exists());

@@ -1,7 +1,7 @@
-//! What a killed process leaves in a directory: files under names that no object has.
+//! Finds and removes the temporary files that a killed process leaves in a directory store.
 //!
-//! `object_store` writes a file beside its place, with `#` and a number behind its name, and then
-//! gives it the name. It lists none of these.
+//! `object_store` writes each object to `NAME#NUMBER` and then gives the file its final name. Its
+//! listings never include these temporary files.
 
 use super::{Store, StoreFault, StoreFaultKind};
 use std::fs;
@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 impl Store {
-    /// Files that were begun before `before` and never became objects; elsewhere than in a directory
-    /// there are none.
+    /// Lists the temporary files that were last modified before `before`. Only a directory store
+    /// has any.
     ///
     /// # Errors
-    /// The directory cannot be read.
+    /// Fails if the directory cannot be read.
     pub(crate) fn staged(&self, before: SystemTime) -> Result<Vec<PathBuf>, StoreFault> {
         let Some(root) = &self.objects.root else { return Ok(Vec::new()) };
         let (mut found, mut folders) = (Vec::new(), vec![root.path().to_owned()]);
         while let Some(folder) = folders.pop() {
             let looked = look(&folder, before, &mut folders, &mut found);
-            // Others remove folders, too.
+            // Another process may remove a folder concurrently.
             match looked {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(fault("listing", &folder, &error));
@@ -31,10 +31,10 @@ impl Store {
         Ok(found)
     }
 
-    /// Removes such a file.
+    /// Removes a file that [`Self::staged`] returned. Succeeds if the file no longer exists.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreFault`] if the file cannot be removed.
     pub(crate) fn remove_staged(&self, path: &Path) -> Result<(), StoreFault> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -66,7 +66,7 @@ fn look(
     Ok(())
 }
 
-/// An object's name, and behind it `#` and a number.
+/// Whether `name` is an archive object's name followed by `#` and a number.
 fn is_staged(name: &str) -> bool {
     let ends = [".pack", ".seg", ".base", ".witness", ".files", ".json", ".age"];
     name.rsplit_once('#').is_some_and(|(object, number)| {

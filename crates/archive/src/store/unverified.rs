@@ -1,4 +1,5 @@
-//! Taking any certificate for a store's, where somebody has said so.
+//! A TLS verifier that accepts any server certificate, for users who explicitly disable
+//! verification.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -6,7 +7,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
-/// Who answers has the key of the certificate that he shows; whose that is nobody asks.
+/// Checks only that the server holds the private key of the certificate that it presents. The
+/// certificate's issuer, names and validity are not checked.
 #[derive(Debug)]
 pub(super) struct Unverified(pub Arc<CryptoProvider>);
 

@@ -1,4 +1,5 @@
-//! Objects that are written while they come into being: in parts, seen only when they are whole.
+//! Streaming uploads. An object is sent in parts while it is produced, and becomes visible only
+//! when it is complete.
 
 use super::{Objects, Store, StoreFault, StoreFaultKind};
 use bytes::Bytes;
@@ -10,14 +11,14 @@ use std::sync::Arc;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-/// Bytes of a part. Stores take some thousand parts at most, of 5 MiB at least; some want all but the
-/// last one to be of the same size.
+/// Size of an upload part, in bytes. Stores allow a few thousand parts of at least 5 MiB each. Some
+/// require all parts except the last to have the same size.
 const PART: usize = 16 << 20;
-/// Parts that are on their way at once.
+/// Maximum number of parts that are uploaded concurrently.
 const SENDING: usize = 2;
 
-/// An object on its way into a store, in place of one of that name. Nobody sees it before it is
-/// completed; dropped before, it takes its parts away again.
+/// An upload in progress, which will replace any object with the same name. The object is invisible
+/// until the upload completes. Dropping an incomplete upload aborts it.
 pub struct Upload {
     objects: Objects,
     runtime: Arc<Runtime>,
@@ -36,8 +37,8 @@ impl fmt::Debug for Upload {
 }
 
 impl Store {
-    /// Begins an object that replaces one of that name once it is whole. What is small goes in one
-    /// piece, at its completion.
+    /// Starts an upload that replaces any object with this name when it completes. A small object
+    /// is sent in a single request at completion.
     #[must_use]
     pub fn upload(&self, name: &str) -> Upload {
         Upload {
@@ -54,7 +55,8 @@ impl Store {
 }
 
 impl Store {
-    /// Puts an object in the place of one of that name, which stands until the new one is whole.
+    /// Atomically replaces an object. The old object remains readable until the new one is
+    /// complete.
     pub(crate) fn replace(&self, name: &str, bytes: Bytes) -> Result<(), StoreFault> {
         let mut upload = self.upload(name);
         upload.write(bytes)?;
@@ -63,10 +65,10 @@ impl Store {
 }
 
 impl Upload {
-    /// The next bytes.
+    /// Appends bytes to the upload.
     ///
     /// # Errors
-    /// [`StoreFault`], of these bytes or of earlier ones.
+    /// [`StoreFault`] if sending this part or an earlier part failed.
     pub fn write(&mut self, bytes: Bytes) -> Result<(), StoreFault> {
         self.waiting_bytes += bytes.len();
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
@@ -78,10 +80,11 @@ impl Upload {
         Ok(())
     }
 
-    /// Makes the object visible.
+    /// Completes the upload, which makes the object visible.
     ///
     /// # Errors
-    /// [`StoreFault`]; the object is not there then, unless [`StoreFault::may_be_done`].
+    /// [`StoreFault`] if the upload failed. The object was not created in that case, unless
+    /// [`StoreFault::may_be_done`] is true.
     pub fn complete(mut self) -> Result<(), StoreFault> {
         let rest = self.take(self.waiting_bytes);
         if self.parts.is_none() {
@@ -100,7 +103,7 @@ impl Upload {
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
         if let Err(error) = self.runtime.block_on(parts.complete()) {
             let fault = self.fault(&error);
-            // What the store may have completed is no more to be given up.
+            // Do not abort an upload that the store may have completed.
             if !fault.may_be_done() {
                 self.parts = Some(parts);
             }
@@ -115,7 +118,7 @@ impl Upload {
         self.runtime.block_on(self.objects.check_bucket(&self.name))
     }
 
-    /// So many of the bytes that wait, as a part.
+    /// Removes the first `len` buffered bytes and returns them as a part.
     fn take(&mut self, len: usize) -> PutPayload {
         let (mut left, mut part) = (len, Vec::new());
         while left > 0 {
@@ -154,7 +157,7 @@ impl Upload {
         }
     }
 
-    /// What the store now has is as long as what it was given.
+    /// Checks that the stored object's size equals the number of uploaded bytes.
     fn compare(&self) -> Result<(), StoreFault> {
         let got = self.runtime.block_on(self.objects.head(&self.name))?.size;
         match got == self.bytes {
@@ -183,8 +186,8 @@ impl Drop for Upload {
             part.abort();
         }
         if let Some(mut parts) = self.parts.take() {
-            // Whoever failed has said so; what stays is for the store's own rule on unfinished
-            // uploads.
+            // The original failure was already reported. Leftover parts are left to the bucket's
+            // lifecycle rule for incomplete uploads.
             let _ = self.runtime.block_on(parts.abort());
         }
     }
@@ -229,7 +232,7 @@ mod tests {
         check(&[1, 2 * PART, PART], 4);
     }
 
-    /// Whatever fails, the object is not there, and nothing of it stays.
+    /// After a failure at any step, the object does not exist and no parts remain.
     #[test]
     fn an_upload_that_fails_leaves_nothing() {
         for number in 1..=5 {
@@ -241,7 +244,7 @@ mod tests {
             let missing = store.read("object", u64::MAX).unwrap_err();
             assert_eq!(missing.kind, StoreFaultKind::NotFound, "{number}");
             let begun = number > 1;
-            // Where the store may have completed it all the same, there is nothing to give up.
+            // The upload is not aborted if the store may have completed it despite the error.
             let given_up = ended.iter().any(|(op, _)| *op == Op::Abort);
             assert_eq!(given_up, begun && number < 5, "{number}: {ended:?}");
         }

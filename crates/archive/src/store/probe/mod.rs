@@ -1,46 +1,46 @@
-//! What a store really does, found out by doing it.
+//! Tests whether a store supports the operations that Rekindle requires, by running each of them.
 
 mod requests;
 
 use super::{Listed, Store, StoreFault, StoreFaultKind};
 
-/// Where the probe writes, and removes what it wrote.
+/// The folder for the probe's temporary objects.
 pub(super) const FOLDER: &str = "probe";
-/// The end of the name of the one object in [`FOLDER`] that gets an object lock, a short one.
+/// Name suffix of the only object in [`FOLDER`] that gets an object lock. That lock is short.
 pub(super) const LOCKED_SUFFIX: &str = ".lock-probe";
-/// Bytes of what it writes.
+/// Size of a test object, in bytes.
 const LEN: usize = 4096;
 
-/// What a store was found to do.
+/// The results of probing a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// Each thing that an archive wants, in the order in which it was tried.
+    /// The result for each tested capability, in the order of the tests.
     pub findings: Vec<Finding>,
 }
 
-/// One thing that an archive wants of a store.
+/// The result of testing one capability of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What it is.
+    /// The capability that was tested.
     pub wanted: Wanted,
-    /// What is wrong with it.
+    /// The reason why the test failed, or `None` if it passed.
     pub fault: Option<String>,
 }
 
-/// What an archive wants of a store.
+/// A capability that Rekindle requires of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// An object can be made.
+    /// An object can be created.
     Create,
-    /// None takes the place of another.
+    /// A create-if-absent request never overwrites an existing object.
     CreateIfAbsent,
-    /// What was written is read at once, as it was.
+    /// A new object can be read immediately, with the same content.
     ReadAfterWrite,
-    /// A part of an object can be read.
+    /// A byte range of an object can be read.
     Ranges,
-    /// What was written is listed at once.
+    /// A new object appears in listings immediately.
     Listing,
-    /// An object can be removed, and is gone at once.
+    /// An object can be deleted, and becomes unreadable immediately.
     Remove,
     /// A HEAD request returns an object's modification time.
     Metadata,
@@ -61,7 +61,7 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    /// In words.
+    /// The capability's name. JSON output includes this name, so it must not change.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -82,7 +82,8 @@ impl Wanted {
         }
     }
 
-    /// Whether an archive can take and restore backups without this, and only plain snapshots cannot.
+    /// Whether only plain snapshots require this capability. An archive can take and restore
+    /// backups without it.
     #[must_use]
     pub fn is_for_snapshots(self) -> bool {
         matches!(self, Self::Overwrite | Self::ConditionalReads | Self::MultipartUpload)
@@ -90,24 +91,24 @@ impl Wanted {
 }
 
 impl Probe {
-    /// Whether it does all that an archive wants.
+    /// Whether the store passed every test.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.findings.iter().all(|finding| finding.fault.is_none())
     }
 
-    /// What is wrong with one thing.
+    /// The reason why the test of `wanted` failed, or `None` if it passed or did not run.
     #[must_use]
     pub fn fault(&self, wanted: Wanted) -> Option<&str> {
         let finding = self.findings.iter().find(|finding| finding.wanted == wanted)?;
         finding.fault.as_deref()
     }
 
-    /// Sends every kind of request that an archive depends on, with objects that are removed afterwards. `unique`
-    /// makes their names differ from all others.
+    /// Sends every kind of request that an archive depends on, and deletes the test objects
+    /// afterwards. `unique` keeps their names distinct from those of other probes.
     ///
     /// # Errors
-    /// [`StoreFault`] where nothing can be written at all, and nothing more was tried.
+    /// [`StoreFault`] if the first object cannot be created. No further tests run in that case.
     pub fn run(store: &Store, unique: &str) -> Result<Self, StoreFault> {
         let name = format!("{FOLDER}/{unique}");
         let content = content();
