@@ -1,8 +1,8 @@
-//! Which pages a walk reads at once, and which it will read next.
+//! Read-ahead for tree walks: which pages to read in one batch, and which to prefetch.
 //!
-//! A branch names its children, so a walk knows what comes until the branch ends; the next branches
-//! are looked into before that, and the medium is told. Nothing depends on the forecast: what is
-//! irregular ends it, and the walk itself finds out what is wrong.
+//! A branch page lists its children, so the upcoming leaves are known until the branch ends. The
+//! following branches are read early, and their leaves are announced to the source. The forecast is
+//! only a hint: any irregularity ends it, and the walk itself reports the corruption.
 
 use crate::db::Db;
 use crate::format::{PageId, page};
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 pub(crate) const BATCH: usize = 128 << 10;
 /// Bytes between two wanted pages that are cheaper to read than to skip.
 const GAP: u64 = 32 << 10;
-/// Batches that are told before they are read.
+/// Number of batches that are announced to the source before they are read.
 const TOLD: usize = 3;
 
 /// Neighbouring children of a branch that are read at once.
@@ -73,7 +73,7 @@ pub(crate) struct Ahead {
 }
 
 impl Ahead {
-    /// Whether leaves lie below so many branches.
+    /// Whether the leaves are `depth` branch levels below the root.
     pub(crate) fn reaches(&self, depth: usize) -> bool {
         self.depth == Some(depth)
     }
@@ -97,13 +97,13 @@ impl Ahead {
         batch.pieces
     }
 
-    /// A leaf was met with so many bytes.
+    /// Records the size in bytes of the most recent leaf, as an estimate for the following leaves.
     pub(crate) fn met(&mut self, bytes: usize) {
         self.usual = bytes;
     }
 
-    /// Tells the medium what comes behind what was read last. `way` leads down to the leaf that was
-    /// met, with the next child of each branch.
+    /// Announces to the source the batches that follow the last read. `way` is the path from the
+    /// root to the current leaf, with the index of each branch's next child.
     pub(crate) fn look<'b, S: ReadAt>(
         &mut self,
         db: &Db<S>,

@@ -1,12 +1,11 @@
-//! The bulk writer: sorted pairs in, a whole bbolt file out, from front to back.
+//! The bulk writer, which turns sorted pairs into a complete bbolt file in one sequential pass.
 //!
-//! Pages are appended in the order in which they fill, children before parents, and never touched
-//! again; only the two metas at the start come last, from [`Finished`]. Memory is one open page a
-//! level of the tree. The result has no free page, and says so in a stored, empty freelist: without
-//! it bbolt would walk the whole tree at the first opening to find out.
+//! Pages are appended in the order in which they fill, children before parents, and are never
+//! modified. Only the two meta pages at the start are written last, from [`Finished`]. Memory use
+//! is one open page per tree level. The result has no free pages, and stores an empty freelist:
+//! without one, bbolt would walk the entire tree when it first opens the file.
 //!
-//! A file whose metas are missing is no database: whoever is cut off while writing leaves nothing
-//! that could be taken for one.
+//! A file without meta pages is not a database, so an interrupted write cannot be mistaken for one.
 
 use crate::format::{self, PageId, TxId, branch, bucket, leaf, page};
 use crate::meta::Meta;

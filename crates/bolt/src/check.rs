@@ -53,8 +53,8 @@ pub trait Visit {
 pub enum Part {
     /// Keys and values.
     Content,
-    /// Only what bbolt keeps beside them: the other meta, the freelist, the file's length. All
-    /// keys and values were read; a file written anew from them is sound.
+    /// Only bbolt's bookkeeping is affected: the other meta page, the freelist or the file length.
+    /// All keys and values were read, so a file rebuilt from them is valid.
     Bookkeeping,
 }
 

@@ -10,7 +10,8 @@ use crate::source::ReadAt;
 /// Bytes that hold a page header and a meta.
 const META_END: usize = page::SIZE + meta::SIZE;
 
-/// An opened bbolt file. Only the metas were looked at; every other page is checked when read.
+/// An open bbolt file. Opening validates only the meta pages; every other page is validated when it
+/// is read.
 #[derive(Debug)]
 pub struct Db<S> {
     source: S,

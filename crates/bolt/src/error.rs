@@ -196,7 +196,7 @@ pub enum Reason {
         /// The limit.
         max: usize,
     },
-    /// Buckets in buckets deeper than is followed.
+    /// Buckets are nested more deeply than the supported limit.
     #[error("buckets are nested more than {max} levels deep")]
     NestedTooDeep {
         /// The limit.

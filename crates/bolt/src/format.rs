@@ -1,8 +1,8 @@
-//! Where every field of a bbolt file lies. Nothing here runs; a test holds the tables below to the
-//! constants. All integers are little-endian (bbolt writes the host's order; a big-endian file is
-//! not portable and is refused as having a foreign magic).
+//! The offset of every field in a bbolt file. A test compares the tables below with the constants.
+//! All integers are little-endian. bbolt writes the host's byte order, so a big-endian file is not
+//! portable, and is rejected because its magic number does not match.
 //!
-//! A file is a sequence of pages; page N begins at byte N x page size. A page may go on over
+//! A file is a sequence of pages; page N begins at byte N x page size. A page may extend over
 //! `overflow` further pages. Source: bbolt `internal/common/{page,meta,inode,bucket}.go`.
 //!
 //! ```text
@@ -207,9 +207,10 @@ pub const VALUE_SIZE_MAX: usize = (1 << 31) - 2;
 /// Data pages start behind the two metas.
 pub const FIRST_DATA_PAGE: PageId = PageId(2);
 
-/// Deepest tree that is followed. 4 KiB pages with two children each would pass 2^32 pages before.
+/// Maximum supported tree depth. A deeper tree would need more than 2^32 pages, even with only two
+/// children per branch.
 pub const DEPTH_MAX: usize = 32;
-/// Deepest nesting of buckets that is followed; etcd has one level below the root.
+/// Maximum supported nesting of buckets. etcd uses one level below the root.
 pub const NESTING_MAX: usize = 8;
 /// Most bytes of one page with its overflow that are read at once. etcd's largest request is
 /// 1.5 MiB unless an operator raises it, and a leaf is cut after two records.

@@ -269,7 +269,7 @@ impl<'a> Leaf<'a> {
         self.count == 0
     }
 
-    /// The page that the leaf starts on (for an inline bucket the page that it lies in).
+    /// The leaf's first page. For an inline bucket, the page that contains the bucket.
     #[must_use]
     pub fn page(&self) -> PageId {
         self.place.page

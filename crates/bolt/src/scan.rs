@@ -1,11 +1,11 @@
-//! One bucket in key order, leaf by leaf.
+//! Scans one bucket in key order, leaf by leaf.
 //!
-//! Pages are read ahead exactly: a branch page names its children, so those that lie close together
-//! come with one read, and the medium is told which come next. Memory is one window and two branch
-//! pages a level of the tree.
+//! Read-ahead is exact: a branch page lists its children, so nearby children are fetched in one
+//! read, and the next ones are announced to the source. Memory use is one read window, plus two
+//! branch pages per tree level.
 //!
-//! A scan hands nothing out of a page before the whole page was checked, follows no page twice, and
-//! after an error goes on behind the damaged page when asked for the next leaf.
+//! A scan returns nothing from a page until the entire page is validated, and never visits a page
+//! twice. After an error, the next call continues after the corrupt page.
 
 use crate::ahead::{Ahead, BATCH};
 use crate::db::{Bucket, Db, Root};
@@ -59,7 +59,8 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Self::with(db, bucket, Aim::First, PageSet::for_pages(db.pages()))
     }
 
-    /// The leaves from the one on that would hold `key`; its first pairs may lie below `key`.
+    /// Starts a scan at the leaf that would contain `key`. That leaf's first pairs may sort before
+    /// `key`.
     #[must_use]
     pub fn starting_at(db: &'a Db<S>, bucket: &'a Bucket, key: &'a [u8]) -> Self {
         Self::with(db, bucket, Aim::Key(key), PageSet::for_pages(db.pages()))

@@ -68,10 +68,10 @@ impl Client {
         Self::new(Config { endpoints, ..self.config.clone() })
     }
 
-    /// A client for some of its members, which shares their connections.
+    /// Returns a client for the endpoints that match `wanted`. It shares this client's connections.
     ///
     /// # Errors
-    /// [`Error::NoEndpoints`] where none is wanted.
+    /// [`Error::NoEndpoints`] if no endpoint matches.
     pub fn only(&self, wanted: impl Fn(&Endpoint) -> bool) -> Result<Self, Error> {
         let members: Vec<_> =
             self.members.iter().filter(|it| wanted(it.endpoint())).cloned().collect();

@@ -19,7 +19,7 @@ const HEALTH: &[u8] = b"health";
 /// How a member introduces itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// The certificate that it serves with, in DER; none without TLS.
+    /// The member's server certificate in DER format, or `None` without TLS.
     pub certificate: Option<Vec<u8>>,
     /// Its clock, as the `Date` of an HTTP answer has it (RFC 9110, 6.6.1); none where it answers none.
     pub date: Option<String>,
@@ -63,7 +63,8 @@ impl Member {
             let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.ok()?;
             let request = Request::get(VERSION).header(header::HOST, self.endpoint().authority());
             let request = request.body(String::new()).ok()?;
-            // The connection moves only while it is polled, and ends when nobody wants anything of it.
+            // The connection makes progress only while it is polled, and ends when the sender is
+            // dropped.
             let asked = async move { sender.send_request(request).await };
             let (response, _) = tokio::join!(asked, connection);
             let date = response.ok()?.headers().get(header::DATE)?.to_str().ok()?.to_owned();

@@ -99,7 +99,7 @@ impl Range {
         Self(pb::RangeRequest { key, range_end, ..Default::default() })
     }
 
-    /// At most so many keys.
+    /// Limits the number of keys in the response.
     pub fn limit(mut self, keys: i64) -> Self {
         self.0.limit = keys;
         self

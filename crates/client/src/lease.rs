@@ -29,12 +29,12 @@ pub struct Lease {
     pub keys: Vec<Bytes>,
 }
 
-/// Whether a lease's keys are wanted too.
+/// Whether to also fetch the keys that are attached to a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseKeys {
-    /// They are.
+    /// Fetch the attached keys.
     Listed,
-    /// They are not.
+    /// Do not fetch the attached keys.
     Omitted,
 }
 

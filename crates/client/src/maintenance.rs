@@ -169,7 +169,7 @@ impl Member {
         }
     }
 
-    /// Rewrites its database without free pages. It serves nothing meanwhile.
+    /// Rewrites the member's database without free pages. The member blocks all requests meanwhile.
     ///
     /// # Errors
     /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) without the root role.

@@ -22,11 +22,11 @@ use crate::method::Method;
 use crate::session::{Session, Token};
 use crate::tls::TlsFiles;
 
-/// How much a peer may send of a stream before we have read what came. Larger windows do not make a
-/// snapshot faster: the server is the limit.
+/// The HTTP/2 flow control window of one stream, in bytes. A larger window does not speed up a
+/// snapshot, because the server is the bottleneck.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// And of all streams of a connection, with room for several: what waits for us of a snapshot would
-/// hold up the watch beside it, and one that is held up costs etcd a lot.
+/// The flow control window of a connection, in bytes. It fits several streams, so that unread
+/// snapshot data cannot stall a watch on the same connection. A stalled watch is costly for etcd.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * WINDOW_BYTES;
 
 /// Go's gRPC clients never ask more often than this whether their peer is there

@@ -29,8 +29,8 @@ pub enum AtPeerUrl {
     Cluster {
         /// The cluster's id.
         id: u64,
-        /// The ids of its members that have told where they serve clients: each does so when it has started for the first
-        /// time.
+        /// The IDs of the members that have published their client URLs. A member does so when it
+        /// first starts.
         started: Vec<u64>,
     },
     /// Something listens, and this is why its cluster is not known.
@@ -80,7 +80,7 @@ async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Vec<u64
         .header(header::HOST, endpoint.authority())
         .body(String::new())
         .map_err(|error| error.to_string())?;
-    // The connection moves only while it is polled, and ends when nobody wants anything of it.
+    // The connection makes progress only while it is polled, and ends when the sender is dropped.
     let asked = async move {
         let response = sender.send_request(request).await.map_err(failed)?;
         let id = response.headers().get(CLUSTER_ID).and_then(|value| value.to_str().ok());
@@ -94,7 +94,8 @@ async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Vec<u64
     tokio::join!(asked, connection).0
 }
 
-/// Members of such a list that serve clients somewhere; none where it is no such list.
+/// Returns the IDs of the members that have client URLs in a JSON member list. The result is empty
+/// if the list is invalid.
 fn started(list: &[u8]) -> Vec<u64> {
     let members: Vec<serde_json::Value> = serde_json::from_slice(list).unwrap_or_default();
     let serves = |member: &&serde_json::Value| {

@@ -35,7 +35,7 @@ pub(crate) async fn speaks_tls(stream: Box<dyn Stream>) -> io::Result<bool> {
     let name = ServerName::try_from("localhost").map_err(io::Error::other)?;
     match TlsConnector::from(config).connect(name, stream).await {
         Ok(_) => Ok(true),
-        // An alert is TLS too: a server that wants a client certificate sends one.
+        // An alert also indicates TLS: a server that requires a client certificate sends one.
         Err(error) => Ok(matches!(tls_error(&error), Some(rustls::Error::AlertReceived(_)))),
     }
 }

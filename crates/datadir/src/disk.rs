@@ -75,11 +75,11 @@ pub trait Disk: Sync {
     /// Whatever the medium reports.
     fn adopt(&self, path: &Path, like: &Path) -> io::Result<()>;
 
-    /// Locks a file or directory against [`Disk::is_locked`] until the lock is dropped, or the
-    /// process ends in whatever way.
+    /// Locks a file or directory, as seen by [`Disk::is_locked`], until the lock is dropped or the
+    /// process ends.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] where somebody else has it locked.
+    /// [`io::ErrorKind::WouldBlock`] if the path is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 
     /// Some process has locked the file or directory, as etcd locks its database.

@@ -15,10 +15,10 @@ pub enum Error {
         action: &'static str,
         /// With which path.
         path: PathBuf,
-        /// What came back.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The database could not be written anew.
+    /// The database could not be rebuilt.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
     /// An etcd is running on the directory.
@@ -47,10 +47,10 @@ pub enum Error {
         /// The first of what is there instead.
         holds: String,
     },
-    /// A member's log is not below its data directory, and nobody says where it is.
+    /// A member's WAL is outside its data directory, and no WAL directory was given.
     #[error("the member in {} has a separate WAL directory, and its location is unknown", path.display())]
     LogElsewhere {
-        /// The data directory, or one that was set aside.
+        /// The data directory, or a previous one that was renamed.
         path: PathBuf,
     },
     /// There is nothing to resume or to roll back.
@@ -119,7 +119,7 @@ pub enum Error {
         /// By which fence.
         id: String,
     },
-    /// Somebody asked to stop.
+    /// The operation was canceled on request.
     #[error("interrupted")]
     Interrupted,
 }

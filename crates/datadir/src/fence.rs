@@ -1,15 +1,15 @@
-//! A fence: no etcd starts on a data directory, and none goes on, until somebody lifts it.
+//! A fence keeps etcd from starting or running on a data directory until the fence is removed.
 //!
 //! ```text
-//! <data-dir>                 a file that says why, so that an etcd that is started dies
-//! <data-dir>.fenced-<id>     what was there; never deleted
-//! <data-dir>.staged-<id>     what is to come in its place, while it is built
-//! <data-dir>.undone-<id>     what came, if that was taken back
+//! <data-dir>                 a file that explains the fence and makes etcd fail at startup
+//! <data-dir>.fenced-<id>     the previous data; never deleted
+//! <data-dir>.staged-<id>     the new data, while it is being built
+//! <data-dir>.undone-<id>     the new data, after a rollback
 //! ```
 //!
-//! A directory that is only renamed stops nothing: an etcd that runs goes on writing into it. So its locks are taken
-//! first. How far an interrupted step came is told by what is where: each can be taken again. A data directory or a log
-//! at a mount point is dealt with as [`Place`] says.
+//! Renaming a directory does not stop a running etcd from writing to it, so the directory's locks
+//! are acquired first. The progress of an interrupted step is determined from which files exist,
+//! so every step can be repeated. See [`Place`] for data and WAL directories that are mount points.
 
 use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
@@ -36,7 +36,8 @@ pub enum Fenced {
     No,
     /// It stands.
     Yes,
-    /// It was opened: what came stands in the place, and what was there is set aside.
+    /// The fence was opened: the new data is installed, and the previous data remains under its
+    /// `fenced` name.
     Opened,
 }
 
@@ -112,12 +113,12 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// Puts it up. The etcd must have ended, and whatever starts it anew must be kept from that as well: this is what holds
-    /// where that does not.
+    /// Creates the fence. The caller must have stopped etcd and disabled whatever restarts it; the
+    /// fence is the safeguard in case that fails.
     ///
     /// # Errors
-    /// [`Error::InUse`] where an etcd runs; [`Error::FencedBy`]; [`Error::NotFenced`] where it was opened already;
-    /// [`Error::Io`].
+    /// [`Error::InUse`] if etcd is running; [`Error::FencedBy`]; [`Error::NotFenced`] if the fence
+    /// was already opened; [`Error::Io`].
     pub fn put(&self, disk: &dyn Disk, why: &str) -> Result<(), Error> {
         let aside = self.set_aside();
         let aside = aside.display();
@@ -141,10 +142,12 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// Opens it for what was staged; what was there stays set aside.
+    /// Replaces the fence with the staged directory. The previous data is kept under its `fenced`
+    /// name.
     ///
     /// # Errors
-    /// [`Error::NotFenced`] where it does not stand; [`Error::NothingTo`] where nothing is staged; [`Error::Io`].
+    /// [`Error::NotFenced`] if the fence does not exist; [`Error::NothingTo`] if nothing is staged;
+    /// [`Error::Io`].
     pub fn open(&self, disk: &dyn Disk) -> Result<(), Error> {
         let staged = match self.place.below {
             "" => self.staged_data_dir(),
@@ -165,7 +168,7 @@ impl<'a> Fence<'a> {
                 reason: "no new data directory has been staged",
             });
         }
-        // etcd may run as somebody else, and whoever restores as root.
+        // The restore may run as root, while etcd runs as a different user.
         adopt_tree(disk, &staged, &self.set_aside())?;
         if let Some(wal) = &self.place.wal {
             let from = self.of_wal(wal, "staged");
@@ -186,13 +189,15 @@ impl<'a> Fence<'a> {
         Ok(())
     }
 
-    /// Opens it for a member that begins with nothing; what was there stays set aside.
+    /// Removes the fence for a member that starts with no data. The previous data is kept under its
+    /// `fenced` name.
     ///
     /// # Errors
     /// [`Error::NotFenced`]; [`Error::Io`].
     pub fn open_empty(&self, disk: &dyn Disk) -> Result<(), Error> {
         if self.state(disk)? == Fenced::No && !is_directory(disk, &self.set_aside())? {
-            // Where nothing was set aside, one that is opened and one that never stood look alike.
+            // Without previous data, an opened fence is indistinguishable from one that never
+            // existed.
             return Ok(());
         }
         if let Some(wal) = self.place.wal.as_ref().filter(|wal| !wal.is_mount_point) {
@@ -205,8 +210,8 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// An empty directory in the place of a blocker, of whom that belonged to which is set aside: who runs etcd may not be
-    /// allowed to make one there.
+    /// Replaces a blocker file with an empty directory that has the owner of `aside`. etcd's user
+    /// may lack the permission to create the directory itself.
     fn empty(&self, disk: &dyn Disk, path: &Path, aside: &Path) -> Result<(), Error> {
         let empty = self.beside(path, "staged");
         // An interrupted turn has left it.
@@ -222,10 +227,10 @@ impl<'a> Fence<'a> {
         exchange_in(disk, path, &empty)
     }
 
-    /// Takes all back: what was there is there again, and what came is set aside.
+    /// Rolls back: restores the previous data, and keeps the new data under an `undone` name.
     ///
     /// # Errors
-    /// [`Error::InUse`] where an etcd runs on what came; [`Error::FencedBy`]; [`Error::Io`].
+    /// [`Error::InUse`] if etcd is running on the new data; [`Error::FencedBy`]; [`Error::Io`].
     pub fn undo(&self, disk: &dyn Disk) -> Result<(), Error> {
         let text = format!("{TEXT}{}\nThe operation is being rolled back.\n", self.id);
         let (data, aside) = (&self.place.swapped, self.set_aside());
@@ -251,7 +256,8 @@ impl<'a> Fence<'a> {
         put_back(disk, data, &aside)
     }
 
-    /// Its files move one by one: which of them came is told by what else is there.
+    /// Rolls back a WAL directory that is a mount point. Its files are moved individually, and the
+    /// sibling directories that exist show whether the current files are old or new.
     fn undo_log_at_mount_point(&self, disk: &dyn Disk, wal: &WalPlace) -> Result<(), Error> {
         let (dir, fenced) = (&wal.wal_dir, self.of_wal(wal, "fenced"));
         if is_directory(disk, &self.staged_data_dir())? {
@@ -321,7 +327,8 @@ impl<'a> Fence<'a> {
     /// Puts a file in the place of what is there, which goes aside.
     fn block(&self, disk: &dyn Disk, path: &Path, aside: &Path, text: &str) -> Result<(), Error> {
         if blocked_by(disk, path)?.is_some_and(|id| id == self.id) {
-            // An interrupted turn had no exchange, or there was nothing to set aside.
+            // An interrupted attempt could not use an atomic exchange, or there was no previous
+            // data to move.
             return disk.sync_directory(&parent(path)).at("syncing", &parent(path));
         }
         make_parents(disk, path)?;
@@ -407,7 +414,8 @@ fn exchange_in(disk: &dyn Disk, path: &Path, staged: &Path) -> Result<(), Error>
     unblock(disk, staged)
 }
 
-/// What was set aside comes back in the place of a blocker; where nothing was, only the blocker goes.
+/// Replaces a blocker file with the previous data at `aside`. If there is no previous data, only
+/// removes the blocker.
 fn put_back(disk: &dyn Disk, path: &Path, aside: &Path) -> Result<(), Error> {
     exchange_in(disk, path, aside)?;
     unblock(disk, path)
@@ -433,7 +441,8 @@ fn move_log(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     if !is_directory(disk, to)? {
         disk.create_directory(to, 0o700).at("creating", to)?;
     }
-    // Before anything is in it: what is in a directory that nobody finds is lost.
+    // Sync before moving files in: if a crash loses the directory's entry, its contents are lost
+    // too.
     disk.sync_directory(&parent(to)).at("syncing", &parent(to))?;
     for name in disk.list(from).at("listing", from)? {
         if is_of_log(&name) {

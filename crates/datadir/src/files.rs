@@ -33,7 +33,7 @@ pub(crate) struct Files {
     called_at: u64,
     writer: Option<Writer>,
     syncer: Option<Syncer>,
-    /// Nobody syncs behind the writer.
+    /// Whether background syncing of written data is disabled.
     is_unsynced: bool,
 }
 
@@ -175,7 +175,7 @@ impl Writer {
                     files.iter_mut().try_for_each(|file| file.write_all(part))?;
                 }
                 buffer.clear();
-                // Nobody wants it back at the end.
+                // At the end, the receiver of spare buffers may already be dropped.
                 let _ = written.send(buffer);
             }
             Ok(())

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The journal's format.
 const FORMAT: u32 = 1;
 
-/// What lies in a journal.
+/// The content of a restore journal file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Journal {
     format: u32,

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// The directories of one member and all that is named after them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// As etcd is told: `--data-dir`.
+    /// The path that etcd gets as `--data-dir`.
     pub data_dir: PathBuf,
     /// What is exchanged: the data directory, or `member` below it.
     pub(crate) swapped: PathBuf,
@@ -33,7 +33,7 @@ pub struct Place {
 /// A WAL directory outside the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalPlace {
-    /// As etcd is told: `--wal-dir`.
+    /// The path that etcd gets as `--wal-dir`.
     pub wal_dir: PathBuf,
     /// It is a mount point.
     pub is_mount_point: bool,
@@ -108,7 +108,7 @@ impl Place {
         path.strip_prefix(self.below).unwrap_or(path)
     }
 
-    /// The newest of what earlier restores have set aside, with the time in its name.
+    /// The newest directory that an earlier restore moved aside, and the timestamp in its name.
     pub(crate) fn newest_before(
         &self,
         disk: &dyn Disk,

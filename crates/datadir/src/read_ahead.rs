@@ -16,7 +16,7 @@ const LEN_MAX: usize = 1 << 20;
 /// Turns to wait for a batch without giving up the core: some 20 µs. To be woken takes longer.
 const SPINS: usize = 2000;
 
-/// A thread that reads parts of one file before they are wanted.
+/// A thread that prefetches parts of one file.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     shared: Arc<Shared>,
@@ -39,11 +39,11 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Queue {
     batches: VecDeque<Batch>,
-    /// Buffers that nobody uses.
+    /// Unused buffers, kept for reuse.
     spare: Vec<Vec<u8>>,
     /// The number of the next batch.
     number: usize,
-    /// Somebody waits for [`Shared::read`].
+    /// Whether a thread is waiting on [`Shared::read`].
     waits: bool,
     ended: bool,
 }

@@ -126,10 +126,11 @@ fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Bytes that a file system has left for whoever asks, at the nearest directory above that is there.
+/// The number of bytes available to unprivileged users on the file system of `path`, or of its
+/// nearest existing ancestor.
 ///
 /// # Errors
-/// What the system says.
+/// Fails if the file system cannot be queried.
 pub fn free_space(path: &Path) -> io::Result<u64> {
     let there = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     let found = rustix::fs::statvfs(there)?;

@@ -43,8 +43,8 @@ pub struct Restored {
     pub size: u64,
     /// Records in it.
     pub records: u64,
-    /// Leases that were granted anew for [`UNKNOWN_LEASE_S`](rekindle_etcd::restore::UNKNOWN_LEASE_S), as nobody knows how long
-    /// they lasted.
+    /// Number of leases whose original TTL is unknown, and that were granted for
+    /// [`UNKNOWN_LEASE_S`](rekindle_etcd::restore::UNKNOWN_LEASE_S) instead.
     pub unknown_leases: u64,
     /// What was wrong with the source without costing content.
     pub mended: Vec<Damage>,
@@ -233,7 +233,7 @@ pub enum Undo {
     Interrupted,
     /// The newest finished one.
     Finished {
-        /// What it has set aside, and what comes back.
+        /// The previous directory, which the restore moved aside and the rollback reinstates.
         before: PathBuf,
         /// When that was, as it stands in the name.
         time: String,
@@ -276,7 +276,8 @@ fn is_finished(disk: &dyn Disk, journal: &Journal) -> Result<bool, Error> {
     }
 }
 
-/// Removes files that a crash has left before the journal named them: whoever found one was told of a restore under way.
+/// Removes blocker files that a crash left before the journal listed them. Such a file would
+/// wrongly tell users that a restore is in progress.
 fn remove_unnamed(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     let blocked = place.blocked();
     for path in [blocked.with_added_extension("part"), blocked] {
@@ -288,11 +289,11 @@ fn remove_unnamed(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     Journal::remove_part(disk, &place.journal())
 }
 
-/// Takes back an interrupted restore, or else the newest finished one: what it had set aside comes
-/// back, and what it had made is set aside.
+/// Rolls back an interrupted restore, or else the newest finished one. The previous directory is
+/// reinstated, and the restored directory is moved aside.
 ///
 /// # Errors
-/// [`Error::NothingTo`] where nothing was set aside; [`Error`].
+/// [`Error::NothingTo`] if there is no previous directory; [`Error`].
 pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Error> {
     let undo = plan_roll_back(disk, place)?;
     let path = place.journal();
@@ -566,8 +567,9 @@ impl Site<'_> {
         }
     }
 
-    /// The file that takes the data directory's place: who starts an etcd now is told what to do.
-    /// `None` where the file system cannot exchange two names.
+    /// Creates the file that replaces the data directory during the swap. It stops etcd from
+    /// starting, and explains what to do. Returns `None` if the file system cannot exchange two
+    /// names atomically.
     fn make_blocker(&self, disk: &dyn Disk, journal: &Path) -> Result<Option<Blocker>, Error> {
         let path = self.place.blocked();
         let probe = path.with_added_extension("part");
@@ -617,7 +619,7 @@ pub(crate) fn cannot_exchange(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }
 
-/// What leaves and what comes in a WAL directory of its own.
+/// Plans the moves of the old and the new files of a separate WAL directory.
 fn wal_moves(
     disk: &dyn Disk,
     wal: &WalPlace,

@@ -27,7 +27,8 @@ pub struct Database {
     pub size: u64,
     /// Records in it.
     pub records: u64,
-    /// Leases in it of which nobody knows how long they lasted: see [`rekindle_etcd::restore::Source::leased_from`].
+    /// Number of leases in the snapshot whose original TTL is unknown; see
+    /// [`rekindle_etcd::restore::Source::leased_from`].
     pub unknown_leases: u64,
 }
 
@@ -164,7 +165,8 @@ impl Drop for NewSnapshot<'_> {
     fn drop(&mut self) {
         self.file = None;
         if !self.published {
-            // Whoever failed has said so; the next run removes what this cannot.
+            // The original failure was already reported. If this removal fails, the next run
+            // removes the file.
             let _ = self.disk.remove_file(&self.part);
         }
     }

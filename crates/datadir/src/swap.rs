@@ -1,10 +1,10 @@
-//! Putting a finished directory in the place of another, so that at every moment either of them is
-//! whole and etcd can start on the right one or on none.
+//! Replaces a data directory with a finished new one. At every moment, one of the two is complete,
+//! and etcd can start either on the correct one or not at all.
 //!
-//! First a file takes the directory's place: whoever starts an etcd now fails, and whoever had one
-//! running is found by its lock. Then the old directories go aside and the new ones come. The steps
-//! are fixed before the first is taken and lie in a journal; how far an interrupted swap came is
-//! seen by which file is where, so each step is taken once, whatever happened.
+//! First, a file takes the directory's place. A new etcd then fails to start, and a running etcd is
+//! detected by its lock. Next, the old directories are moved aside and the new ones are moved in.
+//! All steps are recorded in a journal before the first one runs. After an interruption, progress
+//! is determined from which file is at which path, so each step runs exactly once.
 
 use crate::disk::{Disk, Identity};
 use crate::error::{At, Error};
@@ -34,7 +34,8 @@ pub enum Step {
         /// What is moved.
         what: Identity,
     },
-    /// Nobody may have the database open; it is done as soon as a later step is.
+    /// Checks that no process has the database open. This step counts as done once any later step
+    /// is done.
     CheckUnlocked {
         /// Where the old database is now.
         database: PathBuf,
@@ -138,14 +139,14 @@ pub(crate) fn undo(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
     back.into_iter().try_for_each(|step| step.take(disk))
 }
 
-/// What leaves a path, and what comes to it.
+/// The replacement of one path's old content with new content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Move {
     /// The path.
     pub target: PathBuf,
     /// What is there now and where it goes; `None`: nothing is there, or an empty directory.
     pub leaves: Option<Leg>,
-    /// What comes and from where.
+    /// The new file or directory and its current location, if there is one.
     pub arrives: Option<Leg>,
 }
 

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 /// Keys that are changed behind a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// The last revision that was looked at.
+    /// The last revision that the comparison covers.
     pub to: Revision,
     /// Those that are there at the end and were not before, in their order.
     pub created: Vec<Vec<u8>>,
     /// Those that were there before and are not at the end.
     pub deleted: Vec<Vec<u8>>,
-    /// So many were there before and are at the end, and were written between.
+    /// Number of keys that existed both before and at the end, and were modified in between.
     pub written: u64,
 }
 
@@ -44,7 +44,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Of what comes behind this revision.
+    /// Starts tracking the changes after `revision`.
     #[must_use]
     pub fn behind(revision: Revision) -> Self {
         Self { behind: revision, keys: BTreeMap::new() }

@@ -37,15 +37,15 @@ impl Crc32c {
     }
 }
 
-/// The CRC of `other` and behind it so many bytes that stand behind a first part: from that of `other`,
-/// of the first part, and of the first part with those bytes.
+/// Computes the CRC of a byte string with its prefix replaced. Given `first` = CRC(A), `both` =
+/// CRC(A + B), `other` = CRC(C) and `bytes` = the length of B, returns CRC(C + B).
 pub(crate) fn graft(other: u32, first: u32, both: u32, bytes: u64) -> u32 {
     shift(other ^ first, bytes) ^ both
 }
 
-/// What a CRC becomes behind so many zero bytes, but for what these alone would make: it is a
-/// polynomial modulo the CRC's own, here multiplied by x to the power of 8 x `bytes` (after Mark
-/// Adler's `crc32_combine` in zlib).
+/// Advances a CRC over `bytes` zero bytes, excluding the contribution of the zeros alone. The CRC
+/// is a polynomial modulo the generator, and is multiplied here by x to the power of 8 x `bytes`
+/// (as in Mark Adler's `crc32_combine` in zlib).
 fn shift(crc: u32, bytes: u64) -> u32 {
     let mut shifted = crc;
     let mut rest = bytes;

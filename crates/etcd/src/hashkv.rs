@@ -103,11 +103,12 @@ impl<S: ReadAt> Backend<S> {
     }
 }
 
-/// Hashes the records of a keyspace in their order.
+/// Computes the HashKV of a keyspace from its records, in order.
 ///
-/// Up to the compact revision only the newest record of each living key counts, and which one that
-/// is shows only at the end. So all are hashed on the way, and behind each of those it is remembered
-/// where the hash stood: what lies between two such marks can be put together without the rest.
+/// Up to the compact revision, only the newest record of each live key counts, and which record
+/// that is becomes known only at the end. All records are therefore hashed as they arrive, and the
+/// running hash is saved after each candidate. The hash of the bytes between two saved states can
+/// then be combined without rereading them.
 pub struct HashKvHasher {
     revision: Revision,
     compact_revision: Option<Revision>,

@@ -16,7 +16,7 @@ pub struct KeyValue<'a> {
     pub version: i64,
     /// The value.
     pub value: &'a [u8],
-    /// The lease that the key hangs on; 0 = none.
+    /// The ID of the lease that the key is attached to, or 0 for none.
     pub lease: i64,
 }
 

@@ -1,5 +1,6 @@
-//! Leases as the `lease` bucket has them (etcd `server/lease/leasepb/lease.proto`,
-//! `server/storage/schema/lease.go`). Which keys hang on one is not written there.
+//! Leases as stored in the `lease` bucket (etcd `server/lease/leasepb/lease.proto`,
+//! `server/storage/schema/lease.go`). The bucket does not record which keys are attached to a
+//! lease.
 
 use crate::wire;
 
@@ -13,7 +14,7 @@ mod field {
 pub struct Lease {
     /// Its id.
     pub id: i64,
-    /// The seconds that it lives when nobody keeps it alive.
+    /// The lease's time to live without keep-alives, in seconds.
     pub ttl_s: i64,
 }
 

@@ -27,7 +27,8 @@ pub struct LogState {
 
 /// No cluster has as many members.
 const CHANGES_MAX: usize = 1024;
-/// Of so many entries at both ends of a log each has its print, and one of as many in between.
+/// Sampling interval for entry fingerprints. All of the first and the last `PRINTS_EVERY` entries
+/// keep one, and every `PRINTS_EVERY`-th entry in between.
 const PRINTS_EVERY: u64 = 64;
 
 impl LogState {
@@ -195,7 +196,7 @@ mod tests {
         let beyond = |log: &LogState, index| log.beyond(RaftIndex(index));
         assert_eq!(beyond(&log, 7), 2);
         assert_eq!([beyond(&log, 9), beyond(&log, 12), beyond(&LogState::default(), 3)], [0; 3]);
-        // What a leader begins with is nobody's write.
+        // The empty entry that a new leader appends is not a client write.
         assert_eq!(beyond(&log_of(1..=9, 9, b""), 5), 0);
         let mut led = log_of(1..=9, 9, b"a");
         let (kind, term) = (EntryKind::Normal, RaftTerm(3));

@@ -1,7 +1,8 @@
-//! The raft messages that lie in WAL and `.snap` files.
+//! The raft messages that are stored in WAL and `.snap` files.
 //!
-//! Written as etcd 3.4 to 3.6 write them, zeros included; 3.7 leaves zeros out and reads both.
-//! Source: `raft/raftpb/raft.proto`, etcd `api/etcdserverpb/raft_internal.proto` (Metadata).
+//! They are encoded as by etcd 3.4 to 3.6, including zero values; 3.7 omits zero values and reads
+//! both forms. Source: `raft/raftpb/raft.proto`, etcd `api/etcdserverpb/raft_internal.proto`
+//! (Metadata).
 
 use crate::ids::{ClusterId, MemberId, RaftIndex, RaftTerm};
 use crate::membership::Member;
@@ -44,7 +45,7 @@ impl Metadata {
 pub struct HardState {
     /// The current term.
     pub term: RaftTerm,
-    /// For whom it voted in that term; 0 = nobody.
+    /// The member that this member voted for in that term, or 0 for none.
     pub vote: u64,
     /// The last entry known to be committed.
     pub commit: RaftIndex,

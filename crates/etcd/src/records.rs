@@ -1,4 +1,4 @@
-//! Records of a keyspace that do not lie in a database.
+//! Keyspace records from a source other than a bbolt database.
 
 use crate::error::Error;
 use rekindle_bolt::Pair;
@@ -6,7 +6,7 @@ use rekindle_bolt::Pair;
 /// Why records cannot be read on.
 pub type RecordsFault = Box<dyn std::error::Error + Send + Sync>;
 
-/// The records of a keyspace in their order, where they do not lie in a database.
+/// An ordered stream of keyspace records from a source other than a bbolt database.
 pub trait Records {
     /// The next one, as a pair of the `key` bucket; none at the end.
     ///

@@ -1,4 +1,4 @@
-//! Revisions, and the keys under which records lie in the `key` bucket.
+//! Revisions, and the keys under which records are stored in the `key` bucket.
 //!
 //! ```text
 //! record key (17 bytes, 18 for a tombstone; big-endian)
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Source: etcd `server/storage/mvcc/revision.go`. Byte order is revision order, and a tombstone
-//! comes behind a put of the same revision.
+//! sorts after a put of the same revision.
 
 use std::fmt;
 

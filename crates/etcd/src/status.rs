@@ -21,7 +21,8 @@ pub struct Status {
     pub hash: u32,
     /// The last record's revision: etcdutl's `REVISION`. 0 where there is none.
     pub revision: Revision,
-    /// Keys that exist: etcdutl 3.6's `TOTAL KEYS`. `None` where [`KeyCount::Reckoned`] cannot tell.
+    /// Number of live keys: etcdutl 3.6's `TOTAL KEYS`. `None` if [`KeyCount::Reckoned`] cannot
+    /// determine it.
     pub live_keys: Option<u64>,
     /// Logical size in bytes: etcdutl's `TOTAL SIZE`.
     pub total_size: u64,
@@ -58,7 +59,7 @@ impl Status {
 /// A part of the keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Keys that exist; `None` where [`KeyCount::Reckoned`] cannot tell.
+    /// Number of live keys, or `None` if [`KeyCount::Reckoned`] cannot determine it.
     pub live_keys: Option<u64>,
     /// Records, old versions and tombstones among them.
     pub records: u64,
@@ -116,10 +117,11 @@ impl<S: ReadAt> Backend<S> {
         self.walk(count, Some(records))
     }
 
-    /// The same as [`Self::status`], with somebody who walks along.
+    /// Like [`Self::status`], and also passes the database's contents to a visitor during the same
+    /// walk.
     ///
     /// # Errors
-    /// Those of [`Self::status`], and what whoever walks along ends it with.
+    /// The errors of [`Self::status`], or the error with which the visitor ends the walk.
     pub fn status_along<V: Visit>(
         &self,
         count: KeyCount,
@@ -152,22 +154,23 @@ impl<S: ReadAt> Backend<S> {
     }
 
     fn begin<'r>(&self, count: KeyCount, elsewhere: Option<&'r mut dyn Records>) -> Walk<'r> {
-        // Of a database whose facts cannot be read, keys are not reckoned; the walk says why.
+        // If the database's metadata is unreadable, keys are not counted; the walk reports the
+        // cause.
         let compaction = self.facts().ok().map(|facts| facts.compaction);
         Walk::new([Keys::new(count, compaction), Keys::new(count, compaction)], elsewhere)
     }
 }
 
-/// What ended a walk that somebody walked along.
+/// The reason why a walk with a visitor ended early.
 #[derive(Debug)]
 pub enum Ended<E> {
     /// The status cannot be told.
     Status(Error),
-    /// Whoever walked along has ended it.
+    /// The visitor ended the walk with this error.
     Along(E),
 }
 
-/// A walk, and somebody who walks along.
+/// Combines the status walk with a caller's visitor.
 struct Both<'r, 'v, V> {
     walk: Walk<'r>,
     along: &'v mut V,

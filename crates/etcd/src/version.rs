@@ -133,7 +133,7 @@ pub struct Advisory {
     pub text: &'static str,
     /// Where it is described, in the etcd project.
     pub reference: &'static str,
-    /// The ranges of affected versions: from, and the first that is mended.
+    /// The ranges of affected versions, each as the first affected and the first fixed version.
     affected: &'static [(Version, Version)],
 }
 

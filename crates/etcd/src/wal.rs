@@ -41,7 +41,7 @@ mod record_type {
 pub struct SegmentName {
     /// Counts segments from 0.
     pub sequence: u64,
-    /// The first entry that may lie in it.
+    /// The index of the first entry that the segment may contain.
     pub first: RaftIndex,
 }
 
@@ -98,8 +98,8 @@ pub enum WalReason {
     /// The medium failed.
     #[error("cannot read the file: {0}")]
     Read(io::ErrorKind),
-    /// The file ends inside a frame, or the frame's rest is zeros: a write that was cut off. etcd
-    /// mends that in its last segment.
+    /// A torn write: the file ends inside a frame, or the rest of the frame is zeros. etcd repairs
+    /// this in its last segment.
     #[error("the last WAL record is incomplete (torn write)")]
     Torn,
     /// A record longer than any etcd writes.

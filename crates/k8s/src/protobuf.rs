@@ -216,8 +216,8 @@ impl Reader {
     }
 }
 
-/// What stands for a field that is not in the message: nothing for one that Kubernetes always writes, as whoever
-/// wrote the message did not know it yet.
+/// The JSON value for a field that is missing from the message. A field that Kubernetes always
+/// writes gets no value, because its absence means that the writer's version did not have it yet.
 fn absent(field: &FieldType) -> Option<Value> {
     let may_be_null = field.is_pointer
         || matches!(field.form, Form::List(_) | Form::Map(_) | Form::Bytes | Form::ListMessage(_));

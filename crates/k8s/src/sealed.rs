@@ -263,7 +263,8 @@ mod tests {
         check_open("secretbox", &secret, &seal::<XSalsa20Poly1305>(&secret, &[5; 24], b""));
     }
 
-    /// Two rules, each with a key1 of its own: among so many values the first key seems to open some.
+    /// Two rules each have a different key named key1. Among this many values, the wrong key
+    /// appears to decrypt some.
     #[test]
     fn a_wrong_key_that_seems_to_open_a_value() {
         let rule = |secret: [u8; 32]| a_configuration("aescbc", &secret)["resources"][0].clone();

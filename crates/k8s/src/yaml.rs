@@ -1,7 +1,9 @@
-//! YAML as kubectl prints it: the same bytes, so that what people compare with theirs differs where objects do.
+//! Formats YAML byte for byte as kubectl does, so that a diff against kubectl's output shows only
+//! real differences.
 //!
-//! kubectl's library is go-yaml, version 2. Its layout is followed here: lists not indented below their key, lines
-//! broken at the first space after column 80, and quotes wherever YAML 1.1 would take a text for something else.
+//! kubectl uses go-yaml version 2, and this module reproduces its layout: lists are not indented
+//! below their key, lines break at the first space after column 80, and strings are quoted if YAML
+//! 1.1 would read them as another type.
 
 mod plain;
 mod sorted;

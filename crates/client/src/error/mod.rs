@@ -74,7 +74,7 @@ pub enum Error {
         /// Why.
         fault: DialFault,
     },
-    /// TLS could not be agreed on. No request was looked at.
+    /// The TLS handshake failed. The server did not process any request.
     #[error("TLS handshake with {endpoint} failed: {fault}")]
     Tls {
         /// With whom.
@@ -148,7 +148,7 @@ pub enum Error {
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
-        /// What came.
+        /// Description of the unexpected response.
         what: &'static str,
     },
     /// Another member or cluster answers at a discovered endpoint.
@@ -257,7 +257,7 @@ pub enum DialFault {
         /// The resolver's words.
         message: String,
     },
-    /// Nobody listens there.
+    /// The connection was refused: no process listens at the address.
     #[error("connection refused")]
     Refused,
     /// Connection and TLS handshake took too long.

@@ -13,7 +13,7 @@ use x509_parser::prelude::FromDer;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TlsFault {
-    /// The server's certificate was signed by nobody whom we trust.
+    /// The server's certificate is not signed by a trusted certificate authority.
     UnknownAuthority {
         /// What the server presented, as far as it can be read.
         presented: Option<CertificateSummary>,

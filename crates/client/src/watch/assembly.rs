@@ -4,7 +4,7 @@
 
 use crate::proto::mvccpb::Event;
 
-/// What came of a revision that is not complete yet.
+/// Buffers the events of a revision until all its fragments have arrived.
 #[derive(Debug)]
 pub(super) struct Assembly {
     /// The changes of the last revision, of which more is to come, and their size.

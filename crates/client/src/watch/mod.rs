@@ -75,7 +75,8 @@ impl WatchRequest {
         Self { prev_kv: true, ..self }
     }
 
-    /// Fails at a revision whose keys and values exceed so many bytes, instead of 256 MiB.
+    /// Sets the maximum total size, in bytes, of one revision's keys and values. A larger revision
+    /// fails the watch. The default is 256 MiB.
     pub fn revision_bytes_max(self, revision_bytes_max: usize) -> Self {
         Self { revision_bytes_max, ..self }
     }

@@ -7,7 +7,7 @@ use crate::raft::{Entry, EntryKind, Metadata, SnapshotMark, add_member};
 use crate::snap;
 use crate::wal::{self, Record, SegmentName, SegmentWriter};
 
-/// Below which of the two directories that etcd is told of.
+/// The directory that a path is relative to: etcd's data directory or its WAL directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Root {
     /// `--data-dir`.
@@ -49,7 +49,7 @@ pub struct Directory {
     pub files: Vec<PlannedFile>,
 }
 
-/// Where the database lies below the data directory.
+/// Path of the database, relative to the data directory.
 pub const DATABASE: &str = "member/snap/db";
 
 /// Plans the files of one member.

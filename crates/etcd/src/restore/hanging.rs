@@ -1,21 +1,24 @@
-//! Leases that living keys hang on and of which nobody has told how long they last.
+//! Finds leases that live keys are attached to, but whose TTL is unknown.
 //!
-//! Between two bases of an archive a lease may have been granted, given to a key, and ended. At a revision in between the key
-//! is there, and its lease has to be, too: without it a lock, say, would be held for ever.
+//! Between two base backups, a lease may be granted, attached to a key, and then expire. At a
+//! revision in between, the key exists, so its lease must exist too. Otherwise the key would never
+//! expire, and a lock, for example, would be held forever.
 
 use crate::kv::KeyValue;
 use crate::revision::{RecordKey, Revision};
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// For how long leases are granted of which nobody knows it: as long as Kubernetes keeps events.
+/// The TTL, in seconds, for a lease whose original TTL is unknown. It equals Kubernetes' retention
+/// of events.
 pub const UNKNOWN_LEASE_S: u32 = 3600;
 
 /// The key of a lease's pair: in this order they stand in their bucket.
 pub(super) type LeaseKey = [u8; 8];
 
-/// Which leases the living keys hang on, of records from a revision on. etcd gives a key no lease that is not there, so those were
-/// all there then. Of older records nobody knows it: their leases may have been taken away on purpose.
+/// Tracks the leases of live keys, for records from a given revision on. etcd only attaches keys to
+/// existing leases, so these leases all existed at the time. Older records are ignored, because
+/// their leases may have been removed deliberately.
 pub(super) struct Hanging {
     from: Revision,
     /// By the hash of the key: there may be a million of them.
@@ -34,7 +37,7 @@ impl Hanging {
         }
         let mut hasher = DefaultHasher::new();
         kv.key.hash(&mut hasher);
-        // A tombstone hangs on none.
+        // A tombstone has no lease.
         match kv.lease {
             0 => self.leases.remove(&hasher.finish()),
             lease => self.leases.insert(hasher.finish(), lease),

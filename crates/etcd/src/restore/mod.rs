@@ -1,5 +1,6 @@
-//! Restoring a database as a new cluster: deciding ([`plan()`]), the database written anew
-//! ([`rebuild()`]), and the files around it ([`directory()`]). [`copy()`] writes one without a change.
+//! Restores a database as a new cluster. [`plan()`] makes the decisions, [`rebuild()`] writes the
+//! new database, and [`directory()`] lists the other files. [`copy()`] writes a database without
+//! changes.
 
 mod compact;
 mod directory;

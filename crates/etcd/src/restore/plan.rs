@@ -28,15 +28,15 @@ pub struct Request {
     pub leases: LeaseFate,
 }
 
-/// What becomes of the source's leases, and of the keys that hang on them.
+/// How a restore treats the source's leases and the keys attached to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseFate {
-    /// They begin their time anew.
+    /// The leases are restored, and their TTLs start again.
     #[default]
     Restore,
-    /// They end with the first seconds of the new cluster, and their keys with them.
+    /// The leases and their keys expire within the first seconds of the new cluster.
     Expire,
-    /// They are gone, and their keys stay until somebody deletes them.
+    /// The leases are removed, and their keys remain until a client deletes them.
     Detach,
 }
 
@@ -67,14 +67,15 @@ impl BumpRequest {
     }
 }
 
-/// By how much a revision is raised so that it comes out above all that anybody has seen, of which
-/// `highest` is the highest that is known.
+/// Computes a revision bump that lifts `revision` above every revision that a client may have seen.
+/// `highest` is the highest known revision.
 ///
-/// A cluster that was restored once is a step above its backup already: raised by one step again, it would
-/// go back, and whoever remembers the higher revision would wait for it and miss all until then. So it is
-/// raised by as many steps as leave half a one to what is known, for what was written and never saved.
-/// Steps are whole, so that hosts which restore separately come to the same amount although one knows of
-/// a few more writes than another.
+/// A cluster that was restored before is already one step above its backup. Bumping by one step
+/// again would move its revision backwards, and a client that remembers the higher revision would
+/// miss all events until it is reached. The bump is therefore the number of steps that leaves half
+/// a step above `highest`, as a margin for writes that were never backed up. Using full steps lets
+/// hosts that restore separately compute the same bump, even if one of them knows of a few more
+/// writes.
 #[must_use]
 pub fn bump_above(revision: Revision, highest: Revision) -> u64 {
     let ahead = u64::try_from(highest.get().saturating_sub(revision.get())).unwrap_or(0);

@@ -68,8 +68,8 @@ pub struct Source<'a, S> {
     pub db: &'a Db<S>,
     /// Its records, where they lie elsewhere: those in `db` do not count then.
     pub records: Option<&'a mut dyn Records>,
-    /// Records from this revision on may hang on leases that `db` lacks although they were there: those of living keys are
-    /// granted for [`UNKNOWN_LEASE_S`].
+    /// Records from this revision on may be attached to leases that existed but are missing from
+    /// `db`. For live keys, such leases are granted for [`UNKNOWN_LEASE_S`].
     pub leased_from: Option<Revision>,
     /// The records that a compaction has selected from this source; `None` writes all records.
     pub survivors: Option<&'a Survivors>,
@@ -88,7 +88,8 @@ pub struct Rebuilt<W> {
     pub file: Finished<W>,
     /// Records in it.
     pub records: u64,
-    /// Leases that were granted for [`UNKNOWN_LEASE_S`], as nobody knows how long they lasted.
+    /// Number of leases whose original TTL is unknown, and that were granted for
+    /// [`UNKNOWN_LEASE_S`] instead.
     pub unknown_leases: u64,
     /// What was wrong with the source without costing content; the rebuilt file is free of it.
     pub mended: Vec<Damage>,
@@ -175,9 +176,9 @@ struct Rebuild<'a, 'r, W> {
     survivors: Option<&'a Survivors>,
     /// The position of the source's next record, counted from 0.
     position: u64,
-    /// What living keys hang on, until all records have come.
+    /// Tracks the leases of live keys until all records have been read.
     hanging: Option<Hanging>,
-    /// The same afterwards, without those that the source has, as far as its leases have come.
+    /// The leases of live keys that have not been found in the source's `lease` bucket so far.
     missing_leases: BTreeSet<LeaseKey>,
     unknown_leases: u64,
     writer: Writer<W>,
@@ -203,15 +204,15 @@ enum Writer<W> {
 /// How a bucket comes over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Treatment {
-    /// Pair by pair.
+    /// Each pair is copied unchanged.
     Copy,
-    /// Pair by pair, each record read.
+    /// Each pair is parsed as a record while it is copied.
     Records,
-    /// Collected, changed, written at its end.
+    /// The pairs are collected, edited, and written when the bucket ends.
     Edit,
-    /// Pair by pair, each lease with the shortest time.
+    /// Each lease is copied with the shortest TTL.
     Expire,
-    /// Not at all; written anew at its end.
+    /// The bucket's pairs are not copied; new ones are written when the bucket ends.
     Replace,
 }
 
@@ -485,7 +486,7 @@ mod tests {
         whole(writer.finish().unwrap())
     }
 
-    /// Records that lie elsewhere: so many, and then a fault or not.
+    /// A fake record source: it yields the given records, and then optionally fails.
     struct Elsewhere(Vec<Vec<u8>>, bool, Vec<u8>);
 
     impl Records for Elsewhere {
@@ -628,7 +629,7 @@ mod tests {
         let source = pairs(&[(schema::KEY, &[]), (schema::LEASE, &leases)]);
         let check = |fate: Option<LeaseFate>, want: &[(i64, i64)], unknown| {
             let records = vec![
-                // Whoever made these keys stay by taking their leases away wants them to.
+                // A user who detached these keys from their leases intends them to stay.
                 record(2, b"stays", 1),
                 record(3, b"known", 3),
                 record(4, b"lock", 5),
@@ -700,7 +701,8 @@ mod tests {
 
     #[test]
     fn kubernetes_that_nobody_saw_coming_stops_it() {
-        // Of many leaves not all are looked at. The last one is: once a plan was made without it, and the restore refused.
+        // In a large keyspace, only a sample of the leaves is checked. The sample must include the
+        // last leaf, or the restore would reject its own plan.
         assert!(a_keyspace(120).holds_kubernetes().unwrap());
         let source = a_keyspace(200);
         assert!(source.holds_kubernetes().unwrap());
