@@ -1,4 +1,4 @@
-//! When somebody has to look: what is wrong, since when, and what to do.
+//! Derives the firing alerts from the [`Board`], each with its start time and remedy.
 
 use crate::board::{Board, CaptureState, ClusterState, JobState};
 use crate::config::Config;
@@ -12,16 +12,19 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long something that is started anew again and again may be away.
+/// Time without a response from the cluster after which `NotFollowed` fires. Allows for restarts of
+/// the capture process.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
-/// A job is not late sooner, however often it is due.
+/// Minimum time that the agent must have known a job before the job counts as overdue, however
+/// short its interval.
 const LATE_MIN: Duration = Duration::from_secs(60);
-/// So long a cluster may be such that it would not be brought back unasked: hosts boot, and members come.
+/// Time for which automatic recovery may be unavailable without an alert. Allows hosts to boot and
+/// members to join.
 const UNREADY_MAX: Duration = Duration::from_secs(1800);
-/// How long it stays told that a cluster became another one.
+/// Time for which `AnotherHistory` fires after a new timeline starts.
 const HISTORY_FOR: Duration = Duration::from_secs(86_400);
 
-/// Each alarm: its name, how urgent it is, and when it is raised.
+/// Name, severity and condition of every alert.
 pub const ALARMS: &[(&str, &str, &str)] = &[
     (
         "NotFollowed",
@@ -135,7 +138,7 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The table of alarms, for people.
+/// Renders [`ALARMS`] as a Markdown table for the configuration reference.
 #[must_use]
 pub fn reference() -> String {
     let mut page =
@@ -146,10 +149,11 @@ pub fn reference() -> String {
     page
 }
 
-/// One of [`ALARMS`].
+/// An alert name from [`ALARMS`].
 pub type Name = &'static str;
 
-/// A name that another agent has told; a newer one knows others.
+/// Deserializes an alert name from another agent. Names that only a newer version knows become
+/// `Unknown`.
 fn known<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Name, D::Error> {
     let name = String::deserialize(deserializer)?;
     Ok(ALARMS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
@@ -192,7 +196,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// As it is written.
+    /// The severity as used in JSON and in metric labels.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -202,18 +206,19 @@ impl Severity {
     }
 }
 
-/// What an alarm is of: while this stays the same, it is the same alarm.
+/// Identity of an alert: its name, cluster and subject. The summary may change while the alert
+/// fires.
 pub type Key = (Name, String, String);
 
 impl Alarm {
-    /// See [`Key`].
+    /// The identity of this alert.
     #[must_use]
     pub fn key(&self) -> Key {
         (self.name, self.cluster.clone(), self.subject.clone())
     }
 }
 
-/// All that is wrong.
+/// Computes all alerts that are firing at `now`.
 #[must_use]
 pub fn alarms(board: &Board, config: &Config, now: Timestamp) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
@@ -292,7 +297,8 @@ impl Judge<'_> {
         if let Some(standing) = &state.unattended {
             self.unattended(standing);
         }
-        // What was found while it was being brought back tells a human to do what has been done.
+        // A health check from before an automatic recovery finished would recommend a recovery that
+        // is already done.
         let is_over = |it: &Standing| {
             it.phase == Phase::Ready && state.health.at.is_some_and(|at| at < it.since)
         };
@@ -324,7 +330,8 @@ impl Judge<'_> {
     }
 
     fn capture(&mut self, capture: &CaptureState, state: &ClusterState) {
-        // A process that begins and ends again and again hears nothing either.
+        // A capture process that keeps restarting gets no response either, so count from its first
+        // start.
         let heard = capture.heard.unwrap_or(capture.begun);
         if self.ago(heard) >= RESTARTS_WITHIN {
             let why = capture
@@ -395,7 +402,8 @@ impl Judge<'_> {
         self.raise(("BroughtBack", severity), "", what.clone(), remedy, *since);
     }
 
-    /// What is done about all members is told elsewhere, where somebody does it.
+    /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
+    /// is handling the cluster, because `BroughtBack` reports that.
     fn health(&mut self, health: &Health, is_brought_back: bool) {
         for ((name, member), seen) in health.seen.iter().filter(|(_, seen)| seen.is_believed) {
             let severity = match &*seen.finding.severity {
@@ -413,7 +421,7 @@ impl Judge<'_> {
         if let Some((since, next)) = health.wanted.as_ref().filter(|_| !is_brought_back) {
             let repairs = next.decision == "do" && next.here && self.repairs();
             let why = health.hindrance.clone().or_else(|| next.why.clone());
-            // What is being done needs nobody.
+            // A repair that the agent performs automatically needs no alert.
             if !repairs || health.hindrance.is_some() {
                 let whose =
                     next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
@@ -436,12 +444,13 @@ impl Judge<'_> {
         self.config.cluster(Some(&self.cluster)).is_some_and(|cluster| cluster.check.repair)
     }
 
-    /// Of several files with one certificate, and several archives with one file, one is told.
+    /// Raises at most one expiry alert per file, even if the file has several certificates or is
+    /// saved to several archives.
     fn certificates(&mut self, state: &ClusterState) {
         let soon = self.config.alarms.expiry.0;
         let mut told = BTreeSet::new();
         let mut found: Vec<_> = state.jobs.values().flat_map(|job| &job.certificates).collect();
-        // Of several in one file the one that expires first counts.
+        // For a file with several certificates, report the one that expires first.
         found.sort_by_key(|found| found.not_after);
         for found in found {
             let left = Duration::try_from(found.not_after.duration_since(self.now));
@@ -462,7 +471,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Nothing was to be done before `resumed`.
+    /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before `resumed`, the end of the last
+    /// pause, do not count as missed.
     fn job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
         if let Some((since, last)) = &job.failing {
             let reason = last.reason.as_deref().unwrap_or("no error message was printed");
@@ -489,9 +499,9 @@ impl Judge<'_> {
         let begun = resumed.map_or(since, |resumed| since.max(resumed));
         let runs = self.config.alarms.missed_runs;
         let late = job.schedule.as_ref().and_then(|schedule| schedule.late(begun, runs));
-        // It may begin later than it did the last time.
+        // Jitter can delay the next run more than the previous one.
         let late = late.and_then(|late| late.checked_add(job.jitter).ok());
-        // What other agents have done is not known at once.
+        // Job runs of other agents take some time to become known after startup.
         let known = job.since.map_or(begun, |since| since.max(begun));
         if self.ago(known) > LATE_MIN && late.is_some_and(|late| self.now > late) {
             let summary = match job.succeeded {
@@ -575,12 +585,13 @@ mod tests {
     fn whoever_does_not_follow_any_more_is_noticed() {
         let ended = |state: &mut ClusterState| {
             let capture = state.capture.as_mut().unwrap();
-            // It has just begun again, and ended: that once made all of it anew.
+            // The capture process just restarted and exited again. A restart must not reset the
+            // timer.
             (capture.runs, capture.since, capture.heard) = (false, at(925), Some(at(900)));
         };
         check(ended, 930, &[]);
         check(ended, 960, &["NotFollowed"]);
-        // Of which nothing was ever heard.
+        // The cluster never responded.
         let silent = |state: &mut ClusterState| state.capture.as_mut().unwrap().heard = None;
         check(silent, 59, &[]);
         check(silent, 60, &["NotFollowed"]);
@@ -632,7 +643,7 @@ mod tests {
         check(with(Phase::NotReady, 0), 1800, &["BroughtBack", "RecoveryWanted"]);
         check(with(Phase::AtWork, 0), 0, &["BroughtBack"]);
         check(with(Phase::Asks, 0), 0, &["BroughtBack"]);
-        // Once somebody was woken to recover what had just been brought back.
+        // A health check from before the recovery finished must not page an administrator.
         let looked = |phase, at_s: i64| {
             move |state: &mut ClusterState| {
                 with(phase, 5)(state);
@@ -641,7 +652,7 @@ mod tests {
         };
         check(looked(Phase::Ready, 4), 6, &[]);
         check(looked(Phase::Ready, 6), 6, &["RecoveryWanted"]);
-        // Why it is not ready changes with each second after a boot: a human is needed all the same.
+        // The NotReady reason changes every second after a boot, which must not suppress the alert.
         check(looked(Phase::NotReady, 4), 6, &["RecoveryWanted"]);
     }
 
@@ -663,7 +674,7 @@ mod tests {
         let severity = |day| {
             let (mut board, mut state) = (Board::new(at(0)), ClusterState::default());
             expires(day)(&mut state);
-            // Another one in the same file, which lasts longer, hides nothing.
+            // A longer-lived certificate in the same file must not hide the expiring one.
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
             board.clusters.insert("a".to_owned(), state);
@@ -699,7 +710,7 @@ mod tests {
             state.jobs.insert("j".to_owned(), job(Some((Outcome::Refused, 1))));
             state.paused = Some("upgrade".to_owned());
         };
-        // Those of the job are muted, but not over.
+        // Job alerts are muted during a pause, but do not resolve.
         check(paused, 999, &["Paused", "JobFailed", "JobOverdue"]);
         let resumed = |state: &mut ClusterState| {
             state.jobs.insert("j".to_owned(), job(None));

@@ -1,4 +1,5 @@
-//! What an agent knows of its clusters: what metrics show, and what alarms are judged by.
+//! The agent's in-memory view of its clusters. Metrics, alerts and the dashboard are derived from
+//! it.
 
 use crate::alarms::Alarm;
 use crate::config::{Archive, Cluster, Http};
@@ -18,61 +19,63 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// All of it.
+/// Current state of the agent and all of its clusters.
 #[derive(Clone, Debug)]
 pub struct Board {
-    /// When the agent began.
+    /// Start time of the agent.
     pub began: Timestamp,
-    /// By their names.
+    /// State of each cluster, by cluster name.
     pub clusters: BTreeMap<String, ClusterState>,
-    /// The configuration was changed, and is not good: the one before holds.
+    /// Start time and error message, while a changed configuration is invalid and the previous one
+    /// stays in effect.
     pub config_fault: Option<(Timestamp, String)>,
-    /// What is wrong, as it was judged last.
+    /// Alerts that were firing at the last evaluation.
     pub alarms: Vec<Alarm>,
-    /// Who may look at it by HTTP.
+    /// HTTP settings in effect, including access control.
     pub http: Arc<Http>,
 }
 
-/// A cluster.
+/// Current state of one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
-    /// As it is configured; none where nothing has begun with it.
+    /// Configuration of the cluster. `None` until the agent starts working on it.
     pub cluster: Option<Arc<Cluster>>,
-    /// Nothing is done by schedule, and why.
+    /// Reason for the pause, while scheduled jobs are paused.
     pub paused: Option<String>,
-    /// When it was paused last no more.
+    /// End time of the last pause.
     pub resumed: Option<Timestamp>,
-    /// Following it; none where it is not followed.
+    /// State of continuous backup. `None` if the cluster has no continuous backup.
     pub capture: Option<CaptureState>,
-    /// By their places, as the configuration has them.
+    /// Continuous backup progress of each archive, by configured URL.
     pub archives: BTreeMap<String, ArchiveState>,
-    /// What archives can bring back, by their places.
+    /// Last listing of each archive, by configured URL.
     pub holdings: BTreeMap<String, Holding>,
-    /// By their names.
+    /// State of each scheduled job, by job name.
     pub jobs: BTreeMap<String, JobState>,
-    /// Its jobs could not be begun.
+    /// Start time and error message, while the cluster's jobs cannot be started.
     pub unguarded: Option<(Timestamp, String)>,
-    /// What makes backups go down with what they are of.
+    /// Warnings about setups in which the backups would be lost together with the cluster.
     pub surroundings: Vec<Warning>,
-    /// How its members are.
+    /// Results of the members' health checks.
     pub health: Health,
-    /// How it is with bringing it back unasked; none where nobody does, or has said so yet.
+    /// Status of automatic recovery. `None` if it is disabled or has not reported yet.
     pub unattended: Option<Standing>,
 }
 
-/// What an archive can bring back.
+/// Cached listing of an archive's restore points and storage usage.
 #[derive(Clone, Debug, Default)]
 pub struct Holding {
-    /// When it was listed last, and what there was.
+    /// Time and result of the last successful listing.
     pub points: Option<(Timestamp, Arc<Points>)>,
-    /// It cannot be listed.
+    /// Start time and latest error message, while listing fails.
     pub failure: Option<(Timestamp, String)>,
-    /// What it took on each day.
+    /// Storage usage of the archive per day.
     pub days: Arc<Days>,
 }
 
 impl ClusterState {
-    /// What the archive at a place can bring back now, and when it was listed.
+    /// Returns the time of an archive's last listing, and its restore points extended by the
+    /// changes captured since.
     #[must_use]
     pub fn points(&self, place: &str) -> Option<(Timestamp, Points)> {
         let (listed, points) = self.holdings.get(place)?.points.as_ref()?;
@@ -85,114 +88,119 @@ impl ClusterState {
     }
 }
 
-/// The process that follows a cluster.
+/// State of the process that runs continuous backup for a cluster.
 #[derive(Clone, Debug)]
 pub struct CaptureState {
-    /// Since when it is to be followed, however often the process begins again.
+    /// Time when continuous backup was first started. Restarts of the process do not reset it.
     pub begun: Timestamp,
-    /// Since when it runs, or does not.
+    /// Time when the process last started or exited.
     pub since: Timestamp,
-    /// Whether it runs.
+    /// Whether the process is running.
     pub runs: bool,
-    /// How often it was started.
+    /// Number of times the process was started.
     pub starts: u64,
-    /// The last revision that has come.
+    /// Latest revision received from the cluster.
     pub head: Option<i64>,
-    /// The cluster is ahead by so many revisions.
+    /// Number of the cluster's revisions that have not been received yet.
     pub behind: i64,
-    /// When the cluster was heard of.
+    /// Time of the last response from the cluster.
     pub heard: Option<Timestamp>,
-    /// At which revision it was then, and before.
+    /// Samples of the cluster's revision over time, oldest first. Cleared when a new timeline
+    /// starts.
     pub(crate) seen: VecDeque<(Timestamp, i64)>,
-    /// The last failure that was told.
+    /// Time and message of the last reported failure that was not specific to one archive.
     pub failure: Option<(Timestamp, String)>,
-    /// Members contradict each other.
+    /// Time and description of a HashKV mismatch between members. Cleared when they agree.
     pub differs: Option<(Timestamp, String)>,
-    /// When members were last asked for their HashKV, and what came of it.
+    /// Time and result of the last HashKV comparison between members.
     pub compared: Option<(Timestamp, String)>,
-    /// The cluster became another one.
+    /// Time and description of the last timeline change, caused by a restored or replaced cluster.
     pub another_history: Option<(Timestamp, String)>,
-    /// How often it did.
+    /// Number of timeline changes since continuous backup was first started.
     pub histories: u64,
 }
 
-/// So many moments are remembered at which a cluster's revision was known, and so far apart: a day.
+/// Maximum number of revision samples. At one sample per `SEEN_EVERY`, they cover a day.
 const SEEN_MAX: usize = 5760;
 const SEEN_EVERY: SignedDuration = SignedDuration::from_secs(15);
 
-/// Moments that are remembered of an archive that is behind.
+/// Maximum number of unwritten revisions that are tracked for a lagging archive.
 const AWAITED_MAX: usize = 512;
 
-/// An archive that a cluster is followed into.
+/// Progress of continuous backup into one archive.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveState {
-    /// What was told last.
+    /// Latest status that the capture process reported for the archive.
     pub line: ArchiveLine,
-    /// It has all that the cluster had then.
+    /// Latest time up to which the archive has all of the cluster's changes.
     pub complete: Option<Timestamp>,
-    /// When the cluster was at these revisions, which the archive has not yet.
+    /// Revisions that the archive does not have yet, each with the time when the cluster was at
+    /// that revision.
     pub(crate) awaited: VecDeque<(i64, Timestamp)>,
-    /// What was told of it last, in words.
+    /// Latest message from the capture process about the archive.
     pub words: String,
-    /// It cannot be written into.
+    /// Time and error message, while the archive cannot be written.
     pub failure: Option<(Timestamp, String)>,
-    /// The last base contradicts what was there before.
+    /// Time and description, if the last base backup differs from the archive's earlier data.
     pub contradicts: Option<(Timestamp, String)>,
-    /// Revisions that are no restore points.
+    /// Number of revisions that are missing from the change log and cannot be restored.
     pub gap_revisions: i64,
-    /// Bases that were made, and that failed.
+    /// Number of successful base backups.
     pub bases: u64,
-    /// See there.
+    /// Number of failed base backups.
     pub bases_failed: u64,
-    /// The last base failed.
+    /// Start time and latest error message, while base backups fail.
     pub base_failure: Option<(Timestamp, String)>,
 }
 
-/// What fails so often at a slot fails: what comes and goes mends itself.
+/// Number of failed attempts at one slot after which a job counts as failing. Transient errors
+/// usually clear sooner.
 const TRIES: u32 = 3;
-/// How long pruning an archive waits after it was found to have lost something.
+/// Maximum time for which pruning is suspended after a verification finds data loss in the archive.
 const PRUNE_WAITS: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// A job.
+/// Current state of one scheduled job.
 #[derive(Clone, Debug, Default)]
 pub struct JobState {
-    /// Its runs lie so far apart.
+    /// Interval between scheduled runs.
     pub period: Duration,
-    /// When it is due.
+    /// Schedule of the job.
     pub schedule: Option<Schedule>,
-    /// Up to so much later it begins.
+    /// Maximum random delay before a run starts.
     pub jitter: Duration,
-    /// Since when it is looked after.
+    /// Time when this agent started scheduling the job.
     pub since: Option<Timestamp>,
-    /// When its next run is due.
+    /// Time of the next scheduled run.
     pub next: Option<Timestamp>,
-    /// It runs since.
+    /// Start time of the current run, if the job is running.
     pub running: Option<Timestamp>,
-    /// The slot that is done.
+    /// Latest scheduled time (slot) for which the job has completed.
     pub slot: Option<Timestamp>,
-    /// When it last succeeded.
+    /// End time of the last successful run.
     pub succeeded: Option<Timestamp>,
-    /// How it ended the last time.
+    /// The most recently finished run.
     pub last: Option<Record>,
-    /// It fails since, until it succeeds: this run of it was refused, or was its third try.
+    /// Start time of the failure and the latest run that was refused or failed at least three
+    /// attempts. Cleared when the job succeeds.
     pub failing: Option<(Timestamp, Record)>,
-    /// When a verification first found that the archive has lost something, until one finds that it has not.
+    /// Time when a verification first found data loss in the archive. Cleared by a verification
+    /// that finds none.
     pub lost: Option<Timestamp>,
-    /// When a snapshot last showed that the cluster went back.
+    /// Time when a snapshot last showed that the cluster was rolled back or replaced.
     pub went_back: Option<Timestamp>,
-    /// Certificates that its last run has seen.
+    /// Certificates that the last run found in the host files.
     pub certificates: Vec<Certificate>,
-    /// Runs that this agent made, by how they ended.
+    /// Number of runs on this agent, by [`Outcome::name`].
     pub runs: BTreeMap<&'static str, u64>,
-    /// When its last runs ended, whoever made them, and how.
+    /// Results of recent runs on any agent, by end time.
     pub ended: BTreeMap<Timestamp, Outcome>,
 }
 
-/// So many ends of runs are remembered.
+/// Maximum number of entries in [`JobState::ended`].
 const ENDED_MAX: usize = 512;
 
 impl Board {
-    /// Of an agent that begins.
+    /// Creates an empty board for an agent that started at `began`.
     #[must_use]
     pub fn new(began: Timestamp) -> Self {
         Self {
@@ -206,7 +214,7 @@ impl Board {
 }
 
 impl CaptureState {
-    /// Of one that was not started yet.
+    /// Creates the state of a capture process that has not been started yet.
     #[must_use]
     pub fn new(since: Timestamp) -> Self {
         Self {
@@ -226,13 +234,13 @@ impl CaptureState {
         }
     }
 
-    /// The cluster was at that revision then.
+    /// Records a sample of the cluster's revision, at most one per [`SEEN_EVERY`].
     fn see(&mut self, revision: i64, at: Timestamp) {
         let is_new = |(last, _): &(Timestamp, i64)| at.duration_since(*last) >= SEEN_EVERY;
         if !self.seen.back().is_none_or(is_new) {
             return;
         }
-        // Of a time in which nothing was written its ends are enough.
+        // For an idle period, keep only the first and last sample.
         if self.seen.iter().rev().take(2).filter(|(_, it)| *it == revision).count() == 2 {
             self.seen.pop_back();
         }
@@ -242,7 +250,7 @@ impl CaptureState {
         }
     }
 
-    /// Between which revisions the cluster was at a moment, as far as that is remembered.
+    /// Returns the nearest sampled revisions before and after `moment`, if there are any.
     #[must_use]
     pub fn around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
         let behind = self.seen.partition_point(|(at, _)| *at <= moment);
@@ -252,7 +260,8 @@ impl CaptureState {
 }
 
 impl ClusterState {
-    /// Begun anew with a changed configuration: what is looked at seldom is as it was until it is looked at again.
+    /// Carries over infrequently refreshed data from the state before a configuration reload, so
+    /// that it stays visible until the next refresh.
     #[must_use]
     pub fn after(mut self, before: &mut Self) -> Self {
         self.surroundings = std::mem::take(&mut before.surroundings);
@@ -269,15 +278,18 @@ impl ClusterState {
         self
     }
 
-    /// Since when verifications find that an archive has lost something, if the last one did.
+    /// Returns the time when data loss was first found in the archive, if the last verification
+    /// still found it.
     #[must_use]
     pub fn lost(&self, archive: &Archive) -> Option<Timestamp> {
         self.jobs.get(&format!("verify-{}", archive.name))?.lost
     }
 
-    /// Why a job that takes restore points away is not done now, and what to do. By the rules a restore point that is lost
-    /// counts like any other: good ones would go because of it. That holds for some weeks; what nobody has brought back by then
-    /// is gone for good, and the archive grows meanwhile.
+    /// Returns the error and remedy if `job` is a prune that must not run now.
+    ///
+    /// Retention rules count a lost restore point like an intact one, so pruning a corrupt archive
+    /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
+    /// unlikely by then, and the archive keeps growing.
     #[must_use]
     pub fn hindrance(&self, job: &Job, now: Timestamp) -> Option<String> {
         let archives = &self.cluster.as_ref().filter(|_| job.removes)?.archives;
@@ -292,7 +304,7 @@ impl ClusterState {
         ))
     }
 
-    /// Hears what capture tells.
+    /// Applies a status line from the capture process.
     pub fn hear(&mut self, line: Line, now: Timestamp) {
         let Some(capture) = &mut self.capture else { return };
         match line {
@@ -301,9 +313,11 @@ impl ClusterState {
                 let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);
                 let ago = ago.and_then(Result::ok);
                 capture.heard = ago.and_then(|ago| now.checked_sub(ago).ok()).or(capture.heard);
-                // What the cluster has that did not come yet was there when it was heard of.
+                // Revisions that have not been received yet already existed at the cluster's last
+                // response.
                 let newest = head.map(|head| head.saturating_add(behind.max(0)));
-                // What did not come yet will be told as of when it comes.
+                // Sample only the received revision, because later ones will be timestamped when
+                // they arrive.
                 if let Some((revision, at)) = head.zip(capture.heard) {
                     capture.see(revision, at);
                 }
@@ -353,11 +367,12 @@ impl ClusterState {
 }
 
 impl ArchiveState {
-    /// `newest` is the newest revision of the cluster, and when it was known to be that.
+    /// Applies the archive's status. `newest` is the cluster's latest revision and the time when it
+    /// was observed.
     fn hear(&mut self, line: ArchiveLine, newest: Option<(i64, Timestamp)>) {
         self.line = line;
         if self.line.stands_by {
-            // Whoever writes there makes them now.
+            // The host that writes to the archive also takes the base backups now.
             self.base_failure = None;
         }
         let Some((newest, at)) = newest else { return };
@@ -374,7 +389,7 @@ impl ArchiveState {
             self.awaited.push_back((newest, at));
         }
         if self.awaited.len() > AWAITED_MAX {
-            // It goes on for long: half as exact is exact enough.
+            // During a long lag, drop every second entry. Half the precision is enough.
             let mut is_kept = false;
             self.awaited.retain(|_| {
                 is_kept = !is_kept;
@@ -383,7 +398,8 @@ impl ArchiveState {
         }
     }
 
-    /// For how long it has not all that the cluster has; reckoned from `since` where it never had.
+    /// Returns the time since the archive last had all of the cluster's changes, or since `since`
+    /// if it never had.
     #[must_use]
     pub fn lag(&self, since: Timestamp, now: Timestamp) -> Duration {
         let complete = self.complete.unwrap_or(since);
@@ -392,7 +408,7 @@ impl ArchiveState {
 }
 
 impl JobState {
-    /// Remembers how a run ended. One that was interrupted says nothing.
+    /// Records the result of a run in [`Self::ended`]. Interrupted runs are ignored.
     pub(crate) fn remember(&mut self, record: &Record) {
         if record.outcome != Outcome::Interrupted {
             self.ended.insert(record.ended, record.outcome);
@@ -402,7 +418,7 @@ impl JobState {
         }
     }
 
-    /// Hears how a run ended. `made` by this agent, or by another one.
+    /// Applies a finished run. `made` is true if this agent ran it, and false if another agent did.
     pub fn hear(&mut self, record: Record, made: bool) {
         if made {
             *self.runs.entry(record.outcome.name()).or_default() += 1;
@@ -429,7 +445,7 @@ impl JobState {
         }
         match record.verdict() {
             Some("LOST") => self.lost = self.lost.or(Some(record.ended)),
-            // What the store did not hand out may be lost.
+            // Objects that the storage backend did not return may still be lost.
             Some("DELAYED") | None => {}
             Some(_) => self.lost = None,
         }
@@ -473,25 +489,25 @@ mod tests {
         let mut state = followed();
         state.hear(status(10, 10), at(0));
         assert_eq!(lag(&state, 0), 0);
-        // Writes without an end: what came 5 s ago is there.
+        // Continuous writes, with the archive 5 s behind.
         for second in 1..60 {
             state.hear(status(10 + second, 10 + (second - 5).max(0)), at(second));
             assert!(lag(&state, second) <= 6, "{second}: {}", lag(&state, second));
         }
-        // Nothing of what comes is written any more.
+        // The archive stops accepting writes.
         for second in 60..2000 {
             state.hear(status(10 + second, 64), at(second));
         }
         assert_eq!(lag(&state, 1999), 1945);
         assert!(state.archives["/a"].awaited.len() <= AWAITED_MAX);
-        // It comes on, and what it has tells how far.
+        // The archive catches up partly, and its revision determines the lag.
         state.hear(status(2010, 1010), at(2000));
         assert!((1000..1010).contains(&lag(&state, 2000)), "{}", lag(&state, 2000));
         state.hear(status(2011, 2011), at(2001));
         assert_eq!(lag(&state, 2001), 0);
     }
 
-    /// Whoever stands by has nothing to write: that is somebody else's lag.
+    /// An agent on standby writes nothing, so any lag belongs to the writing agent.
     #[test]
     fn whoever_stands_by_does_not_lag() {
         let mut state = followed();
@@ -512,7 +528,7 @@ mod tests {
     fn it_is_remembered_at_which_revision_the_cluster_was() {
         let mut capture = CaptureState::new(at(0));
         assert_eq!(capture.around(at(5)), (None, None));
-        // Written to for a minute, then at rest for two hours, then written to again.
+        // One minute of writes, two idle hours, then another write.
         for second in 0..60 {
             capture.see(100 + second, at(second));
         }
@@ -555,17 +571,18 @@ mod tests {
         assert_eq!(hear(Outcome::Failed, 10, 1), None);
         assert_eq!(hear(Outcome::Away, 10, 2), None);
         assert_eq!(hear(Outcome::Failed, 10, 3), Some((at(13), at(13))));
-        // The first tries at the next slot say nothing new, and nothing better.
+        // The first attempts at the next slot neither update nor clear the failure.
         assert_eq!(hear(Outcome::Failed, 20, 1), Some((at(13), at(13))));
         assert_eq!(hear(Outcome::Interrupted, 20, 2), Some((at(13), at(13))));
         assert_eq!(hear(Outcome::Refused, 30, 1), Some((at(13), at(31))));
         assert_eq!(hear(Outcome::Done, 40, 1), None);
         assert_eq!(hear(Outcome::Refused, 50, 1), Some((at(51), at(51))));
-        // What another agent has done before that is heard of later, and says nothing any more.
+        // An older success of another agent that becomes known later does not clear the failure.
         assert_eq!(hear(Outcome::Done, 45, 1), Some((at(51), at(51))));
     }
 
-    /// What was left of good restore points went by the rules, and those stayed that could not be restored.
+    /// Pruning a corrupt archive must not delete the intact restore points and keep the
+    /// unrestorable ones.
     #[test]
     fn an_archive_was_pruned_that_had_lost_something() {
         let yaml = "clusters:
@@ -591,12 +608,13 @@ mod tests {
                 let waiting = jobs.iter().filter(|job| state.hindrance(job, now).is_some());
                 waiting.map(|job| &*job.name).collect::<Vec<_>>()
             };
-            assert!(waits(31).is_empty(), "without a copy nothing was ever pruned again");
+            assert!(waits(31).is_empty(), "pruning must resume even without a repair");
             waits(1)
         };
         assert!(waiting(1, Some("OK")).is_empty());
         assert_eq!(waiting(2, Some("LOST")), ["prune-main"]);
-        // The store was away, and handed out some of it: that says nothing of what is lost.
+        // An unreachable or partly readable storage backend does not show that the loss was
+        // repaired.
         assert_eq!(waiting(3, None), ["prune-main"]);
         assert_eq!(waiting(4, Some("DELAYED")), ["prune-main"]);
         assert!(waiting(5, Some("OK")).is_empty());

@@ -1,44 +1,47 @@
-//! Which members are to be defragmented, and whether any may be: while that lasts, a member answers nobody.
+//! Decides which members to defragment, and whether it is safe. A member serves no requests during
+//! defragmentation.
 //!
-//! What may never happen here: two members away at once; one begun while the cluster is not whole.
+//! Invariant: at most one member is unavailable at a time, and defragmentation starts only while
+//! all members are healthy.
 
 use crate::snapshot::Candidate;
 use rekindle_client::Status;
 use rekindle_etcd::Version;
 
-/// How far a member may be behind the others' raft log.
+/// Maximum number of raft entries by which a healthy member may lag.
 const BEHIND_MAX: u64 = 5000;
-/// etcd that could crash in it and differ from its peers afterwards (etcd#14733).
+/// etcd versions in which a crash during defragmentation can make the member inconsistent
+/// (etcd#14733).
 const CRASHES: std::ops::Range<Version> = Version::new(3, 5, 0)..Version::new(3, 5, 6);
-/// What members complain of that a defragmentation is for.
+/// The etcd alarm that defragmentation helps to clear, and that therefore does not block it.
 const OF_SPACE: &str = "NOSPACE";
 
-/// When it is worth it: both must be so.
+/// Thresholds for defragmenting a member. Both must be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Worth {
-    /// So many bytes are free in the file.
+    /// Minimum free space in the database file, in bytes.
     pub bytes: u64,
-    /// They are so many hundredths of it.
+    /// Minimum free space, as a percentage of the database file.
     pub percent: u64,
 }
 
-/// What is to be done with members, by their numbers.
+/// The members to defragment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DefragmentPlan {
-    /// Those to be defragmented, one after the other; the leader is the last.
+    /// Indexes into the member list, in execution order. The leader is last.
     pub order: Vec<usize>,
 }
 
-/// Bytes of the file that hold nothing.
+/// Returns the unused bytes in the member's database file.
 #[must_use]
 pub fn free(status: &Status) -> u64 {
     status.db_size.saturating_sub(status.db_size_in_use)
 }
 
-/// Decides it; `members` are all that the cluster has.
+/// Plans the defragmentation. `members` must list every member of the cluster.
 ///
 /// # Errors
-/// Why nothing may be done now.
+/// Returns the reason if defragmentation is unsafe now.
 pub fn plan(members: &[Candidate], worth: Worth) -> Result<DefragmentPlan, String> {
     let statuses = whole(members)?;
     let is_worth = |status: &Status| {
@@ -62,10 +65,11 @@ pub fn plan(members: &[Candidate], worth: Worth) -> Result<DefragmentPlan, Strin
     Ok(DefragmentPlan { order })
 }
 
-/// All members answer, agree on a leader, keep up, and complain of nothing but a lack of space.
+/// Checks that all members respond, agree on the leader, are up to date, are voters and report no
+/// error other than NOSPACE.
 ///
 /// # Errors
-/// What is not so.
+/// Describes the first condition that does not hold.
 pub fn whole(members: &[Candidate]) -> Result<Vec<&Status>, String> {
     let mut statuses = Vec::new();
     for (number, member) in members.iter().enumerate() {
@@ -137,7 +141,7 @@ mod tests {
     #[test]
     fn where_it_is_worth_it_the_leader_comes_last() {
         check(|_| (), Ok(&[2, 0]));
-        // Much, but a small part; a large part, but little.
+        // Enough bytes but too low a percentage, then the reverse.
         check(change(0, |it| it.db_size_in_use = 300 * MIB), Ok(&[2]));
         check(change(0, |it| (it.db_size, it.db_size_in_use) = (90 * MIB, 0)), Ok(&[2]));
         check(|members| *members = vec![member(1, 400, 390)], Ok(&[]));
@@ -153,7 +157,7 @@ mod tests {
         check(change(1, |it| it.is_learner = true), Err("learner"));
         check(change(1, |it| it.errors = vec!["alarm:CORRUPT".to_owned()]), Err("CORRUPT"));
         check(change(2, |it| it.version = "3.5.5".to_owned()), Err("etcd#14733"));
-        // What nobody defragments may be of any version.
+        // The version of a member that is not defragmented does not matter.
         check(change(1, |it| it.version = "3.5.5".to_owned()), Ok(&[2, 0]));
     }
 }

@@ -1,4 +1,4 @@
-//! How the members of a cluster are, as `rekindle check` says it again and again.
+//! Tracks the health of a cluster's members across repeated runs of `rekindle check`.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 /// The `--state` file of `rekindle check` in a cluster's state directory. It also holds the last member list.
 pub const STATE_FILE: &str = "health.json";
 
-/// What one look has found: a part of the JSON of `rekindle check`.
+/// Result of one health check: a subset of the JSON output of `rekindle check`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
-    /// Members that vote.
+    /// Number of voting members.
     pub voters: u32,
-    /// Of these, those that serve.
+    /// Number of voting members that answered a linearizable read.
     pub serving: u32,
-    /// So many have to.
+    /// Number of voting members required for a quorum.
     pub quorum: u32,
-    /// All that it lists.
+    /// Health of every member in the member list.
     pub members: Vec<Member>,
-    /// What is wrong.
+    /// Problems that the check found.
     pub findings: Vec<Finding>,
-    /// What is to be done.
+    /// The recommended action.
     pub next: Next,
 }
 
@@ -58,19 +58,19 @@ pub struct Member {
     pub clock_ahead_seconds: Option<f64>,
 }
 
-/// Something that is wrong.
+/// A problem found by a health check.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Finding {
-    /// What kind of thing it is.
+    /// Name of the problem, such as `Down` or `NoSpace`.
     pub name: String,
-    /// `Urgent` or `Warning`.
+    /// Severity of the problem: `urgent` or `warning`.
     pub severity: String,
-    /// Of which member, if it is of one.
+    /// Name of the affected member. `None` if the problem affects the whole cluster.
     pub member: Option<String>,
-    /// What is wrong.
+    /// Description of the problem.
     pub what: String,
-    /// What to do now.
+    /// Recommended action for the problem.
     pub remedy: String,
 }
 
@@ -94,54 +94,55 @@ pub struct Next {
 }
 
 impl Next {
-    /// Somebody, or something, has to do it.
+    /// Whether an action is needed, by either the agent or an administrator.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         ["do", "ask"].contains(&&*self.decision)
     }
 }
 
-/// How often in a row something has to be seen.
+/// Thresholds that keep brief changes in health from raising or resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
-    /// Until it is believed.
+    /// Number of consecutive checks that must find a problem to confirm it.
     pub fails: u32,
-    /// And until it is over.
+    /// Number of consecutive checks without a confirmed problem to resolve it.
     pub well: u32,
 }
 
-/// Something that was seen.
+/// A problem that is tracked across health checks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Seen {
-    /// When it was seen first.
+    /// Time when the problem was first found.
     pub since: Timestamp,
-    /// How it was seen last.
+    /// The latest report of the problem.
     pub finding: Finding,
-    /// So often in a row; or, where it was believed, not any more for so often.
+    /// Consecutive checks with the problem while it is unconfirmed, or without the problem once it
+    /// is confirmed.
     times: u32,
-    /// It is believed.
+    /// Whether the problem has reached the failure threshold.
     pub is_believed: bool,
 }
 
-/// What is known.
+/// Accumulated health check results for one cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
-    /// The last look.
+    /// Result of the last completed check.
     pub report: Report,
-    /// When that was.
+    /// Time of the last completed check.
     pub at: Option<Timestamp>,
-    /// Looking itself fails.
+    /// Start time and latest error message, while the check itself cannot run.
     pub failure: Option<(Timestamp, String)>,
-    /// By name and member.
+    /// Tracked problems, by problem name and member name.
     pub seen: BTreeMap<(String, String), Seen>,
-    /// Since when something is to be done, and what.
+    /// Time since which an action has been needed, and the currently recommended action.
     pub wanted: Option<(Timestamp, Next)>,
-    /// It was to be done unasked, and was not, or failed: why.
+    /// Reason why an automatic repair was skipped or failed.
     pub hindrance: Option<String>,
 }
 
 impl Health {
-    /// Takes in what was found now.
+    /// Applies the result of a health check.
     pub fn hear(&mut self, report: Report, now: Timestamp, times: Times) {
         let key =
             |finding: &Finding| (finding.name.clone(), finding.member.clone().unwrap_or_default());
@@ -149,7 +150,7 @@ impl Health {
             report.findings.iter().map(|it| (key(it), it.clone())).collect();
         self.seen.retain(|key, seen| match (found.contains_key(key), seen.is_believed) {
             (true, _) => true,
-            // Once is no streak.
+            // An unconfirmed problem is dropped as soon as one check does not find it.
             (false, false) => false,
             (false, true) => {
                 seen.times += 1;
@@ -179,7 +180,7 @@ impl Health {
         (self.report, self.at, self.failure) = (report, Some(now), None);
     }
 
-    /// Looking failed.
+    /// Records that the health check could not run.
     pub fn fail(&mut self, why: String, now: Timestamp) {
         self.failure.get_or_insert((now, String::new())).1 = why;
     }

@@ -1,90 +1,96 @@
-//! What is to be done by schedule, as commands.
+//! Translates a cluster's configuration into scheduled jobs.
 //!
-//! A job is commands of `rekindle`, the same that a person would type: whatever it did can be done again by
-//! hand, and what it fails of fails alone.
+//! A job consists of ordinary `rekindle` commands. A user can therefore repeat any job manually,
+//! and a failing job does not affect the agent or other jobs.
 
 use crate::config::{Archive, Cluster, Defragment, Keep, Snapshots};
 use crate::schedule::{Schedule, jittered};
 use jiff::Timestamp;
 use std::time::Duration;
 
-/// A fleet does not begin at one second: jobs begin up to so much of their period later, and at most so long.
+/// Jobs are delayed by up to their interval divided by this value, and at most `SPREAD_MAX`, so
+/// that many agents do not start at the same second.
 const SPREAD_PART: u32 = 10;
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 
-/// What is done at each slot of a schedule.
+/// A task that runs at each scheduled time (slot).
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// What it is called: no other one of the cluster has that name.
+    /// Name of the job, unique within the cluster.
     pub name: String,
-    /// When.
+    /// Schedule that defines the job's slots.
     pub schedule: Schedule,
-    /// Up to so much later.
+    /// Maximum delay between a slot and the start of its run.
     pub jitter: Duration,
-    /// What that comes from: it is another one for each cluster and host.
+    /// Seed of the jitter. Differs for each cluster and host.
     pub spread: String,
-    /// What it must not wait for.
+    /// Queue in which the job runs.
     pub lane: Lane,
-    /// What is done.
+    /// The work that the job performs.
     pub what: What,
-    /// The place of the archive, or where a snapshot goes.
+    /// URL of the archive or of the snapshot destination.
     pub place: String,
-    /// Where agents agree on who does it; none where each does it on its own host.
+    /// Archive in which agents coordinate who runs the job. If `None`, every agent runs the job
+    /// itself.
     pub shared: Option<Shared>,
-    /// Nobody does it while agents cannot agree: done twice at a time it does harm.
+    /// Whether to skip the job if agents cannot coordinate, because two concurrent runs would cause
+    /// harm.
     pub needs_agreement: bool,
-    /// It takes restore points of the archive away, and waits while that has lost anything.
+    /// Whether the job deletes restore points. Such a job is suspended while its archive has data
+    /// loss.
     pub removes: bool,
 }
 
-/// Where agents agree on who does a job.
+/// The archive that agents use to coordinate a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shared {
-    /// In this archive.
+    /// The archive with this URL.
     Archive(String),
-    /// In the first archive of the cluster, if it has any.
+    /// The cluster's first archive, if it has one.
     Cluster,
 }
 
-/// Jobs of one lane follow each other; those of several lanes run beside each other.
+/// A job queue. Jobs in the same lane run one at a time, and different lanes run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Bases: whoever follows the cluster takes no snapshot sooner than a minute after the last one.
+    /// Base backups. These can wait, because the capture process takes at most one snapshot per
+    /// minute.
     Base,
-    /// Snapshots: nothing that takes long may delay the next one.
+    /// Snapshots, which long-running jobs must not delay.
     Save,
-    /// Looking after archives.
+    /// Maintenance, such as pruning, verification and drills.
     Keep,
 }
 
-/// What a job is.
+/// The work of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Commands, without the program; each follows where those before are done.
+    /// Argument lists of `rekindle` commands. Each command runs only if the previous ones
+    /// succeeded.
     Commands(Vec<Vec<String>>),
-    /// A base, made by whoever follows the cluster.
+    /// A base backup, taken by the capture process.
     Base,
 }
 
 impl Job {
-    /// The slot that is due, if there is one behind `after`.
+    /// Returns the latest slot after `after`, if its run is due at `now`.
     #[must_use]
     pub fn due(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let slot = self.schedule.latest(after, now)?;
         (self.begins(slot) <= now).then_some(slot)
     }
 
-    /// When the run of a slot begins.
+    /// Returns the start time of the run for `slot`, including jitter.
     #[must_use]
     pub fn begins(&self, slot: Timestamp) -> Timestamp {
         jittered(slot, &self.spread, self.jitter)
     }
 }
 
-/// The jobs of a cluster.
+/// Builds the scheduled jobs of a cluster.
 ///
 /// # Errors
-/// A schedule makes no sense; a configuration that was read has none such.
+/// Fails if a schedule is invalid, which cannot happen for a validated configuration.
 pub fn jobs_of(cluster: &Cluster) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
     for archive in &cluster.archives {
@@ -135,7 +141,8 @@ pub fn jobs_of(cluster: &Cluster) -> Result<Vec<Job>, String> {
     }
     for job in &mut jobs {
         job.spread = format!("{}/{}", cluster.name, job.name);
-        // Of snapshots it is said in the configuration: who wants one at a minute wants it then.
+        // Snapshots get only the configured jitter, because users expect them at the exact
+        // scheduled time.
         if job.lane != Lane::Save {
             job.jitter = (job.schedule.shortest() / SPREAD_PART).min(SPREAD_MAX);
         }
@@ -198,7 +205,8 @@ fn of_archive(archive: &Archive) -> Result<Vec<Job>, String> {
     Ok(jobs)
 }
 
-/// One for each place: what fails of one delays no other, and each has records of its own.
+/// Builds one job per destination, so that a failing destination delays no other and each has its
+/// own job history.
 fn of_snapshots(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
     let schedule = Schedule::parse(&snapshots.schedule, snapshots.time_zone.as_deref())?;
     let job = |(number, to): (usize, &String)| {
@@ -222,7 +230,7 @@ fn of_snapshots(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
             lane: Lane::Save,
             what: What::Commands(commands),
             place: to.clone(),
-            // A path is of this host alone.
+            // A local path exists only on this host, so every agent takes its own snapshot.
             shared: to.contains("://").then_some(Shared::Cluster),
             needs_agreement: false,
             removes: false,
@@ -231,13 +239,13 @@ fn of_snapshots(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
     Ok(snapshots.to.iter().enumerate().map(job).collect())
 }
 
-/// Whether the name of a place has a date in it.
+/// Whether a destination contains a date pattern such as `%Y`.
 #[must_use]
 pub fn is_dated(place: &str) -> bool {
     place.replace("%%", "").contains('%')
 }
 
-/// Rules as flags.
+/// Converts retention rules to command-line flags.
 fn rules(keep: &Keep) -> Vec<String> {
     let mut flags = Vec::new();
     let mut add = |flag: &str, value: Option<String>| {
@@ -333,7 +341,8 @@ mod tests {
         );
     }
 
-    /// All that many clusters and hosts do at midnight begins at another second, and is of midnight.
+    /// Jobs that many clusters schedule for midnight start at different seconds, but keep midnight
+    /// as their slot.
     #[test]
     fn a_fleet_does_not_begin_at_one_second() {
         let yaml = |name: &str| {
@@ -392,7 +401,7 @@ mod tests {
         let sooner = Timestamp::from_millisecond(begins.as_millisecond() - 1).unwrap();
         assert_eq!(job.due(before, sooner), None);
         assert_eq!(job.due(slot, begins), None);
-        // Of many that were missed it is the last one.
+        // Of several missed slots, only the latest is due.
         let days_later = at("2026-11-23T10:59:00Z");
         assert_eq!(job.due(slot, days_later), Some(at("2026-11-23T10:00:00Z")));
     }

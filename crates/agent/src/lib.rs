@@ -1,15 +1,17 @@
-//! What goes on day and night.
+//! The Rekindle agent: continuous backup, scheduled jobs, health checks and alerts.
 //!
-//! - [`capture`]: following a cluster into its archives, revision by revision.
-//! - [`snapshot`]: from which member a snapshot is taken, and how it comes.
-//! - [`mod@defragment`]: which members are, and whether any may be now.
-//! - [`files`]: what a host has beside its etcd: certificates, manifests, configuration.
-//! - [`config`]: what an agent guards, where to, and when.
-//! - [`guard`]: the agent itself. It does nothing that a person could not do: it runs [`jobs`], each a command of ours,
-//!   at the slots of a [`schedule`], agrees by [`turns`] with other agents on who does them, and keeps [`records`].
-//! - [`board`]: what is known of it all, from which come [`mod@alarms`] and [`metrics`]; [`notify`] tells people.
-//! - [`mod@overview`]: the same in one look: can a cluster be restored, to when, how long does it take, what proves it.
-//!   [`http`] serves that, to people and to programs; it asks no store and no cluster.
+//! - [`capture`]: continuous backup of every revision of a cluster into its archives.
+//! - [`snapshot`]: choosing a member and downloading its snapshot.
+//! - [`mod@defragment`]: which members to defragment, and whether it is safe.
+//! - [`files`]: backup and restore of host files, such as certificates and manifests.
+//! - [`config`]: the configuration of clusters, destinations and schedules.
+//! - [`guard`]: the agent's main loop. It runs [`jobs`], which are ordinary `rekindle` commands, on
+//!   a [`schedule`]. It coordinates with other agents through [`turns`], and keeps the job history
+//!   in [`records`].
+//! - [`board`]: the agent's current state, from which [`mod@alarms`] and [`metrics`] are derived.
+//!   [`notify`] delivers the alerts.
+//! - [`mod@overview`]: a summary per cluster of its newest restore point, estimated restore time
+//!   and verifications. [`http`] serves the summary from memory, as a dashboard and an API.
 
 pub mod alarms;
 pub mod board;

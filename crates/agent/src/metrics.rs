@@ -1,4 +1,4 @@
-//! What an agent shows to Prometheus, in its text format.
+//! The agent's metrics, in the Prometheus text format.
 
 use crate::alarms::Alarm;
 use crate::board::{Board, JobState};
@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Each metric: its name, its type, and what it is.
+/// Name, type and help text of every metric.
 pub const METRICS: &[(&str, &str, &str)] = &[
     (
         "rekindle_agent_start_time_seconds",
@@ -184,7 +184,7 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// All of it.
+/// Renders all metrics for the `/metrics` endpoint.
 #[must_use]
 pub fn render(board: &Board, alarms: &[Alarm], now: Timestamp) -> String {
     let mut samples = Samples::default();
@@ -309,7 +309,7 @@ fn seconds(at: Timestamp) -> f64 {
     at.as_millisecond() as f64 / 1000.0
 }
 
-/// Samples, by the metric that they are of.
+/// Rendered sample lines, grouped by metric name.
 #[derive(Default)]
 struct Samples(BTreeMap<&'static str, String>);
 
@@ -342,12 +342,12 @@ impl Samples {
     }
 }
 
-/// As the text format wants label values.
+/// Escapes a label value for the Prometheus text format.
 fn escaped(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
-/// The table of metrics, for people.
+/// Renders [`METRICS`] as a Markdown table for the configuration reference.
 #[must_use]
 pub fn reference() -> String {
     let mut page = "\n## Metrics\n\n| Metric | Type | Description |\n|---|---|---|\n".to_owned();

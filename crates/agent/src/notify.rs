@@ -1,4 +1,4 @@
-//! Telling people: alarms by webhooks, and a sign of life while there is none.
+//! Sends alerts to webhooks, and a heartbeat while no critical alert is firing.
 
 mod outbox;
 
@@ -17,28 +17,31 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// Messages that may wait for one who is told; what does not fit is told later.
+/// Queue capacity per webhook. A notification that does not fit is queued again at the next
+/// evaluation.
 const WAITING: usize = 1000;
-/// How long somebody who is told has for an answer.
+/// Timeout for one webhook or heartbeat request.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Somebody who is told: a thread of its own sends, so that one who is away delays no other.
+/// A webhook or heartbeat target. Each has its own sender thread, so that an unreachable target
+/// delays no other.
 struct Listener<T> {
     whom: T,
     messages: SyncSender<Message>,
 }
 
-/// What is to be sent.
+/// A message for a sender thread.
 enum Message {
     /// An alert is firing or resolved.
     Alarm(Notification),
-    /// That all is well.
+    /// A heartbeat, which signals that no critical alert is firing.
     Alive,
 }
 
-/// Decides who is told what.
+/// Decides which notifications each webhook receives, and when a heartbeat is sent.
 pub struct Notifier {
-    /// And what each of them was told, and when last.
+    /// Each webhook, with the alerts that it was notified of and the time of each last
+    /// notification.
     webhooks: Vec<(Listener<Webhook>, Told)>,
     heartbeat: Option<Listener<Heartbeat>>,
     alive: Option<Timestamp>,
@@ -49,12 +52,12 @@ pub struct Notifier {
 type Told = BTreeMap<Key, (Alarm, Timestamp)>;
 
 impl Notifier {
-    /// Begins; it ends with this.
+    /// Starts the sender threads. They exit when the notifier is dropped.
     ///
     /// # Errors
-    /// The machine gives no threads.
+    /// Fails if a thread cannot be started.
     pub fn start(config: &Config, log: Log) -> io::Result<Self> {
-        // The one TLS provider of the whole program; somebody else may have said so already.
+        // Install the process-wide TLS provider. An error means that it is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut notifier = Self {
             webhooks: Vec::new(),
@@ -67,11 +70,10 @@ impl Notifier {
         Ok(notifier)
     }
 
-    /// Takes what a configuration says. A webhook that is new in it will be told of all that goes on; where that
-    /// fails, those from before are still told.
+    /// Applies a configuration. A newly added webhook will be notified of all firing alerts.
     ///
     /// # Errors
-    /// The machine gives no threads.
+    /// Fails if a thread cannot be started. The previous webhooks then stay active.
     pub fn configure(&mut self, config: &Config) -> io::Result<()> {
         for webhook in &config.webhooks {
             if !self.webhooks.iter().any(|(known, _)| known.whom == *webhook) {
@@ -82,7 +84,8 @@ impl Notifier {
         }
         if self.heartbeat.as_ref().map(|it| &it.whom) != config.heartbeat.as_ref() {
             let start = |whom: &Heartbeat| {
-                // None waits: it would say that all is well when that is over.
+                // Heartbeats are not queued, because a delayed one could arrive after a critical
+                // alert started.
                 listener(whom.clone(), 0, Arc::clone(&self.log), |client, whom, _, env| {
                     Ok(client.get(whom.url.reveal(env)?))
                 })
@@ -94,10 +97,10 @@ impl Notifier {
         Ok(())
     }
 
-    /// Tells what has begun and what is over, and now and then what goes on.
+    /// Queues notifications for new, resolved and repeating alerts, and a heartbeat if one is due.
     pub fn tell(&mut self, found: &[Alarm], now: Timestamp) {
         let urgent = found.iter().any(|alarm| alarm.severity == Severity::Critical);
-        // An Alertmanager forgets what is not told again in time.
+        // Alertmanager resolves an alert at `endsAt`, so set it beyond the next repetition.
         let until = now.checked_add(self.repeat.saturating_add(self.repeat));
         let until = until.unwrap_or(Timestamp::MAX);
         for (Listener { whom, messages, .. }, told) in &mut self.webhooks {
@@ -124,7 +127,8 @@ fn signed(time: Duration) -> SignedDuration {
     SignedDuration::try_from(time).unwrap_or(SignedDuration::MAX)
 }
 
-/// Tells what has begun or goes on for long, and (`true`) what is over. What `tell` does not take is told the next time.
+/// Calls `tell` for each alert that is new or due for repetition, and with `true` for each resolved
+/// alert. If `tell` returns false, the notification is offered again on the next call.
 fn transitions(
     told: &mut Told,
     found: &[Alarm],
@@ -136,7 +140,8 @@ fn transitions(
     told.retain(|key, (alarm, _)| found.contains_key(key) || !tell(alarm, true));
     for (key, alarm) in found {
         let last = told.get(&key).map(|(_, last)| *last);
-        // A clock that was ahead must not keep it from being told.
+        // A timestamp in the future, from a clock that was ahead, must not suppress the
+        // notification.
         let is_due = |last| last > now || now.duration_since(last) >= repeat;
         if last.is_none_or(is_due) && tell(alarm, false) {
             told.insert(key, (alarm.clone(), now));
@@ -144,7 +149,8 @@ fn transitions(
     }
 }
 
-/// What a webhook is told; `ends` is when an Alertmanager is to take it for over.
+/// Builds a webhook's request body. `ends` is the time at which Alertmanager considers the alert
+/// resolved.
 fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
     match format {
@@ -178,7 +184,8 @@ fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) ->
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 type Request = Result<reqwest::RequestBuilder, String>;
 
-/// Begins to send to somebody what `request` makes of it; so many messages wait for him.
+/// Starts a sender thread for `whom` with a queue of `waiting` messages. `request` builds the HTTP
+/// request for each message.
 fn listener<T: Clone + Send + 'static>(
     whom: T,
     waiting: usize,
@@ -269,7 +276,7 @@ fn send_alarm(client: &Client, webhook: &Webhook, message: &Message, env: Env<'_
     Ok(request.header("content-type", "application/json").body(notification.body.to_string()))
 }
 
-/// Without the URL in what is said of a failure: it may have a secret in it.
+/// Sends a request. Errors omit the URL, because it may contain a secret.
 async fn send(request: reqwest::RequestBuilder) -> Result<(), String> {
     let answer = request.send().await.map_err(|error| told(error.without_url()))?;
     match answer.status().is_success() {
@@ -303,7 +310,7 @@ mod tests {
             cluster: "prod".to_owned(),
             subject: subject.to_owned(),
             summary: "it failed".to_owned(),
-            remedy: "mend it".to_owned(),
+            remedy: "fix it".to_owned(),
             since: at(0),
             muted: false,
         }
@@ -331,7 +338,7 @@ mod tests {
         assert!(what(&[], 103).is_empty());
     }
 
-    /// Whoever cannot be told now is told later, of the end of an alarm, too.
+    /// A notification that cannot be queued is offered again, for both firing and resolved alerts.
     #[test]
     fn what_is_not_taken_is_told_again() {
         let (mut told, day) = (Told::new(), SignedDuration::from_secs(100));
@@ -367,7 +374,8 @@ mod tests {
         let Message::Alarm(said) = sent.recv().unwrap() else { panic!("an alarm") };
         let ends: Timestamp = serde_json::from_value(said.body[0]["endsAt"].clone()).unwrap();
         assert!(ends.duration_since(at(0)) > notifier.repeat);
-        // One that is new hears what goes on; one that was there hears it once.
+        // A new webhook is notified of firing alerts, and an existing webhook is not notified
+        // twice.
         let more = yaml.replace("[{url", "[{url: 'http://127.0.0.1:2'}, {url");
         notifier.configure(&Config::parse(&more).unwrap()).unwrap();
         let told = |notifier: &Notifier| {
@@ -418,7 +426,7 @@ mod tests {
         assert!(attempts.contains(&json!("fails")), "{attempts:?}");
     }
 
-    /// While it hangs, what it is to say may become untrue.
+    /// A heartbeat queued behind a hanging request could be outdated when it is sent.
     #[test]
     fn no_sign_of_life_waits_for_one_that_hangs() {
         let (to, hangs) = (
@@ -439,14 +447,18 @@ mod tests {
         );
         let mut notifier = Notifier::start(&config.unwrap(), Arc::new(|_| ())).unwrap();
         notifier.heartbeat = Some(heartbeat.unwrap());
-        // The thread may not listen yet.
+        // The sender thread may not be receiving yet.
         while notifier.alive.is_none() {
             notifier.tell(&[], at(0));
             std::thread::yield_now();
         }
         to.wait();
         notifier.tell(&[], at(1));
-        assert_eq!(notifier.alive, Some(at(0)), "it waits behind one that hangs");
+        assert_eq!(
+            notifier.alive,
+            Some(at(0)),
+            "a heartbeat must not be queued behind a hanging request"
+        );
         to.wait();
         while notifier.alive == Some(at(0)) {
             notifier.tell(&[], at(2));
@@ -456,7 +468,7 @@ mod tests {
         to.wait();
     }
 
-    /// Whoever watches for the sign of life is paged while something urgent is wrong, and is not while something else is.
+    /// Critical alerts stop the heartbeat, so that the external monitor pages. Warnings do not.
     #[test]
     fn there_is_no_sign_of_life_while_something_urgent_is_wrong() {
         let yaml = "heartbeat: {url: 'http://127.0.0.1:1', every: 60s}\nclusters:\n- {name: a, endpoints: ['h:1'], \
@@ -476,12 +488,12 @@ mod tests {
         assert_eq!(lives(&[], 61), 1);
         assert_eq!(lives(&[alarm("a"), warning], 121), 0);
         assert_eq!(lives(&[], 122), 1);
-        // A clock that was ahead.
+        // The clock jumps ahead and then back.
         assert_eq!(lives(&[], 100_000), 1);
         assert_eq!(lives(&[], 130), 1);
     }
 
-    /// The URL of a webhook is a secret: what failed is told without it.
+    /// A webhook URL is a secret, so errors must not contain it.
     #[test]
     fn a_url_is_in_no_fault() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -502,7 +514,7 @@ mod tests {
         assert_eq!(alerts[0]["labels"]["alertname"], "RekindleJobFailed");
         assert_eq!(alerts[0]["endsAt"], json!(at(7)));
         let text = told(WebhookFormat::Text, false);
-        assert_eq!(text["text"], "JobFailed (prod, daily): it failed. What to do: mend it");
+        assert_eq!(text["text"], "JobFailed (prod, daily): it failed. What to do: fix it");
         assert_eq!(told(WebhookFormat::Text, true)["text"], "Resolved: JobFailed (prod, daily)");
     }
 }

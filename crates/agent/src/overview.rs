@@ -1,4 +1,5 @@
-//! A cluster in one look: can it be restored, to when, how long does it take, and what proves it.
+//! Summarizes each cluster: whether it can be restored, to which time, how long a restore takes,
+//! and how the backups were verified.
 
 use crate::alarms::{Alarm, Severity};
 use crate::board::{Board, ClusterState, JobState};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::cmp::Reverse;
 
-/// An agent that has just begun does not know yet what there is.
+/// Time after startup during which a cluster without a known backup is shown as Unknown.
 const BEGINS_FOR: SignedDuration = SignedDuration::from_secs(60);
 
 /// Backup status of a cluster, ordered from most to least severe.
@@ -34,10 +35,10 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// All of them, the worst first.
+    /// All states, from most to least severe.
     pub const ALL: [Self; 5] = [Self::Lost, Self::Urgent, Self::Warned, Self::Begins, Self::Well];
 
-    /// In a word.
+    /// The state's label in the dashboard and in `rekindle top`.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -151,7 +152,7 @@ pub struct Voters {
     pub quorum: u32,
 }
 
-/// All clusters, the worst first.
+/// Returns the summaries of all clusters, most critical first.
 #[must_use]
 pub fn overview(board: &Board, now: Timestamp) -> Vec<ClusterView> {
     let mut views: Vec<_> =
@@ -160,7 +161,7 @@ pub fn overview(board: &Board, now: Timestamp) -> Vec<ClusterView> {
     views
 }
 
-/// Puts them in the order in which people want them.
+/// Sorts clusters by severity, then by most alerts, stalest restore point and name.
 pub fn worst_first(views: &mut [ClusterView]) {
     views.sort_by_cached_key(|view| {
         let newest = view.newest.as_ref().map(|newest| newest.at);
@@ -168,7 +169,7 @@ pub fn worst_first(views: &mut [ClusterView]) {
     });
 }
 
-/// How all clusters stand, the worst first, in a sentence.
+/// Summarizes the states of all clusters, reporting the most severe state.
 #[must_use]
 pub fn headline(standings: &[Standing]) -> String {
     let all = standings.len();
@@ -190,7 +191,7 @@ pub fn headline(standings: &[Standing]) -> String {
     }
 }
 
-/// A cluster of the board.
+/// Builds the summary of one cluster.
 #[must_use]
 pub fn view(name: &str, state: &ClusterState, board: &Board, now: Timestamp) -> ClusterView {
     let mut alarms: Vec<_> =
@@ -260,7 +261,7 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
         let points = state.points(place).map(|(_, points)| points);
         let listed = points.as_ref().and_then(Points::newest);
         let listed = listed.map(|it| (it.at, Some(it.revision_max)));
-        // A base has to be there, too: the log alone brings nothing back.
+        // The change log cannot be restored without a base backup.
         let written = followed.filter(|it| it.line.base.is_some());
         let written = written.and_then(|it| Some((it.complete?, Some(it.line.written?))));
         let failure = followed.and_then(|it| it.failure.as_ref());
@@ -305,7 +306,7 @@ fn newest_of(place: &str, point: Option<(Timestamp, Option<i64>)>) -> Option<New
     point.map(|(at, revision)| Newest { at, revision, place: place.to_owned() })
 }
 
-/// How the last run went, if it was done.
+/// Returns the job's last run if it succeeded.
 fn done(job: &JobState) -> Option<&Record> {
     job.last.as_ref().filter(|record| record.outcome == Outcome::Done)
 }

@@ -1,39 +1,41 @@
-//! What an archive can bring back, by time: its bases, and between them what its log has without a gap.
+//! An archive's restore points by time: its base backups, and the ranges that its change log covers
+//! without a gap.
 
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::sync::Arc;
 
-/// The restore points of an archive, as they were listed last.
+/// The restore points of an archive, as of its last listing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Points {
-    /// In the order of time.
+    /// Base backups, oldest first.
     pub bases: Arc<Vec<BasePoint>>,
-    /// In the order of time; between two of them there are bases at most.
+    /// Continuously restorable ranges, oldest first. Between two ranges, only base backups can be
+    /// restored.
     pub spans: Vec<Span>,
-    /// Bytes that packs, segments, bases and all else take in the store.
+    /// Stored bytes of the archive, by object type.
     pub stored: Stored,
-    /// Objects that cannot be read.
+    /// Number of objects that could not be read.
     pub unreadable: usize,
-    /// Reading them needs an identity.
+    /// Whether the archive is encrypted, so that restoring requires a private key.
     pub sealed: bool,
 }
 
-/// A base.
+/// Summary of one base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BasePoint {
-    /// What tells its object's name from all others.
+    /// Hash of the object name, which identifies the base backup between listings.
     pub id: u64,
-    /// When the cluster was so.
+    /// Time of the cluster state in the base backup.
     pub at: Timestamp,
-    /// Its revision.
+    /// Revision of the base backup.
     pub revision: i64,
-    /// Bytes of its records, before compression.
+    /// Size of the key versions in the base backup, in bytes before compression.
     pub size: u64,
-    /// Bytes that were written for it.
+    /// Bytes that the base backup added to the archive.
     pub new_bytes: u64,
-    /// Records were erased from it on demand.
+    /// Whether key versions were erased by `rekindle archive forget`.
     pub erased: bool,
 }
 
@@ -66,13 +68,13 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// In all.
+    /// Returns the stored bytes of all object types together.
     #[must_use]
     pub fn total(&self) -> u64 {
         [self.packs, self.log, self.bases, self.others].into_iter().fold(0, u64::saturating_add)
     }
 
-    /// Adds an object.
+    /// Adds an object's size to the total for its file extension.
     pub fn add(&mut self, name: &str, bytes: u64) {
         let kind = match name.rsplit('.').next() {
             Some("pack") => &mut self.packs,
@@ -99,7 +101,8 @@ pub struct Restorable {
 }
 
 impl Restorable {
-    /// The same, where more is known of the revision: the cluster was between these two.
+    /// Narrows the revision range with bounds from another source. The bounds are ignored if they
+    /// contradict the range or the restore point is not continuous.
     #[must_use]
     pub fn known_between(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
         let revision = self.revision.max(low.unwrap_or(i64::MIN));
@@ -112,7 +115,8 @@ impl Restorable {
 }
 
 impl Points {
-    /// The same, once the log has gone on up to a revision without a gap, and the cluster was known to be there at a moment.
+    /// Returns the restore points extended by newer changes: the change log reaches revision
+    /// `written` without a gap, and was complete at time `at`.
     #[must_use]
     pub fn gone_on(&self, written: i64, at: Timestamp) -> Self {
         let mut points = self.clone();
@@ -130,19 +134,20 @@ impl Points {
         points
     }
 
-    /// The newest one.
+    /// Returns the newest restore point.
     #[must_use]
     pub fn newest(&self) -> Option<Restorable> {
         self.at(Timestamp::MAX)
     }
 
-    /// The oldest one.
+    /// Returns the time of the oldest restore point.
     #[must_use]
     pub fn oldest(&self) -> Option<Timestamp> {
         self.bases.first().map(|base| base.at)
     }
 
-    /// What a moment can be brought back as; none where all that there is came later.
+    /// Returns the latest restore point at or before `moment`, or `None` if all restore points are
+    /// later.
     #[must_use]
     pub fn at(&self, moment: Timestamp) -> Option<Restorable> {
         let base = self.base_at(moment);
@@ -170,19 +175,21 @@ impl Points {
         of_span.filter(is_newer).or(of_base)
     }
 
-    /// The last base of that moment or before.
+    /// Returns the latest base backup at or before `moment`.
     fn base_at(&self, moment: Timestamp) -> Option<&BasePoint> {
         let behind = self.bases.partition_point(|base| base.at <= moment);
         self.bases.get(behind.checked_sub(1)?)
     }
 
-    /// Times between two spans, of which no second can be brought back but those of bases.
+    /// Returns the gaps between the continuous ranges. Within a gap, only base backups can be
+    /// restored.
     pub fn gaps(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {
         let pairs = self.spans.iter().zip(self.spans.iter().skip(1));
         pairs.filter(|(one, next)| one.to < next.from).map(|(one, next)| (one.to, next.from))
     }
 
-    /// Parts of a time in which there are bases, of `columns` equal ones: from which to which, both meant.
+    /// Divides a time range into `columns` equal columns, and returns the inclusive runs of columns
+    /// that contain base backups.
     #[must_use]
     pub fn columns(&self, from: Timestamp, to: Timestamp, columns: u32) -> Vec<(u32, u32)> {
         let mut runs: Vec<(u32, u32)> = Vec::new();
@@ -196,7 +203,7 @@ impl Points {
         runs
     }
 
-    /// The bases of a time.
+    /// Returns the base backups in an inclusive time range.
     #[must_use]
     pub fn within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
         let begin = self.bases.partition_point(|base| base.at < from);
@@ -205,7 +212,8 @@ impl Points {
     }
 }
 
-/// In which of so many equal parts of a time a moment is; the last one has its end, too.
+/// Returns the index of the column that contains `at`, with the range divided into `columns` equal
+/// columns. The last column includes `to`.
 #[must_use]
 pub fn column(at: Timestamp, from: Timestamp, to: Timestamp, columns: u32) -> Option<u32> {
     let (whole, part) = (to.duration_since(from), at.duration_since(from));
@@ -235,7 +243,7 @@ mod tests {
         }
     }
 
-    /// Two old bases whose log is gone, then a log with a gap in it.
+    /// Two old base backups whose change log was pruned, followed by a change log with a gap.
     fn points() -> Points {
         let bases = [(0, 10), (100, 20), (200, 30), (300, 60), (500, 90)];
         let span = |from, to, first, last| Span { from: at(from), to: at(to), first, last };
@@ -261,10 +269,10 @@ mod tests {
         check(0, Some((0, 10, 10, false)));
         check(99, Some((0, 10, 10, false)));
         check(199, Some((100, 20, 20, false)));
-        // The log has each second.
+        // Every second within the change log is restorable.
         check(250, Some((250, 30, 60, true)));
         check(320, Some((320, 60, 70, true)));
-        // In the gap it is the last thing before.
+        // A time in the gap resolves to the last restore point before it.
         check(400, Some((350, 70, 70, false)));
         check(550, Some((550, 90, 120, true)));
         check(9999, Some((600, 120, 120, false)));
@@ -280,12 +288,12 @@ mod tests {
         };
         assert_eq!(told(250, (Some(40), Some(42))), (40, 42));
         assert_eq!(told(250, (None, Some(31))), (30, 31));
-        // It is of another history.
+        // Bounds from another timeline are ignored.
         assert_eq!(told(250, (Some(70), Some(80))), (30, 60));
         assert_eq!(told(400, (Some(60), Some(65))), (70, 70));
     }
 
-    /// What was listed is minutes old; what is written since is known without a list.
+    /// A listing can be minutes old, so newer changes are added from the capture status.
     #[test]
     fn the_log_goes_on_behind_what_was_listed() {
         let newest = |points: Points| points.newest().map(|it| (it.at, it.revision));
@@ -293,7 +301,7 @@ mod tests {
         assert_eq!(newest(points().gone_on(110, at(700))), Some((at(600), 120)));
         let only =
             |revision| Points { bases: Arc::new(vec![base(5, revision)]), ..Points::default() };
-        // Nothing was written behind it, and it is still what the cluster is.
+        // With no writes since the base backup, it is still the cluster's current state.
         assert_eq!(newest(only(9).gone_on(9, at(700))), Some((at(700), 9)));
         assert_eq!(newest(only(9).gone_on(8, at(700))), Some((at(5), 9)));
         assert_eq!(newest(Points::default().gone_on(8, at(700))), None);
@@ -305,7 +313,8 @@ mod tests {
         assert_eq!(Points::default().gaps().count(), 0);
     }
 
-    /// However many bases there are, what is drawn of them is no more than its columns.
+    /// The number of drawn shapes is bounded by the number of columns, however many base backups
+    /// exist.
     #[test]
     fn bases_are_drawn_in_columns() {
         assert_eq!(points().columns(at(0), at(500), 5), [(0, 4)]);

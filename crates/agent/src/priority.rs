@@ -1,13 +1,15 @@
-//! Who goes first where etcd is on the same cores.
+//! Lowers the CPU priority of background work, so that it does not slow an etcd on the same host.
 
-/// How much later than others it comes: with 10 it gets a tenth of a core that both want (sched(7)).
+/// Nice value for background work. At 10, it gets about a tenth of a contended core (sched(7)).
 const NICE: i32 = 10;
 
-/// Has this thread go behind others that want a core, and with it the threads and commands that it starts from now on. For what
-/// digests, compresses and waits for nobody: etcd answers a put in milliseconds, or its cluster looks for another leader.
+/// Lowers the priority of this thread, and of the threads and processes that it starts afterwards.
+///
+/// Use this for CPU-heavy work such as hashing and compression. etcd must respond within
+/// milliseconds, or its cluster elects a new leader.
 pub(crate) fn give_way() {
-    // On Linux a priority is a thread's own. Where it cannot be changed, all goes on as it did; who was told to go further behind
-    // stays there.
+    // On Linux, the nice value is per thread. Failure is harmless, and an already lower priority is
+    // kept.
     if rustix::process::getpriority_process(None).is_ok_and(|own| own < NICE) {
         let _ = rustix::process::setpriority_process(None, NICE);
     }
@@ -18,7 +20,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// A base that was made beside an etcd on two cores kept single puts waiting for 300 ms.
+    /// At normal priority, a base backup on two cores delayed single etcd puts by 300 ms.
     #[test]
     fn a_command_of_a_thread_that_gives_way_goes_behind_others() {
         let niceness = || {
@@ -31,7 +33,7 @@ mod tests {
             niceness()
         });
         assert_eq!(lowered.join().unwrap(), own.max(NICE));
-        assert_eq!(niceness(), own, "that of other threads stays");
+        assert_eq!(niceness(), own, "the priority of other threads must not change");
         let further = std::thread::spawn(move || {
             rustix::process::setpriority_process(None, NICE + 5).unwrap();
             give_way();

@@ -1,11 +1,12 @@
-//! What was done, when, and how it ended: a record of each run of each job, kept on this host and in the archive.
+//! The job history: one record per job run, stored on this host and in the archives.
 //!
 //! ```text
-//! records/<cluster>/<day>/<time>-<job>/<attempt>.claim          somebody does it
-//! records/<cluster>/<day>/<time>-<job>/<attempt>-<agent>.json   how it ended
+//! records/<cluster>/<day>/<time>-<job>/<attempt>.claim (an agent started the run)
+//! records/<cluster>/<day>/<time>-<job>/<attempt>-<agent>.json (result of the run)
 //! ```
 //!
-//! Day and time (UTC) are those of the slot. Nothing in an archive depends on them.
+//! The day and time are those of the slot (the scheduled time), in UTC. No backup data depends on
+//! these objects.
 
 use crate::files::Certificate;
 use crate::turns::{Attempt, Attempts};
@@ -20,14 +21,14 @@ use std::path::Path;
 
 const FORMAT: u32 = 1;
 const FOLDER: &str = "records";
-/// So many slots of a job tell how it goes.
+/// Number of recent slots per job that are read to determine the job's status.
 const SLOTS: usize = 3;
-/// Nobody looks further back.
+/// Maximum number of days that one query searches.
 const DAYS_MAX: usize = 400;
-/// No record is larger.
+/// Maximum size of a stored record, in bytes.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The clock; nobody wants to know more of it than milliseconds.
+/// Returns the current time, truncated to milliseconds.
 #[must_use]
 pub fn now() -> Timestamp {
     let now = Timestamp::now();
@@ -51,7 +52,8 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// What an exit code of ours means; none: it was killed.
+    /// Maps the exit code of a `rekindle` command to a result. `None` means that a signal killed
+    /// the process.
     #[must_use]
     pub fn of_code(code: Option<i32>) -> Self {
         match code {
@@ -63,7 +65,7 @@ impl Outcome {
         }
     }
 
-    /// As it is written.
+    /// The result as used in JSON, CSV and metric labels.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -121,13 +123,14 @@ pub struct Record {
 }
 
 impl Record {
-    /// Certificates that a run has seen, if it was to look: archives are told nothing of what a host has.
+    /// Removes the list of certificates from the output and returns it, so that details of host
+    /// files are not stored in the job history.
     pub(crate) fn take_certificates(&mut self) -> Option<Vec<Certificate>> {
         let seen = self.output.as_mut()?.as_object_mut()?.remove("certificates")?;
         serde_json::from_value(seen).ok()
     }
 
-    /// A record of this version, of a run that ends now.
+    /// Creates a record in the current format, without a command, reason or output.
     #[must_use]
     pub fn new(
         run: &Run,
@@ -153,20 +156,22 @@ impl Record {
         }
     }
 
-    /// A clock that was ahead must not have the last word for ever.
+    /// Caps the end time at `now`, so that a record from a clock that was ahead does not outrank
+    /// all later runs.
     #[must_use]
     pub(crate) fn not_later_than(mut self, now: Timestamp) -> Self {
         self.ended = self.ended.min(now);
         self
     }
 
-    /// What came of it: the file, the revision, the verdict, or how much was removed.
+    /// Summarizes the run's output: the file, the revision, the verification result or the number
+    /// of removed items.
     #[must_use]
     pub fn made(&self) -> Option<String> {
         let output = self.output.as_ref()?;
         let text = |name: &str| output.get(name).and_then(Value::as_str).map(str::to_owned);
         let number = |name: &str| output.get(name).and_then(Value::as_i64);
-        // What a drill did not do is known of it wherever it is told of.
+        // Always mention if a drill did not start etcd, because such a drill verifies less.
         let booted = output.get("booted").and_then(Value::as_bool);
         let unbooted = if booted == Some(false) { " (etcd was not started)" } else { "" };
         let revision =
@@ -182,17 +187,18 @@ impl Record {
         text("file").or_else(revision).or_else(verdict).or_else(removed)
     }
 
-    /// Whether a snapshot showed that the cluster went back since the previous one.
+    /// Whether the snapshot showed that the cluster was rolled back or replaced since the previous
+    /// snapshot.
     pub(crate) fn went_back(&self) -> bool {
         self.output.as_ref().is_some_and(|output| output.get("previousKept").is_some())
     }
 
-    /// What a verification says of an archive: the worst word, or OK.
+    /// Returns the verdict of a verification: its most severe finding, or `OK`.
     pub(crate) fn verdict(&self) -> Option<&str> {
         self.output.as_ref()?.get("verdict")?.as_str()
     }
 
-    /// Bytes of it: of the file, or those that an archive has got for it.
+    /// Returns the bytes that the run added to an archive, or the size of its snapshot file.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         let output = self.output.as_ref()?;
@@ -211,25 +217,25 @@ impl Record {
     }
 }
 
-/// Who runs jobs.
+/// Identity of an agent that runs jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agent {
-    /// An id of its own, for ever.
+    /// Unique ID of the agent, which persists across restarts.
     pub id: String,
-    /// The host, for people.
+    /// Host name shown to users.
     pub host: String,
 }
 
-/// An attempt at a job of a slot.
+/// Identifies one attempt to run a job for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// What the configuration calls the cluster.
+    /// Name of the cluster in the configuration.
     pub cluster: String,
-    /// And the job.
+    /// Name of the job.
     pub job: String,
-    /// When it was due.
+    /// Time for which the run was scheduled.
     pub slot: Timestamp,
-    /// From 1 on.
+    /// Attempt number, starting at 1.
     pub attempt: u32,
 }
 
@@ -247,10 +253,11 @@ impl Run {
         format!("{FOLDER}/{}/{at}-{}", self.cluster, self.job)
     }
 
-    /// Claims it; tells whether it is this agent's now.
+    /// Claims the attempt by creating its claim object. Returns whether this agent owns the
+    /// attempt.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// Fails if the claim cannot be written.
     pub fn claim(&self, store: &Store, agent: &Agent, now: Timestamp) -> Result<bool, StoreFault> {
         let Agent { id, host } = agent.clone();
         let claim = ClaimFile { format: FORMAT, agent: id, host, claimed: now };
@@ -268,10 +275,10 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// The attempts at a slot that a store knows of; what cannot be read of them is left out.
+/// Reads the attempts for the slot of `run`. Objects that cannot be parsed are skipped.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the slot's objects cannot be listed or read.
 pub fn attempts(store: &Store, run: &Run) -> Result<Attempts, StoreFault> {
     attempts_of(store, &store.list(&run.folder())?)
 }
@@ -300,7 +307,7 @@ fn attempts_of(store: &Store, listed: &[Listed]) -> Result<Attempts, StoreFault>
         };
         if let Some(found) = found {
             let known = attempts.entry(number).or_insert_with(|| found.clone());
-            // A record says more than a claim, and that it is done more than that it is not.
+            // A record takes precedence over a claim, and a success over any other result.
             let is_more = |outcome| {
                 !matches!(known.ended, Some((Outcome::Done, _))) || outcome == Outcome::Done
             };
@@ -312,22 +319,23 @@ fn attempts_of(store: &Store, listed: &[Listed]) -> Result<Attempts, StoreFault>
     Ok(attempts)
 }
 
-/// Which claims are looked at.
+/// Selects the claims that [`unfinished`] considers.
 #[derive(Clone, Copy, Debug)]
 pub struct Claimed {
-    /// Of slots from this one on.
+    /// Earliest slot to search, in addition to the days from `since` onwards.
     pub first: Timestamp,
-    /// Those that were made since.
+    /// Claims created at or before this time are considered abandoned.
     pub since: Timestamp,
-    /// Until now.
+    /// The current time.
     pub now: Timestamp,
 }
 
-/// An attempt of another agent at another slot of a job that has no record yet: it may be under way. None is of a slot between
-/// the first one and the moment since when claims count.
+/// Finds another agent's attempt at a different slot of the same job that has no record yet, and so
+/// may still be running. Days between `claimed.first` and `claimed.since` are not searched, because
+/// no such attempt can have a slot there.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the job history cannot be listed or read.
 pub fn unfinished(
     store: &Store,
     run: &Run,
@@ -336,7 +344,7 @@ pub fn unfinished(
 ) -> Result<Option<Attempt>, StoreFault> {
     let Claimed { first, since, now } = claimed;
     let day = SignedDuration::from_hours(24);
-    // Another one's clock may be ahead.
+    // Search one day ahead, because another agent's clock may be ahead.
     let until = run.slot.max(now).checked_add(day).unwrap_or(Timestamp::MAX);
     let moments = std::iter::successors(Some(since), |at| at.checked_add(day).ok());
     let moments = moments.take_while(|at| *at <= until).chain([first, run.slot, until]);
@@ -363,31 +371,31 @@ pub fn unfinished(
     Ok(None)
 }
 
-/// The attempt that a name is the claim of.
+/// Returns the attempt number in the name of a claim object.
 fn claim_of(name: &str) -> Option<&str> {
     name.rsplit('/').next()?.strip_suffix(".claim")
 }
 
-/// The attempt that a name is the record of.
+/// Returns the attempt number in the name of a record object.
 fn ended_of(name: &str) -> Option<String> {
     let (attempt, _) = name.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
     Some(attempt.to_owned())
 }
 
-/// The same where it may be there already: to find that out costs less than to write it.
+/// Like [`put`], but first checks whether the record exists, which is cheaper than writing it.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the slot cannot be listed or the record cannot be written.
 pub fn put_missing(store: &Store, record: &Record) -> Result<(), StoreFault> {
     let name = record.name();
     let is_there = store.list(folder_of(&name))?.iter().any(|found| found.name == name);
     if is_there { Ok(()) } else { put(store, record) }
 }
 
-/// The records of a slot; what cannot be read of them is left out.
+/// Reads the records for the slot of `run`. Unreadable records are skipped.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the slot cannot be listed.
 pub fn of_slot(store: &Store, run: &Run) -> Result<Vec<Record>, StoreFault> {
     let mut listed = store.list(&run.folder())?;
     listed.retain(|found| found.name.ends_with(".json"));
@@ -395,22 +403,22 @@ pub fn of_slot(store: &Store, run: &Run) -> Result<Vec<Record>, StoreFault> {
     Ok(read.filter_map(|bytes| serde_json::from_slice(&bytes.ok()?).ok()).collect())
 }
 
-/// Keeps a record.
+/// Stores a record, unless the same run is already stored.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the record cannot be written.
 pub fn put(store: &Store, record: &Record) -> Result<(), StoreFault> {
     match store.create(&record.name(), to_json(record)) {
-        // The same run was told before, with other words: what is there stays.
+        // The run is already stored with different content. Keep the existing record.
         Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(()),
         created => created,
     }
 }
 
-/// The records of slots from a moment on, the oldest first; of one cluster, or of all.
+/// Reads the records with slots from `from` onwards, oldest first, for one cluster or for all.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the job history cannot be listed or read.
 pub fn since(
     store: &Store,
     cluster: Option<&str>,
@@ -435,26 +443,26 @@ pub fn since(
     Ok(records)
 }
 
-/// Which records somebody wants to see.
+/// Filter for a query of the job history.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Of this job, or of those whose names begin so where it ends with a hyphen.
+    /// Name of the job. A value that ends with a hyphen matches as a prefix.
     pub job: Option<String>,
-    /// That ended so.
+    /// Required result of the run.
     pub outcome: Option<Outcome>,
-    /// Of slots from then.
+    /// Earliest slot, inclusive.
     pub from: Timestamp,
-    /// Until then.
+    /// Latest slot, inclusive.
     pub to: Timestamp,
-    /// No more than so many.
+    /// Maximum number of records to return.
     pub limit: usize,
 }
 
-/// Records of a cluster, the newest first, and whether there are older ones. What cannot be read of them is left out. Days are
-/// read one after the other, and no more than it takes.
+/// Returns a cluster's matching records, newest first, and whether more exist. Unreadable records
+/// are skipped. Days are read one at a time until the limit is reached.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the job history cannot be listed.
 pub fn newest_first(
     store: &Store,
     cluster: &str,
@@ -495,13 +503,15 @@ pub fn newest_first(
     Ok((found, false))
 }
 
-/// Where a host keeps what it has heard of other agents, beside its own records: nothing is decided by it.
+/// Subdirectory that caches the job runs of other agents. It is used only for display, never for
+/// scheduling.
 pub const HEARD: &str = "heard";
 
-/// The same of all that a host knows: its own records, which lie in that directory, and those that it has heard of.
+/// Like [`newest_first`], but merges this host's records in `directory` with the cached records of
+/// other agents.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if a directory cannot be opened or listed.
 pub fn known(
     directory: &Path,
     cluster: &str,
@@ -519,11 +529,12 @@ pub fn known(
     Ok((found, has_more))
 }
 
-/// How each job of a cluster goes: the records of its [`SLOTS`] newest slots, and of more as far back as it was done
-/// last, in the order in which they ended. What cannot be read of them is left out.
+/// Returns the records that determine each job's status: those of its newest [`SLOTS`] slots, and
+/// older ones back to its last success. They are sorted by end time. Unreadable records are
+/// skipped.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if the job history cannot be listed.
 pub fn newest(store: &Store, cluster: &str, from: Timestamp) -> Result<Vec<Record>, StoreFault> {
     let first = from.strftime("%Y%m%d").to_string();
     let mut listed = store.list(&format!("{FOLDER}/{cluster}"))?;
@@ -533,7 +544,7 @@ pub fn newest(store: &Store, cluster: &str, from: Timestamp) -> Result<Vec<Recor
     Ok(records)
 }
 
-/// Records by jobs and slots; names of slots are ordered.
+/// Record objects by job name and slot folder. Slot folders sort chronologically.
 type ByJobs = BTreeMap<String, BTreeMap<String, Vec<Listed>>>;
 
 fn by_jobs(listed: Vec<Listed>) -> ByJobs {
@@ -547,7 +558,8 @@ fn by_jobs(listed: Vec<Listed>) -> ByJobs {
     jobs
 }
 
-/// Reads the newest slots of each job, back to one that was done; and what could not be read, if it was there.
+/// Reads each job's slots from the newest back to its last success. Also returns the first read
+/// error other than NotFound.
 fn back_to_done(store: &Store, mut left: ByJobs) -> (Vec<Record>, Option<StoreFault>) {
     let (mut records, mut unread, mut slots) = (Vec::new(), None, SLOTS);
     while !left.is_empty() {
@@ -572,16 +584,17 @@ fn back_to_done(store: &Store, mut left: ByJobs) -> (Vec<Record>, Option<StoreFa
             records.push(record);
         }
         left.retain(|_, of| !of.is_empty());
-        // Who fails for weeks is not asked for slot by slot.
+        // Double the batch size, so that a job that has failed for weeks needs few round trips.
         slots *= 2;
     }
     (records, unread)
 }
 
-/// Copies records that a store does not have, such as those of runs while it was away.
+/// Copies the records that `to` does not have, such as those of runs while it was unreachable.
+/// Returns their number.
 ///
 /// # Errors
-/// [`StoreFault`].
+/// Fails if either store cannot be listed, read or written.
 pub fn copy_missing(
     from: &Store,
     to: &Store,
@@ -602,11 +615,12 @@ pub fn copy_missing(
     Ok(missing.len())
 }
 
-/// Removes what is of days before that of a moment, but for the newest slot of each job that was done: whatever its age, it
-/// tells whether the job is overdue, and which slots were missed.
+/// Deletes the job history of days earlier than the day of `before`, and returns the number of
+/// deleted objects. Each job's last successful slot is kept regardless of age, because it
+/// determines whether the job is overdue and which slots were missed.
 ///
 /// # Errors
-/// [`StoreFault`]; where it cannot be read which slots were done, nothing is removed.
+/// Fails on a storage error. If the last successes cannot be read, nothing is deleted.
 pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<usize, StoreFault> {
     let first = before.strftime("%Y%m%d").to_string();
     let folder = format!("{FOLDER}/{cluster}");
@@ -631,12 +645,12 @@ pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<
         store.remove(&found.name)?;
         removed += 1;
     }
-    // Nobody writes into days that are over for so long.
+    // Removing these folders is safe, because no agent writes to days this old.
     store.remove_empty_folders(&folder, |day| day.len() == 8 && day < &*first)?;
     Ok(removed)
 }
 
-/// That of its slot.
+/// Returns the slot folder of an object name.
 fn folder_of(name: &str) -> &str {
     name.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
@@ -677,7 +691,10 @@ mod tests {
         let (now, first) = (at("2026-11-20T10:00:01Z"), run(TEN, 1));
         assert!(first.claim(&store, &agent("a"), now).unwrap());
         assert!(!first.claim(&store, &agent("b"), now).unwrap());
-        assert!(first.claim(&store, &agent("a"), now).unwrap(), "an answer was lost");
+        assert!(
+            first.claim(&store, &agent("a"), now).unwrap(),
+            "repeating an own claim must succeed, because the first reply may have been lost"
+        );
         let seen = attempts(&store, &first).unwrap();
         assert_eq!((&*seen[&1].agent, seen[&1].ended), ("a", None));
         put(&store, &record(TEN, 1, "a", Outcome::Away)).unwrap();
@@ -689,7 +706,7 @@ mod tests {
         assert_eq!(attempts(&store, &other).unwrap(), Attempts::new());
     }
 
-    /// What takes longer than its period is not begun a second time for the next slot.
+    /// A job that runs longer than its interval is not started again for the next slot.
     #[test]
     fn what_is_under_way_for_another_slot_is_seen() {
         let store = Store::memory().unwrap();
@@ -705,18 +722,18 @@ mod tests {
         for run in [&other, &next] {
             assert!(run.claim(&store, &agent("a"), at("2026-11-20T10:00:01Z")).unwrap());
         }
-        assert_eq!(seen("b", yesterday), None, "those are of another job, and of this slot");
+        assert_eq!(
+            seen("b", yesterday),
+            None,
+            "claims for another job or for this slot do not count"
+        );
         assert!(run(TEN, 1).claim(&store, &agent("a"), at("2026-11-20T10:00:01Z")).unwrap());
         assert_eq!(seen("b", yesterday).unwrap().agent, "a");
-        assert_eq!(
-            seen("a", yesterday),
-            None,
-            "who does one after the other knows that he does none"
-        );
-        assert_eq!(seen("b", later), None, "that one is gone");
+        assert_eq!(seen("a", yesterday), None, "an agent's own claims do not count");
+        assert_eq!(seen("b", later), None, "an old claim is abandoned");
         put(&store, &record(TEN, 1, "a", Outcome::Failed)).unwrap();
         assert_eq!(seen("b", yesterday), None);
-        // One that was missed, and is made up for.
+        // A late run for a slot that was missed.
         let missed = run("2026-11-01T00:00:00Z", 1);
         assert!(missed.claim(&store, &agent("a"), at("2026-11-20T10:00:01Z")).unwrap());
         assert_eq!(seen("b", yesterday).unwrap().agent, "a");
@@ -752,7 +769,7 @@ mod tests {
         assert_eq!(since(&archive, None, Timestamp::UNIX_EPOCH).unwrap().len(), 1);
     }
 
-    /// A job of every month, and records of a week: it is not overdue as soon as the week is over.
+    /// A monthly job must not become overdue because the job history is kept for only a week.
     #[test]
     fn what_was_done_last_is_kept_whatever_its_age() {
         let objects = FaultStore::in_memory();
@@ -762,7 +779,7 @@ mod tests {
         for (slot, outcome) in slots.into_iter().zip(outcomes) {
             assert!(run(slot, 1).claim(&store, &agent("a"), at(slot)).unwrap());
             put(&store, &record(slot, 1, "a", outcome)).unwrap();
-            // Another one is done still, and needs nothing that is old.
+            // This job has a recent success, so none of its old records are needed.
             let other = Record { job: "other".to_owned(), ..record(slot, 1, "a", outcome) };
             put(&store, &other).unwrap();
         }
@@ -771,7 +788,7 @@ mod tests {
             ..record("2026-11-20T09:00:00Z", 1, "a", Outcome::Done)
         };
         put(&store, &other).unwrap();
-        // Behind the listing.
+        // Fail the reads that follow the listing.
         objects.fail(Fault::Error, When::From(objects.operations() + 2));
         remove_before(&store, "prod", at(TEN)).unwrap_err();
         objects.heal();
@@ -784,7 +801,7 @@ mod tests {
         assert_eq!(claimed[&1].ended.unwrap().0, Outcome::Done);
     }
 
-    /// Those of a minute's job would be a thousand a day.
+    /// A job that runs every minute would otherwise leave over a thousand empty folders a day.
     #[test]
     fn days_that_are_removed_leave_no_folders() {
         let directory = tempfile::tempdir().unwrap();
@@ -834,7 +851,8 @@ mod tests {
         assert_eq!(find(hours).0, 8);
     }
 
-    /// Whoever has failed for long is overdue: that it was done before that has to be known after a restart.
+    /// After a restart, the last success must be found behind many failures, because it determines
+    /// whether the job is overdue.
     #[test]
     fn how_a_job_goes_is_known_as_far_back_as_it_was_done() {
         let store = Store::memory().unwrap();

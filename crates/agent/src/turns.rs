@@ -1,46 +1,49 @@
-//! Who does the job of a slot, among agents that share an archive.
+//! Decides which of the agents that share an archive runs a job for a slot.
 //!
-//! Whoever creates the claim of an attempt first does it. It ends with a record. A claim without a record for long
-//! is of somebody who is gone, and the next attempt is anybody's. Where two do the same, because a clock or a
-//! store lies, there is one backup more than needed, and nothing else.
+//! The agent that first creates an attempt's claim runs it, and writes a record when it ends. A
+//! claim that has no record for too long is considered abandoned, and any agent may make the next
+//! attempt. If clock skew or an inconsistent storage backend lets two agents run the same job, the
+//! only effect is one extra backup.
 
 use crate::records::Outcome;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Attempts at a slot that fail for another reason than that something is away now.
+/// Maximum number of attempts at a slot after a failure. Attempts that find the cluster or storage
+/// unreachable are retried without limit.
 const ATTEMPTS_MAX: u32 = 4;
-/// How long is waited after a failure, at first and at most.
+/// Delay before the first retry. It doubles with each attempt, up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// What is known of the attempts at a slot, by their numbers from 1 on.
+/// The known attempts at a slot, by attempt number starting at 1.
 pub type Attempts = BTreeMap<u32, Attempt>;
 
-/// An attempt.
+/// One attempt to run a job for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Whose it is.
+    /// ID of the agent that claimed the attempt.
     pub agent: String,
-    /// When it was claimed.
+    /// Time when the attempt was claimed.
     pub claimed: Timestamp,
-    /// How it ended, and when.
+    /// Result and end time. `None` if the attempt has no record yet.
     pub ended: Option<(Outcome, Timestamp)>,
 }
 
-/// What is to be done.
+/// An agent's next step for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// This attempt is to be claimed and made.
+    /// Claim and run the attempt with this number.
     Make(u32),
-    /// Nothing before that moment.
+    /// Do nothing until this time.
     Wait(Timestamp),
-    /// The slot is done, or given up.
+    /// The slot has succeeded or will not be retried.
     Over,
 }
 
-/// Decides. `patience` is how long a claim without a record is believed.
+/// Decides the next step for agent `me`. `patience` is the time after which a claim without a
+/// record is considered abandoned.
 #[must_use]
 pub fn turn(attempts: &Attempts, me: &str, now: Timestamp, patience: Duration) -> Turn {
     let Some((number, last)) = attempts.last_key_value() else { return Turn::Make(1) };
@@ -48,13 +51,13 @@ pub fn turn(attempts: &Attempts, me: &str, now: Timestamp, patience: Duration) -
     let at = match last.ended {
         Some((Outcome::Done | Outcome::Refused, _)) => return Turn::Over,
         Some((Outcome::Failed, _)) if *number >= ATTEMPTS_MAX => return Turn::Over,
-        // Nothing was wrong with it.
+        // An interruption is not a failure, so retry immediately.
         Some((Outcome::Interrupted, _)) => return Turn::Make(next),
         Some((Outcome::Failed | Outcome::Away, ended)) => {
             let doubled = RETRY_MIN.saturating_mul(1 << number.saturating_sub(1).min(16));
             later(ended, doubled.min(RETRY_MAX))
         }
-        // It was this one, which has ended without a record since.
+        // This agent made the claim and then exited without writing a record.
         None if last.agent == me => return Turn::Make(next),
         None => later(last.claimed, patience),
     };
@@ -91,7 +94,7 @@ mod tests {
         assert_eq!(what(&[], 0), Turn::Make(1));
         assert_eq!(what(&[("other", None)], 0), Turn::Wait(at(3600)));
         assert_eq!(what(&[("other", None)], 3600), Turn::Make(2));
-        assert_eq!(what(&[("me", None)], 1), Turn::Make(2), "this one died, and is back");
+        assert_eq!(what(&[("me", None)], 1), Turn::Make(2), "this agent crashed and restarted");
         assert_eq!(what(&[("other", Some(Outcome::Done))], 100), Turn::Over);
         assert_eq!(what(&[("me", Some(Outcome::Interrupted))], 100), Turn::Make(2));
     }
@@ -103,11 +106,11 @@ mod tests {
         assert_eq!(what(&[failed], 110), Turn::Make(2));
         assert_eq!(what(&[failed; 2], 110), Turn::Wait(at(120)));
         assert_eq!(what(&[failed; 4], 9999), Turn::Over);
-        // What is away now may be back at any time.
+        // An unreachable target may return at any time, so retries never stop.
         let away = ("other", Some(Outcome::Away));
         assert_eq!(what(&[away; 20], 100), Turn::Wait(at(700)));
         assert_eq!(what(&[away; 20], 700), Turn::Make(21));
-        // What makes no sense now makes none in a minute.
+        // A refused job would be refused again.
         assert_eq!(what(&[("other", Some(Outcome::Refused))], 100), Turn::Over);
     }
 }

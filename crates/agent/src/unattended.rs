@@ -1,4 +1,5 @@
-//! What `rekindle unattended` says of itself: a line of JSON whenever it changes, and a file in this host's state.
+//! Status reports of `rekindle unattended`. Each change is printed as a JSON line and saved in the
+//! state directory.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -32,17 +33,18 @@ pub enum Phase {
     Asks,
 }
 
-/// The name of its file.
+/// Name of the status file in the state directory.
 pub const FILE: &str = "unattended.standing.json";
 
 impl Standing {
-    /// Reads a line; none where it is of a later version, or nothing of ours.
+    /// Parses a status line. Returns `None` for other text, or for a newer format that this version
+    /// cannot read.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
 
-    /// As it is printed.
+    /// Formats the status as one line of JSON.
     #[must_use]
     pub fn print(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

@@ -1,4 +1,5 @@
-//! What archives take, day by day: no store says what it held before, so this host remembers it.
+//! Daily storage usage of archives. Storage backends do not report past usage, so the agent records
+//! it locally.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Days that are remembered.
+/// Maximum number of days kept per archive.
 const DAYS_MAX: usize = 400;
 
 /// Storage usage of an archive at the end of a day, or so far today.
@@ -23,10 +24,10 @@ pub struct DayUse {
     pub dead: Option<u64>,
 }
 
-/// Days in their order, as `2026-11-20` (UTC).
+/// Storage usage by UTC date, such as `2026-11-20`.
 pub type Days = BTreeMap<String, DayUse>;
 
-/// What all archives of a cluster took, by their places.
+/// Daily storage usage of all archives of a cluster, by archive URL.
 #[derive(Debug, Default)]
 pub struct Usage {
     path: PathBuf,
@@ -34,23 +35,23 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// What was remembered in a file; nothing where that cannot be read.
+    /// Loads the usage file. A missing or unreadable file gives an empty history.
     #[must_use]
     pub fn read(path: PathBuf) -> Self {
         let places = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { path, places: places.unwrap_or_default() }
     }
 
-    /// The days of an archive.
+    /// Returns the daily usage of the archive at `place`.
     #[must_use]
     pub fn of(&self, place: &str) -> Days {
         self.places.get(place).cloned().unwrap_or_default()
     }
 
-    /// Remembers what an archive takes today.
+    /// Records an archive's usage for `today` and saves the file.
     ///
     /// # Errors
-    /// It could not be written down, and is forgotten when the agent ends.
+    /// Fails if the file cannot be written. The entry then stays in memory until the agent exits.
     pub fn note(&mut self, place: &str, today: &str, found: DayUse) -> io::Result<()> {
         let days = self.places.entry(place.to_owned()).or_default();
         if days.insert(today.to_owned(), found) == Some(found) {
@@ -63,7 +64,7 @@ impl Usage {
     }
 }
 
-/// What is half written is never read.
+/// Replaces the file atomically, so that readers never see a partial write.
 fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     let part = path.with_extension("part");
     let mut file = File::create(&part)?;

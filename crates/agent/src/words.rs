@@ -1,4 +1,4 @@
-//! How times, sizes and commands are written for people.
+//! Formats times, sizes and commands for display.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -15,7 +15,7 @@ pub fn split_remedy(reason: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// How long ago it was, as `http/script.js` goes on to write it.
+/// Formats a time relative to `now`, such as "5 min ago". Must match `ages` in `http/script.js`.
 #[must_use]
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(at).as_secs();
@@ -25,7 +25,7 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
     }
 }
 
-/// A length of time in its largest unit that says enough.
+/// Formats a duration in seconds, minutes, hours or days, depending on its size.
 #[must_use]
 pub fn length(seconds: u64) -> String {
     match seconds {
@@ -36,26 +36,26 @@ pub fn length(seconds: u64) -> String {
     }
 }
 
-/// How long something took.
+/// Formats the duration of a run, with tenths of a second below 100 s.
 #[must_use]
 pub fn took(time: SignedDuration) -> String {
     let seconds = time.as_secs_f64().max(0.0);
     if seconds < 100.0 { format!("{seconds:.1} s") } else { length(time.as_secs().unsigned_abs()) }
 }
 
-/// A moment, to the second.
+/// Formats a time in UTC, with second precision.
 #[must_use]
 pub fn moment(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// A moment as commands and URLs take it, to the second.
+/// Formats a time as RFC 3339 with second precision, for commands and URLs.
 #[must_use]
 pub fn iso(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// A number with its thousands apart.
+/// Formats a number with thousands separators.
 #[must_use]
 pub fn grouped(number: i64) -> String {
     let digits = number.unsigned_abs().to_string();
@@ -69,7 +69,7 @@ pub fn grouped(number: i64) -> String {
     out
 }
 
-/// Bytes in the largest unit that leaves something before the point.
+/// Formats a size in the largest binary unit that gives a value of at least 1.
 #[must_use]
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -83,7 +83,7 @@ pub fn bytes(bytes: u64) -> String {
     if unit == "B" { format!("{bytes} B") } else { format!("{shown:.1} {unit}") }
 }
 
-/// A command as a shell takes it.
+/// Joins arguments into a command line, with shell quoting if needed.
 #[must_use]
 pub fn command<T: AsRef<str>>(words: &[T]) -> String {
     words.iter().map(|word| quoted(word.as_ref())).collect::<Vec<_>>().join(" ")

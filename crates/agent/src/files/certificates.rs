@@ -1,4 +1,4 @@
-//! Certificates among files, and when they expire.
+//! Finds certificates and their expiry times in host files.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,22 +9,22 @@ use x509_parser::pem::Pem;
 
 /// The fields of a kubeconfig that hold certificates.
 const IN_KUBECONFIGS: [&str; 2] = ["client-certificate-data:", "certificate-authority-data:"];
-/// Most certificates of a file that are looked at: a bundle of authorities has hundreds.
+/// Maximum number of certificates to inspect per file. A CA bundle can have hundreds.
 const OF_FILE_MAX: usize = 4;
 
-/// A certificate.
+/// A certificate found in a host file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Certificate {
-    /// The file.
+    /// Path of the file that contains the certificate.
     pub path: String,
-    /// Whose it is.
+    /// Subject name of the certificate.
     pub subject: String,
-    /// When it expires.
+    /// Expiry time of the certificate.
     pub not_after: Timestamp,
 }
 
-/// Those in files in PEM, and in kubeconfigs. What cannot be read is passed over.
+/// Returns the certificates in PEM files and kubeconfigs. Data that cannot be parsed is skipped.
 #[must_use]
 pub fn certificates(files: &Files) -> Vec<Certificate> {
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Reading what there is.
+//! Reads host files for a backup.
 
 use rekindle_archive::format::files::{FILES_MAX, FileEntry, FileKind, Files};
 use std::collections::BTreeMap;
@@ -7,7 +7,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// What brings a host of kubeadm, or an etcd under systemd, back; what of it is not there is left out.
+/// Default paths needed to rebuild a kubeadm host or a systemd-managed etcd. Paths that do not
+/// exist are skipped.
 pub const USUAL: [&str; 10] = [
     "/etc/default/etcd",
     "/etc/etcd",
@@ -20,24 +21,25 @@ pub const USUAL: [&str; 10] = [
     "/var/lib/kubelet/config.yaml",
     "/var/lib/kubelet/kubeadm-flags.env",
 ];
-/// The manifest of the server that encrypts at rest, and its flag.
+/// The API server's manifest, whose `AT_REST` flag names the encryption-at-rest configuration.
 const APISERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const AT_REST: &str = "--encryption-provider-config=";
-/// The bits of permissions.
+/// Mask of the permission bits, including the set-ID and sticky bits.
 const MODES: u32 = 0o7777;
 
-/// What was found.
+/// Result of reading host files.
 #[derive(Clone, Debug, Default)]
 pub struct Collected {
-    /// All that could be read.
+    /// The entries that were read successfully.
     pub files: Files,
-    /// Paths that are not there.
+    /// Requested paths that do not exist.
     pub missing: Vec<String>,
-    /// Paths that could not be read, or are neither files, directories nor links, and why.
+    /// Paths that are unreadable or have an unsupported file type, each with the reason.
     pub skipped: Vec<(String, String)>,
 }
 
-/// Where Kubernetes' API server, if its manifest is on this host, has the keys with which it encrypts at rest.
+/// Returns the path of the Kubernetes encryption-at-rest configuration, if the API server's
+/// manifest is on this host.
 #[must_use]
 pub fn at_rest_config() -> Option<String> {
     at_rest_of(&fs::read_to_string(APISERVER).ok()?)
@@ -49,7 +51,7 @@ fn at_rest_of(manifest: &str) -> Option<String> {
     path.starts_with('/').then(|| path.to_owned())
 }
 
-/// [`USUAL`], as far as it is there, and the keys at rest.
+/// Returns the paths that exist among [`USUAL`] and the encryption-at-rest configuration.
 #[must_use]
 pub fn usual() -> Vec<String> {
     let mut paths: Vec<_> = USUAL.map(str::to_owned).into_iter().chain(at_rest_config()).collect();
@@ -57,10 +59,11 @@ pub fn usual() -> Vec<String> {
     paths
 }
 
-/// Reads all at these whole paths and below them. Links stay links; what they lead to is read at its own place, too.
+/// Reads the given absolute paths recursively. A symbolic link is stored as a link, and its target
+/// is also stored under the target's own path.
 ///
 /// # Errors
-/// It is more than can be kept.
+/// Fails if the files exceed [`FILES_MAX`] bytes in total.
 pub fn collect(host: &str, asked: &[String]) -> Result<Collected, String> {
     let files = Files { host: host.to_owned(), asked: asked.to_vec(), ..Files::default() };
     let mut this = Collecting {
@@ -80,8 +83,8 @@ pub fn collect(host: &str, asked: &[String]) -> Result<Collected, String> {
     Ok(this.found)
 }
 
-/// Where a path leads, up to what it names itself: nothing is kept below a link, or has `..` in its name. None where
-/// nothing is there.
+/// Canonicalizes all but the last component of `path`, so that no stored path passes through a link
+/// or contains `..`. Returns `None` if the path does not exist.
 fn whole(path: &str) -> Option<String> {
     let path = Path::new(path);
     let whole = match (path.parent(), path.file_name()) {
@@ -125,7 +128,7 @@ impl Collecting {
                 return Err(too_large(path));
             }
         }
-        // A directory of certificates is a link to another disk as often as not.
+        // Follow links, because a certificate directory is often a link to another disk.
         let leads_to = match what {
             FileKind::Link(_) => {
                 fs::canonicalize(path).ok().and_then(|it| it.into_os_string().into_string().ok())
@@ -192,7 +195,8 @@ fn read(path: &str, found: &fs::Metadata) -> io::Result<Option<FileKind>> {
 
 #[cfg(test)]
 mod tests {
-    /// What was kept once below a link, or by a name with `..` in it, could be read by nobody.
+    /// Paths that pass through a link or contain `..` must be normalized, or the saved files cannot
+    /// be parsed.
     #[test]
     fn whatever_is_asked_for_can_be_read_back() {
         let directory = tempfile::tempdir().unwrap();
@@ -225,7 +229,7 @@ mod tests {
         fs::set_permissions(path("pki/etcd/ca.key"), fs::Permissions::from_mode(0o600)).unwrap();
         fs::write(path("elsewhere"), "x").unwrap();
         symlink(path("elsewhere"), path("pki/link")).unwrap();
-        // In a circle, and to nowhere.
+        // A link cycle and a dangling link.
         symlink(path("pki"), path("pki/etcd/up")).unwrap();
         symlink("none", path("pki/nowhere")).unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(path("pki/socket")).unwrap();

@@ -1,7 +1,7 @@
-//! Files of a host: what is saved of it beside its etcd, and how it comes back.
+//! Backup and restore of host files, such as certificates and manifests.
 //!
-//! What may never happen here: a file that is written elsewhere than below where it was to be put; one that was there and
-//! is gone; a secret that anybody can read meanwhile.
+//! Invariants of a restore: no file is written outside the target directory, no existing file is
+//! lost, and no secret is readable by other users at any point.
 
 mod certificates;
 mod collect;

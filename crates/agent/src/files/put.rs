@@ -1,4 +1,4 @@
-//! Putting files back.
+//! Restores host files, and compares them with the files on disk.
 
 use rekindle_archive::format::files::{FileEntry, FileKind, Files};
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
@@ -8,21 +8,21 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
-/// How what is there differs from what was kept.
+/// How a path on disk differs from the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// It is not there.
+    /// The path does not exist on disk.
     Missing,
-    /// It has another content, or is something else.
+    /// The content or the file type differs.
     Changed,
-    /// It has another owner, group or permissions.
+    /// The owner, group or permissions differ.
     Rights,
-    /// It was not kept.
+    /// The path exists on disk but not in the backup.
     Added,
 }
 
 impl Difference {
-    /// In a word.
+    /// The difference as used in JSON output.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -43,34 +43,36 @@ impl Difference {
     }
 }
 
-/// How files are put.
+/// Options for restoring host files.
 #[derive(Clone, Copy, Debug)]
 pub struct Putting<'a> {
-    /// Below which directory.
+    /// Directory under which the files are restored.
     pub root: &'a Path,
-    /// What is there and differs gets another name first; else nothing is done where anything differs.
+    /// Whether to rename existing files whose content differs. If false, any such file aborts the
+    /// restore before anything is written.
     pub replace: bool,
-    /// What is behind the names of what was there.
+    /// Suffix appended to the names of replaced files.
     pub aside: &'a str,
 }
 
-/// What was done.
+/// Result of restoring host files.
 #[derive(Clone, Debug, Default)]
 pub struct Put {
-    /// What was written.
+    /// Paths that were written.
     pub written: Vec<PathBuf>,
-    /// What was there already.
+    /// Number of entries that already matched the backup.
     pub same: usize,
-    /// What was there before, under its new name.
+    /// New paths of the existing files that were renamed.
     pub aside: Vec<PathBuf>,
-    /// What did not get its owner: only root may give files away.
+    /// Number of entries whose owner could not be set, which requires root.
     pub not_owned: usize,
 }
 
-/// How what lies below `root` differs from what was kept, and from it alone.
+/// Compares each backed-up entry with the same path under `root`. Extra files on disk are not
+/// reported.
 ///
 /// # Errors
-/// A file cannot be read.
+/// Fails if a file cannot be read.
 pub fn differences(files: &Files, root: &Path) -> io::Result<Vec<(String, Difference)>> {
     let mut found = Vec::new();
     for entry in &files.entries {
@@ -81,19 +83,19 @@ pub fn differences(files: &Files, root: &Path) -> io::Result<Vec<(String, Differ
     Ok(found)
 }
 
-/// Why files were not put, or not all.
+/// Reason why a restore of host files failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PutFault {
-    /// Something is there; nothing was written.
+    /// An existing file or link is in the way. Nothing was written.
     InTheWay(String),
-    /// Something could not be written; what was written before stays.
+    /// An I/O operation failed. Files that were already restored are kept.
     Failed(String),
 }
 
-/// Puts files below a directory.
+/// Restores host files under `putting.root`.
 ///
 /// # Errors
-/// [`PutFault`].
+/// See [`PutFault`].
 pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
     let Putting { root, replace, aside } = putting;
     let told = |path: &Path, error: &io::Error| {
@@ -124,7 +126,8 @@ pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
             format!("{}{others} with different content; nothing was written", path.display());
         return Err(PutFault::InTheWay(what));
     }
-    // What was seen below something that is moved aside was seen through it.
+    // Entries under a path that will be renamed were compared through that path, so they must be
+    // written again.
     let replaced: Vec<_> =
         found.iter().filter(|(_, _, is)| in_the_way(is)).map(|(_, path, _)| path.clone()).collect();
     for (_, path, is) in &mut found {
@@ -139,7 +142,7 @@ pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
             Some(_) => write(entry, path, aside, &mut done).map_err(|error| told(path, &error))?,
         }
     }
-    // Rights of directories come last, for files are still put into them.
+    // Set directory permissions last, because they may forbid creating files.
     let directories = found.iter().rev().filter(|(entry, ..)| entry.what == FileKind::Directory);
     for (entry, path, _) in directories {
         rights(entry, path, &mut done).map_err(|error| told(path, &error))?;
@@ -147,7 +150,8 @@ pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
     Ok(done)
 }
 
-/// A link among the directories between the root and a path. Where the root is /, links are the host's own.
+/// Returns the outermost symbolic link among the directories between `root` and `path`. If `root`
+/// is `/`, links belong to the host and are allowed.
 fn link_out(root: &Path, path: &Path) -> Option<PathBuf> {
     if root == Path::new("/") {
         return None;
@@ -189,7 +193,7 @@ fn difference(entry: &FileEntry, path: &Path) -> io::Result<Option<Difference>> 
 }
 
 fn write(entry: &FileEntry, path: &Path, aside: &str, done: &mut Put) -> io::Result<()> {
-    // Only where somebody has said so is anything there.
+    // A differing file can exist here only if `replace` is set.
     let is_there = fs::symlink_metadata(path).is_ok();
     if is_there && difference(entry, path)? == Some(Difference::Changed) {
         let mut name = path.as_os_str().to_owned();
@@ -199,7 +203,8 @@ fn write(entry: &FileEntry, path: &Path, aside: &str, done: &mut Put) -> io::Res
     }
     let is_there = fs::symlink_metadata(path).is_ok();
     if let Some(parent) = path.parent() {
-        // Of those above what was kept the rights are not known: as the host makes them.
+        // Parent directories outside the backup have no saved permissions, so they get the host's
+        // defaults.
         DirBuilder::new().recursive(true).create(parent)?;
     }
     match &entry.what {
@@ -216,9 +221,9 @@ fn write(entry: &FileEntry, path: &Path, aside: &str, done: &mut Put) -> io::Res
     }
 }
 
-/// Readable to its user only, until it has its own rights; whole as soon as it has its name.
+/// Creates a file atomically with mode 0600. The caller sets the saved permissions afterwards.
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // One that was left by whoever was interrupted is in nobody's way.
+    // A temporary file left by an interrupted run must not block this one.
     let mut part = path.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let part = PathBuf::from(part);
@@ -228,7 +233,7 @@ fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    // Whoever has made the name meanwhile keeps it.
+    // Unlike a rename, a hard link fails if another process created the path in the meantime.
     let named = written.and_then(|()| fs::hard_link(&part, path));
     fs::remove_file(&part)?;
     named
@@ -244,7 +249,7 @@ fn rights(entry: &FileEntry, path: &Path, done: &mut Put) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => done.not_owned += 1,
         owned => owned?,
     }
-    // After the owner: a change of that takes set-id bits away.
+    // Set the mode after the owner, because chown clears the set-ID bits.
     match entry.what {
         FileKind::Link(_) => Ok(()),
         _ => fs::set_permissions(path, Permissions::from_mode(entry.mode)),
@@ -256,7 +261,7 @@ mod tests {
     use super::super::collect;
     use super::*;
 
-    /// Files as they lie on a host, and where they come back.
+    /// A backup of some test files, and a directory to restore them into.
     struct Scene {
         directory: tempfile::TempDir,
         files: Files,
@@ -305,11 +310,11 @@ mod tests {
         assert_eq!(fs::read_to_string(scene.at("link")).unwrap(), "secret");
         assert_eq!(fs::metadata(scene.at("ca.key")).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::metadata(scene.at("deep")).unwrap().mode() & 0o777, 0o555);
-        // Once more does nothing.
+        // A second restore changes nothing.
         assert_eq!(scene.put(false).unwrap().same, 5);
     }
 
-    /// The kernel takes set-id bits away when an owner changes; and who follows a link gives the owner to something else.
+    /// chown clears the set-ID bits, and on a link it would change the owner of the target.
     #[test]
     fn owners_and_set_id_bits_come_back() {
         let mut scene = Scene::new();
@@ -347,7 +352,8 @@ mod tests {
         assert_eq!(scene.differences(), [""; 0]);
     }
 
-    /// Where a directory was kept, a link to the very same files has come: they were taken for there, and the link moved aside.
+    /// A saved directory was replaced by a link to identical files. When the link is renamed, the
+    /// files under it must be restored.
     #[test]
     fn what_lies_below_what_is_replaced_is_put_again() {
         let scene = Scene::new();
@@ -357,7 +363,7 @@ mod tests {
         fs::rename(&pki, &elsewhere).unwrap();
         symlink(&elsewhere, &pki).unwrap();
         let mut files = scene.files.clone();
-        // As where links above are the host's own.
+        // Restore to `/`, where links in parent directories are allowed.
         files.entries.retain(|entry| !matches!(entry.what, FileKind::Link(_)));
         let root = Path::new("/");
         let moved =
@@ -396,7 +402,7 @@ mod tests {
             );
         }
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
-        // Nor behind one farther above, where all directories between are there.
+        // A link higher up is also refused, even if all directories under it exist.
         let scene = Scene::new();
         let outside = scene.directory.path().join("outside");
         let asked = scene.files.asked[0].trim_start_matches('/').to_owned();

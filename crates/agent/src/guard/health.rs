@@ -1,4 +1,4 @@
-//! Looking at a cluster's members again and again; and where it is configured, bringing this host's member back.
+//! Runs periodic health checks and, if configured, repairs the member on this host.
 
 use super::keeping;
 use super::{Level, Ward};
@@ -10,14 +10,15 @@ use rekindle_archive::{Store, StoreFault};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// One that hangs is ended: it asks within seconds.
+/// Timeout for one `rekindle check` process, which normally finishes within seconds.
 const LOOK_MAX: Duration = Duration::from_secs(60);
-/// A member with a large database takes its time to catch up.
+/// Timeout for one repair. A member with a large database needs a long time to catch up.
 const REPAIR_MAX: Duration = Duration::from_secs(2 * 3600);
-/// What has failed is not tried again sooner, and no member is replaced more often.
+/// Minimum time before retrying a failed repair, and between replacements of the same member.
 const REPAIR_EVERY: Duration = Duration::from_secs(3600);
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
-/// An etcd that crashes so often within that time is no matter of starting it again.
+/// Maximum number of restarts per [`REPAIR_EVERY`]. Restarting does not fix an etcd that crashes
+/// more often.
 const RESTARTS_MAX: usize = 3;
 const JOB: &str = "repair";
 
@@ -27,7 +28,8 @@ pub(super) fn run(ward: &Arc<Ward>) {
         let (began, check) = (Instant::now(), &ward.cluster.check);
         let next = look(ward);
         next.iter().for_each(|next| repairing.consider(next));
-        // Where somebody's member is to be brought back it is found out soon whether what is wrong lasts.
+        // With automatic repair, check more often while a problem is unconfirmed, so that the
+        // repair starts sooner.
         let waits = check.repair && next.is_some_and(|next| next.decision == "wait");
         let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
         if ward.stop.wait(every.saturating_sub(began.elapsed()).max(Duration::from_millis(100))) {
@@ -72,7 +74,7 @@ struct Repairing<'a> {
 }
 
 impl Repairing<'_> {
-    /// Does what may be done unasked, or says why not.
+    /// Performs the recommended repair if it may run automatically, or records why it cannot.
     fn consider(&mut self, next: &Next) {
         let is_ours = next.decision == "do" && next.here;
         if !is_ours || !self.ward.cluster.check.repair {
@@ -101,7 +103,8 @@ impl Repairing<'_> {
         self.make(&self.run_of(now()), &["on-host", "start"])
     }
 
-    /// One agent at a time, and none where nobody can be asked.
+    /// Replaces this host's member. Only one agent may do so at a time, so the archive must be
+    /// reachable for coordination.
     fn replace(&mut self) -> Option<String> {
         let Some(archive) = self.ward.cluster.archives.first() else {
             return Some(
@@ -119,7 +122,8 @@ impl Repairing<'_> {
         }
     }
 
-    /// The right to replace a member now, or why nobody may: another one is being replaced, or this one was within the hour.
+    /// Claims the right to replace a member. The inner error gives the reason for a refusal:
+    /// another replacement is in progress, or this member was replaced in the last hour.
     fn claim(&self, store: &Store, now: Timestamp) -> Result<Result<Run, String>, StoreFault> {
         let (hour_before, own) = (now.checked_sub(HOUR).unwrap_or(now), &self.ward.agent.id);
         let mut run = self.run_of(hour(now));
@@ -153,7 +157,7 @@ impl Repairing<'_> {
         Run { cluster: self.ward.cluster.name.clone(), job: JOB.to_owned(), slot, attempt: 1 }
     }
 
-    /// Does it, and keeps the record; why it failed.
+    /// Runs a repair command and saves the job run. Returns the error message if the repair failed.
     fn make(&mut self, run: &Run, words: &[&str]) -> Option<String> {
         let (ward, began) = (self.ward, now());
         ward.say(
@@ -191,7 +195,7 @@ impl Repairing<'_> {
     }
 }
 
-/// The hour that a moment is in.
+/// Rounds a time down to the full hour.
 fn hour(at: Timestamp) -> Timestamp {
     let over = at.as_second().rem_euclid(i64::try_from(REPAIR_EVERY.as_secs()).unwrap_or(1));
     let whole = at.checked_sub(SignedDuration::from_secs(over)).unwrap_or(at);

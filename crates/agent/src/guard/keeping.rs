@@ -1,4 +1,5 @@
-//! Keeping records of runs: on this host at once, and in the archives as soon as they can be had.
+//! Maintains the job history. A job run is saved on this host immediately, and in each archive as
+//! soon as the archive is reachable.
 
 use super::{Level, Ward};
 use crate::records::{self, Record, now};
@@ -11,18 +12,18 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How often archives are tried that have not got all records.
+/// Interval between retries of job runs that an archive has not received.
 const DELIVER_EVERY: SignedDuration = SignedDuration::from_secs(30);
-/// How often old records are removed.
+/// Interval between full synchronizations and cleanups of the job history.
 const TIDY_EVERY: SignedDuration = SignedDuration::from_hours(6);
-/// How far back records are looked through that an archive may not have, or that are of other agents.
+/// How far back a synchronization searches for undelivered job runs and for runs of other agents.
 const BACK: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// What other hosts say of later than that is not believed.
+/// Tolerated clock skew. Job runs of other hosts that are dated further in the future are ignored.
 const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
-/// An archive that hangs is not left alone for longer.
+/// Maximum time for which an unresponsive archive is skipped.
 const AWAY_MAX: Duration = Duration::from_secs(600);
 
-/// What archives have not got, by their places: records of slots from then on.
+/// For each archive URL, the earliest slot whose job runs the archive may not have.
 #[derive(Debug, Default)]
 pub(super) struct Owed(Mutex<BTreeMap<String, Timestamp>>);
 
@@ -37,7 +38,8 @@ impl Owed {
         *first = slot.min(*first);
     }
 
-    /// What was owed from this slot on was delivered; what came meanwhile, with an earlier one, was not.
+    /// Marks the job runs from `slot` onwards as delivered, unless an earlier slot was added in the
+    /// meantime.
     fn remove(&self, place: &str, slot: Timestamp) {
         let mut owed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if owed.get(place) == Some(&slot) {
@@ -46,8 +48,8 @@ impl Owed {
     }
 }
 
-/// Archives that could not be opened, why, and until when nobody waits for them again: five times as long as it took to
-/// find out, up to [`AWAY_MAX`].
+/// Archives that failed to open, each with the error and the time until which it is skipped. The
+/// delay is five times the duration of the failed attempt, up to [`AWAY_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct Away(Mutex<BTreeMap<String, (String, Instant)>>);
 
@@ -65,7 +67,7 @@ impl Away {
     }
 }
 
-/// Keeps a record on this host and in each archive; what an archive does not take now it gets later.
+/// Saves a job run on this host and in each archive. An archive that fails now is retried later.
 pub(super) fn keep(ward: &Ward, record: &Record) {
     if let Err(fault) = records::put(&ward.own, record) {
         let text = format!("cannot save the job run in the local job history: {fault}");
@@ -86,7 +88,8 @@ pub(super) fn keep(ward: &Ward, record: &Record) {
     }
 }
 
-/// How long records are kept, in seconds: for all clusters, also while they are guarded.
+/// Job history retention in seconds. Shared by all clusters, so that a reload can change it while
+/// they run.
 #[derive(Clone, Debug)]
 pub(super) struct HowLong(Arc<AtomicI64>);
 
@@ -107,20 +110,20 @@ impl HowLong {
     }
 }
 
-/// What is looked after now and then.
+/// Timers for the periodic maintenance of the job history.
 #[derive(Debug, Default)]
 pub(super) struct Keeping {
     delivered: Option<Timestamp>,
-    /// When, and how long records were kept then.
+    /// Time of the last cleanup, and the retention that it used.
     tidied: Option<(Timestamp, SignedDuration)>,
 }
 
 impl Keeping {
-    /// Does what is due of it.
+    /// Runs the maintenance tasks that are due.
     pub(super) fn look_after(&mut self, ward: &Ward) {
         let now = now();
         let is_due = |last: Option<Timestamp>, every| {
-            // A clock that was ahead must not keep it from being done.
+            // A timestamp in the future, from a clock that was ahead, must not block maintenance.
             last.is_none_or(|at| at > now || now.duration_since(at) >= every)
         };
         if is_due(self.delivered, DELIVER_EVERY) {
@@ -137,7 +140,7 @@ impl Keeping {
     }
 }
 
-/// Archives that are back get the records of runs while they were away.
+/// Copies undelivered job runs to archives that are reachable again.
 fn deliver(ward: &Ward) {
     for (place, slot) in ward.owed.all() {
         let archive = ward.cluster.archives.iter().find(|archive| archive.place == place);
@@ -156,7 +159,8 @@ fn deliver(ward: &Ward) {
     }
 }
 
-/// Archives get records that they have not, those of other agents are heard, and old ones go.
+/// Copies missing job runs to the archives, imports the runs of other agents, and deletes expired
+/// runs.
 fn tidy(ward: &Ward, now: Timestamp, keep: SignedDuration) {
     let cluster = &ward.cluster.name;
     let back = |time| now.checked_sub(time).unwrap_or(Timestamp::UNIX_EPOCH);
@@ -190,9 +194,11 @@ fn tidy(ward: &Ward, now: Timestamp, keep: SignedDuration) {
     }
 }
 
-/// Hears what another agent has done, and keeps the record of it for whoever looks for it here.
+/// Applies a job run of another agent, and caches it locally for the dashboard.
 ///
-/// Whoever can write into the archive says what is in it. It names no other place of this host, and nobody is told to type it.
+/// Anyone with write access to the archive controls the record. Its fields are therefore checked
+/// before they become part of a local path, and its command and remedy are never offered in an
+/// alert.
 pub(super) fn hear(ward: &Ward, record: Record) {
     let now = now();
     let soon = now.checked_add(CLOCKS_DIFFER).unwrap_or(Timestamp::MAX);
@@ -224,7 +230,7 @@ fn look_around(ward: &Ward) {
     ward.state(|state| state.surroundings = found);
 }
 
-/// The disk that a path is on, or will be.
+/// Returns the device ID of `path`, or of its nearest existing ancestor.
 fn disk(path: &Path) -> Option<u64> {
     path.ancestors().find_map(|path| std::fs::metadata(path).ok()).map(|found| found.dev())
 }
@@ -256,7 +262,7 @@ mod tests {
         owed.add("/b", at(7));
         let seen = owed.all();
         assert_eq!(seen["/a"], at(5));
-        // A run of an earlier slot ends while what is known is delivered.
+        // A run of an earlier slot finishes during the delivery.
         owed.add("/a", at(3));
         seen.iter().for_each(|(place, slot)| owed.remove(place, *slot));
         assert_eq!(owed.all(), BTreeMap::from([("/a".to_owned(), at(3))]));

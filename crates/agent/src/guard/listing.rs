@@ -1,4 +1,5 @@
-//! Looking again and again what archives can bring back, for whoever looks at the board: nobody who does waits for a store.
+//! Periodically lists the restore points of each archive and caches them on the board, so that the
+//! dashboard never waits for storage.
 
 use super::Ward;
 use crate::board::Holding;
@@ -13,15 +14,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often each archive is looked at where nothing new is heard of it.
+/// Interval between listings of an archive that has no known changes.
 const EVERY: Duration = Duration::from_secs(300);
-/// Looking takes no more than such a part of the time, however many objects there are.
+/// Minimum ratio of the listing interval to the duration of a listing. Bounds the load for large
+/// archives.
 const PART: u32 = 20;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Of so many restore points at most is found out what no other needs.
+/// Unused bytes are computed only for archives with at most this many base backups.
 const DEAD_OF_MAX: usize = 1000;
 
-/// Where an archive's objects are that have to do with time.
+/// Prefix of the archive objects that belong to timelines.
 const TIMELINES: &str = "timelines";
 
 pub(super) fn run(ward: &Arc<Ward>) {
@@ -46,7 +48,8 @@ pub(super) fn run(ward: &Arc<Ward>) {
     }
 }
 
-/// What changes when an archive has: bases, gaps and histories that capture has told of, and runs of jobs that ended.
+/// Returns a counter that changes when the archive may have changed: on a base backup, gap, new
+/// timeline or finished job run.
 fn heard(ward: &Ward, place: &str) -> u64 {
     ward.state(|state| {
         let told = state
@@ -59,13 +62,14 @@ fn heard(ward: &Ward, place: &str) -> u64 {
     })
 }
 
-/// What is remembered of an archive from one look to the next.
+/// Data cached between the listings of one archive.
 #[derive(Default)]
 struct Looked {
-    /// When it was looked at, how long that took, and what was heard until then.
+    /// Start time and duration of the last listing, and the [`heard`] counter at that time.
     last: Option<(Instant, Duration, u64)>,
     points: Arc<Points>,
-    /// When the log's ranges ended that do not grow any more, by their last revisions.
+    /// End times of change log ranges, by last revision. Cached so that an unchanged range is not
+    /// read again.
     ends: BTreeMap<i64, Timestamp>,
 }
 
@@ -103,24 +107,26 @@ fn look(ward: &Ward, archive: &config::Archive, looked: &mut Looked, usage: &mut
     }
 }
 
-/// Remembers what an archive takes today.
+/// Records the archive's storage usage for today.
 fn remember(ward: &Ward, place: &str, archive: &Archive, looked: &Looked, usage: &mut Usage) {
     let (today, points) = (now().strftime("%Y-%m-%d").to_string(), &looked.points);
-    // All restore points have to be read for it: once a day, whatever comes of it, and where there are not too many.
+    // Computing unused bytes reads every restore point, so try at most once a day, and only for
+    // small enough archives.
     let dead = match usage.of(place).get(&today) {
         Some(day) => day.dead,
         None if points.bases.len() > DEAD_OF_MAX => None,
         None => rekindle_archive::dead(archive, &|| ward.stop.is_set()).ok().flatten(),
     };
     let size = points.bases.last().map_or(0, |base| base.size);
-    // What cannot be written down is remembered until the agent ends.
+    // If the file cannot be written, the usage stays in memory until the agent exits.
     let _ = usage.note(place, &today, DayUse { stored: points.stored.total(), size, dead });
     ward.state(|state| {
         state.holdings.entry(place.to_owned()).or_default().days = Arc::new(usage.of(place));
     });
 }
 
-/// Lists an archive; of bases only those are read that are new.
+/// Lists an archive's restore points. Only base backups that are new since the last listing are
+/// read.
 fn read(archive: &Archive, looked: &mut Looked) -> Result<Points, Error> {
     let listed = archive.store().list(TIMELINES)?;
     let mut stored = Stored::default();
@@ -157,7 +163,7 @@ fn read(archive: &Archive, looked: &mut Looked) -> Result<Points, Error> {
     Ok(Points { bases, spans, stored, unreadable, sealed })
 }
 
-/// The first and the last base behind which the log goes on.
+/// Returns the first and last base backup from which the change log `range` continues.
 fn within(bases: &[BasePoint], range: &LogRange) -> Option<(BasePoint, BasePoint)> {
     let before = range.first.get().saturating_sub(1);
     let mut within =
@@ -166,7 +172,7 @@ fn within(bases: &[BasePoint], range: &LogRange) -> Option<(BasePoint, BasePoint
     Some((first, within.next_back().copied().unwrap_or(first)))
 }
 
-/// When the cluster was at the last revision that the log has behind a base.
+/// Returns the time of the last revision in the change log that follows `base`.
 fn end_of(archive: &Archive, base: Option<&Listed>) -> Result<Option<Timestamp>, Error> {
     let Some(base) = base else { return Ok(None) };
     let listing = archive.list_of(vec![base.clone()])?;
@@ -187,7 +193,7 @@ fn point_of(base: &BaseEntry) -> BasePoint {
     }
 }
 
-/// Names are long, and many.
+/// Hashes an object name to a short ID, to save memory for archives with many base backups.
 fn id_of(name: &str) -> u64 {
     let digest = blake3::hash(name.as_bytes());
     let (first, _) = digest.as_bytes().split_first_chunk().unwrap_or((&[0; 8], &[]));

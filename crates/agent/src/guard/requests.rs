@@ -1,4 +1,5 @@
-//! What is asked of a running agent, by files in its state: who may write there may ask.
+//! Pause and run-now requests to a running agent, passed as files in its state directory. Write
+//! access to that directory is the authorization.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,15 +12,15 @@ use std::time::{Duration, SystemTime};
 
 const PAUSE: &str = "pause.json";
 const REQUESTS: &str = "requests";
-/// Whoever has not fetched his answer for so long will not.
+/// Age after which uncollected replies and incomplete files are deleted.
 const LEFT: Duration = Duration::from_secs(24 * 3600);
 
-/// Nothing is done by schedule for a while.
+/// A pause of scheduled jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
-    /// Why.
+    /// Reason that the user gave for the pause.
     pub reason: String,
-    /// Until then; without it until somebody says otherwise.
+    /// End of the pause. If `None`, the pause lasts until it is ended manually.
     pub until: Option<Timestamp>,
 }
 
@@ -34,7 +35,7 @@ impl fmt::Display for Pause {
 }
 
 impl Pause {
-    /// The one that holds now. A file that cannot be read pauses nothing.
+    /// Returns the pause in effect at `now`. An unreadable pause file counts as no pause.
     #[must_use]
     pub fn read(state: &Path, now: Timestamp) -> Option<Self> {
         let bytes = std::fs::read(state.join(PAUSE)).ok()?;
@@ -43,19 +44,19 @@ impl Pause {
     }
 }
 
-/// Pauses what has this state: an agent, or one of its clusters.
+/// Pauses the agent or the cluster that owns the state directory `state`.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the pause file cannot be written.
 pub fn pause(state: &Path, pause: &Pause) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(state)?;
     put(&state.join(PAUSE), pause)
 }
 
-/// Goes on; whether it was paused.
+/// Ends a pause. Returns whether a pause file existed.
 ///
 /// # Errors
-/// The file cannot be removed.
+/// Fails if the pause file cannot be removed.
 pub fn resume(state: &Path) -> io::Result<bool> {
     match std::fs::remove_file(state.join(PAUSE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -71,7 +72,7 @@ fn put(path: &Path, value: &impl Serialize) -> io::Result<()> {
     std::fs::rename(&part, path)
 }
 
-/// What root asks an agent of another user belongs to that one: he could not read it else.
+/// If running as root, gives `path` the owner of `like`, so that an unprivileged agent can read it.
 fn give(path: &Path, like: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -80,17 +81,17 @@ fn give(path: &Path, like: &Path) -> io::Result<()> {
     std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))
 }
 
-/// Something that is wanted now.
+/// A request to run a job now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// When it was asked for: its slot.
+    /// Time of the request, which becomes the slot of the job run.
     pub asked: Timestamp,
-    /// The job that is wanted; without one a backup.
+    /// Name of the job to run. `None` requests a backup.
     #[serde(default)]
     pub job: Option<String>,
 }
 
-/// The requests of a cluster.
+/// The queue of run-now requests for one cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
     directory: PathBuf,
@@ -101,7 +102,7 @@ impl Requests {
         Self { directory: state.join(REQUESTS) }
     }
 
-    /// The oldest of such that nobody has answered.
+    /// Returns the oldest unanswered request that matches `such`.
     pub(super) fn first(&self, such: impl Fn(&Request) -> bool) -> Option<(PathBuf, Request)> {
         let entries = std::fs::read_dir(&self.directory).ok()?;
         let paths = entries.flatten().map(|entry| entry.path());
@@ -114,13 +115,13 @@ impl Requests {
         wanted.min_by_key(|(_, request): &(_, Request)| request.asked)
     }
 
-    /// Answers it with records of what was done.
+    /// Writes the resulting job runs as the reply, and removes the request.
     pub(super) fn answer(path: &Path, records: &[crate::records::Record]) {
         let _ = put(&path.with_extension("done"), &records);
         let _ = std::fs::remove_file(path);
     }
 
-    /// Removes answers that nobody waits for any more, and what was begun by somebody who was killed.
+    /// Removes old uncollected replies, and incomplete files left by killed processes.
     pub(super) fn tidy(&self, now: SystemTime) -> io::Result<()> {
         let entries = match std::fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -140,10 +141,11 @@ impl Requests {
 }
 
 impl Request {
-    /// Asks the agent that has a cluster's state. Its answer will be at the path.
+    /// Queues the request in a cluster's state directory. Returns the path at which the reply will
+    /// appear.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the request file cannot be written.
     pub fn ask(&self, state: &Path) -> io::Result<PathBuf> {
         let directory = state.join(REQUESTS);
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -185,7 +187,7 @@ mod tests {
         assert_eq!(Pause::read(state, at(10)), None);
     }
 
-    /// Root asks, and the agent is another user.
+    /// Root makes the request, and the agent runs as another user.
     #[test]
     fn what_root_asks_belongs_to_whom_the_state_does() {
         if !rustix::process::geteuid().is_root() {
@@ -203,7 +205,7 @@ mod tests {
         }
     }
 
-    /// Whoever does not wait fetches no answer.
+    /// A client that does not wait never collects its reply.
     #[test]
     fn answers_that_nobody_fetches_go_after_a_day() {
         let directory = tempfile::tempdir().unwrap();

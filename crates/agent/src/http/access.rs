@@ -1,86 +1,89 @@
-//! Who asks, and what he may.
+//! Authentication and authorization of HTTP requests.
 //!
-//! What may never happen: a request from elsewhere that is answered without TLS and without somebody who shows who he is; one
-//! that a page of another origin has a browser make; a token that is compared byte by byte, kept as it is, or said.
+//! Invariants: a remote request needs TLS and an authenticated user; cross-origin browser requests
+//! are refused; tokens are stored only as hashes, compared in constant time, and never logged.
 
 use crate::config::{Access, Http, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-/// What is shorter is guessed.
+/// Minimum token length in bytes. Shorter tokens could be guessed.
 const TOKEN_MIN: usize = 16;
-/// How long a browser is known.
+/// Lifetime of a browser session.
 const SESSION_MAX: Duration = Duration::from_secs(12 * 3600);
 const SESSIONS_MAX: usize = 1000;
-/// The cookie that says who a browser is.
+/// Name of the session cookie.
 pub(super) const COOKIE: &str = "rekindle";
 
-/// What somebody needs for a route.
+/// Access requirement of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// Nothing, and nothing is checked: metrics, which have always been there for whoever reaches them.
+    /// No checks at all. Used for metrics and the liveness probe, which any client that can connect
+    /// may read.
     Open,
-    /// Nobody has to be known: the page where one says who one is, and what pages are drawn with.
+    /// No authentication, but the origin and TLS checks apply. Used for the sign-in page and static
+    /// assets.
     Nobody,
-    /// This role.
+    /// The user must have this role.
     Role(Role),
-    /// The role `view`, of somebody whom the configuration names: what is inside of a cluster is not for all who happen to be
-    /// on this host, as every pod with its network is.
+    /// The user must be listed in the configuration. Backup contents must not be visible to every
+    /// local client, which includes every pod on the host network.
     Named,
 }
 
-/// Who asks.
+/// The user who made a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Who {
-    /// As the configuration calls him; none where nobody has to say who he is.
+    /// User name from the configuration. `None` for anonymous access.
     pub name: Option<String>,
-    /// What he may do.
+    /// Roles granted to the user.
     pub roles: BTreeSet<Role>,
 }
 
 impl Who {
-    /// Whether he may do that.
+    /// Whether the user has `role`.
     #[must_use]
     pub fn may(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 }
 
-/// What is known of a request before anything of it is done.
+/// The request properties that access control depends on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Asking<'a> {
-    /// Where it comes from.
+    /// IP address of the connection's peer.
     pub from: Option<IpAddr>,
     pub has_tls: bool,
-    /// Somebody has passed it on: where it comes from is not where that one is.
+    /// Whether the request has proxy headers, in which case `from` is not the client's address.
     pub is_forwarded: bool,
     /// The common name of the client certificate.
     pub certificate: Option<&'a str>,
     pub host: Option<&'a str>,
     pub origin: Option<&'a str>,
-    /// What the browser says of who has it ask: `Sec-Fetch-Site`.
+    /// The `Sec-Fetch-Site` header, in which a browser states how the initiating page relates to
+    /// this one.
     pub site: Option<&'a str>,
     pub authorization: Option<&'a str>,
     pub cookie: Option<&'a str>,
-    /// It changes something.
+    /// Whether the HTTP method can change state.
     pub changes: bool,
 }
 
-/// Why a request is not answered.
+/// Reason for refusing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// It is for another host: a name of somebody else's may lead here.
+    /// The `Host` header is not allowed. This prevents DNS rebinding.
     Host,
-    /// A page of another origin has a browser ask.
+    /// A page of another origin initiated the request.
     Origin,
-    /// It comes from elsewhere, and not by TLS or from nobody who could be known.
+    /// The request is remote, and either does not use TLS or no users are configured.
     Elsewhere,
-    /// Nobody knows who it is.
+    /// Credentials are missing or invalid.
     Unknown,
-    /// The configuration names nobody.
+    /// The route requires a configured user, but no users are configured.
     Nameless,
-    /// He may not.
+    /// The user does not have this role.
     Role(Role),
 }
 
@@ -93,7 +96,7 @@ impl Refusal {
         }
     }
 
-    /// What is wrong, and what to do.
+    /// Returns the error message and the remedy.
     pub(super) fn words(self) -> (String, &'static str) {
         match self {
             Self::Host => (
@@ -127,7 +130,7 @@ impl Refusal {
     }
 }
 
-/// Somebody of the configuration, with a digest of his token.
+/// A configured user. The token is stored only as a hash.
 #[derive(Clone, Debug)]
 struct Known {
     name: String,
@@ -136,16 +139,17 @@ struct Known {
     roles: BTreeSet<Role>,
 }
 
-/// Who may, as a configuration says.
+/// Access rules built from the `http` section of the configuration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rules {
     known: Vec<Known>,
-    /// By which it may be asked for, in lower case and without ports.
+    /// Allowed host names, in lower case and without ports.
     hosts: BTreeSet<String>,
 }
 
 impl Rules {
-    /// Of a configuration, and the address of the agent; what is wrong with tokens is told.
+    /// Builds the rules for an agent that listens on `own`. Also returns a message for each
+    /// unusable token.
     pub(super) fn new(
         http: &Http,
         own: SocketAddr,
@@ -181,12 +185,12 @@ impl Rules {
         (Self { known, hosts }, faults)
     }
 
-    /// Whether everybody has to say who he is.
+    /// Whether any users are configured, which makes authentication mandatory.
     pub(super) fn asks_who(&self) -> bool {
         !self.known.is_empty()
     }
 
-    /// Who asks, if he may.
+    /// Returns the requesting user if the request satisfies `needs`.
     pub(super) fn decide(
         &self,
         asking: &Asking<'_>,
@@ -211,7 +215,8 @@ impl Rules {
         }
     }
 
-    /// A page of somebody else's must not read or do anything here, whatever names it has led here.
+    /// Refuses unknown host names and cross-origin requests, so that a foreign web page cannot read
+    /// or change anything.
     fn check_browser(&self, asking: &Asking<'_>) -> Result<(), Refusal> {
         let host = asking.host.unwrap_or_default();
         if !self.hosts.contains(&without_port(host).to_lowercase()) {
@@ -229,7 +234,7 @@ impl Rules {
             return Some(Who { name: None, roles: BTreeSet::from([Role::View]) });
         }
         if let Some(authorization) = asking.authorization {
-            // Whoever shows something wrong is not taken for what else he may be.
+            // Invalid credentials do not fall back to a certificate or a session.
             return self.of_token(authorization.strip_prefix("Bearer ")?.trim());
         }
         let of_certificate = asking.certificate.and_then(|shown| {
@@ -240,9 +245,9 @@ impl Rules {
         of_certificate.or_else(of_session).map(Known::who)
     }
 
-    /// Whose token it is.
+    /// Returns the user who owns `token`.
     pub(super) fn of_token(&self, token: &str) -> Option<Who> {
-        // Digests are compared in constant time.
+        // `blake3::Hash` compares in constant time.
         let shown = blake3::hash(token.as_bytes());
         self.known.iter().find(|known| known.token == Some(shown)).map(Known::who)
     }
@@ -261,12 +266,13 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Browsers that have shown a token.
+/// Browser sessions: the user name and expiry time, by hash of the session secret.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(BTreeMap<[u8; 32], (String, Instant)>);
 
 impl Sessions {
-    /// Begins one for somebody; what its cookie says.
+    /// Starts a session for a user and returns the cookie value. At the session limit, the oldest
+    /// session is evicted.
     pub(super) fn begin(&mut self, name: &str, now: Instant) -> Option<String> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).ok()?;
@@ -280,7 +286,7 @@ impl Sessions {
         Some(secret)
     }
 
-    /// Ends the one of these cookies.
+    /// Ends the session named in a `Cookie` header.
     pub(super) fn end(&mut self, cookies: &str) {
         if let Some(secret) = value(cookies) {
             self.0.remove(&key(secret));
@@ -341,7 +347,7 @@ mod tests {
         check(false, here(), Role::Operate, Err(Refusal::Role(Role::Operate)));
         check(false, here(), Role::SeeSecrets, Err(Refusal::Role(Role::SeeSecrets)));
         check(true, here(), Role::View, Err(Refusal::Unknown));
-        // It only looks as if it were here.
+        // A proxied request only appears to be local.
         check(false, Asking { is_forwarded: true, ..here() }, Role::View, Err(Refusal::Elsewhere));
     }
 
@@ -361,12 +367,12 @@ mod tests {
         let certificate = Asking { has_tls: true, certificate: Some("al"), ..there };
         check(true, certificate, Role::View, Ok("alice"));
         check(true, certificate, Role::Operate, Err(Refusal::Role(Role::Operate)));
-        // A wrong token is not made good by a certificate.
+        // A valid certificate does not compensate for an invalid token.
         let both = Asking { authorization: Some("Bearer x"), ..certificate };
         check(true, both, Role::View, Err(Refusal::Unknown));
     }
 
-    /// A name of somebody else's that leads here, and a page that has the browser ask.
+    /// Covers DNS rebinding and cross-origin requests.
     #[test]
     fn pages_of_others_are_refused() {
         let host = |host| Asking { host: Some(host), ..here() };

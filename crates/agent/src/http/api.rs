@@ -1,4 +1,4 @@
-//! The API's answers: what pages show, for programs.
+//! JSON API handlers. The dashboard pages are built from the same views.
 
 use super::Server;
 use super::asked::Asked;
@@ -19,14 +19,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Bases that are listed where nobody says how many.
+/// Default number of base backups in a response.
 const BASES: usize = 1000;
 pub(super) const BASES_MAX: usize = 50_000;
-/// The same of records.
+/// Default number of job runs in a response.
 const RECORDS: usize = 200;
 pub(super) const RECORDS_MAX: usize = 5000;
 
-/// An archive is not taken for newer than another for less.
+/// Margin by which a later archive must be ahead of an earlier one to be chosen by default.
 const AHEAD: SignedDuration = SignedDuration::from_secs(60);
 
 type Answer = Result<Reply, Reply>;
@@ -184,7 +184,7 @@ pub(super) struct Day {
 }
 
 impl Server {
-    /// Looks at the cluster that the path names.
+    /// Calls `look` with the state of the cluster in the request path, or returns 404.
     pub(super) fn cluster<T>(
         &self,
         asked: &Asked,
@@ -201,7 +201,8 @@ impl Server {
         })
     }
 
-    /// What is known of an archive of that cluster: the one that is named, or the one with the newest restore point.
+    /// Returns the requested archive with its listing time and restore points. Defaults to the
+    /// archive with the newest restore point.
     pub(super) fn points(&self, asked: &Asked) -> Result<(Archive, Timestamp, Points), Reply> {
         let found = self.cluster(asked, |_, state| {
             let archives = state.cluster.iter().flat_map(|cluster| &cluster.archives);
@@ -219,7 +220,8 @@ impl Server {
             let newest = |it: &Result<(_, _, Points), _>| {
                 it.as_ref().ok().and_then(|(_, _, points)| points.newest()).map(|it| it.at)
             };
-            // They are never quite as far: of those that are almost the first.
+            // Archives always differ slightly, so prefer the first one unless another is clearly
+            // newer.
             let is_ahead = |next: Option<Timestamp>, one| match (next, one) {
                 (Some(next), Some(one)) => next.duration_since(one) > AHEAD,
                 (next, one) => next > one,
@@ -245,7 +247,7 @@ impl Server {
         }
     }
 
-    /// Records of runs that this host knows of, as a request wants them.
+    /// Returns the locally known job runs that match the request. `usual` is the default limit.
     pub(super) fn records(&self, asked: &Asked, usual: usize) -> Result<RecordsView, Reply> {
         let name = self.cluster(asked, |name, _| name.to_owned())?;
         let outcome = |text: &str| {
@@ -297,7 +299,7 @@ pub(super) fn clusters(server: &Server, asked: &Asked) -> Answer {
     Ok(Reply::json(&server.clusters(asked)))
 }
 
-/// The cluster that the path names.
+/// Returns the summary of the cluster in the request path.
 pub(super) fn view(server: &Server, asked: &Asked) -> Result<ClusterView, Reply> {
     server.cluster(asked, |_, _| ())?;
     let board = server.shared.board();
@@ -337,7 +339,7 @@ pub(super) fn points(server: &Server, asked: &Asked) -> Answer {
     }))
 }
 
-/// A moment of an archive, and what brings it back.
+/// Resolves `at` to a restore point of the archive, with the commands that restore it.
 pub(super) fn moment_of(
     server: &Server,
     asked: &Asked,
@@ -410,10 +412,10 @@ pub(super) fn jobs(server: &Server, asked: &Asked) -> Answer {
     jobs_of(server, asked).map(|view| Reply::json(&view))
 }
 
-/// What may be had now, by the beginnings of jobs' names: nothing that takes anything away.
+/// Name prefixes of the jobs that can be run on demand. Jobs that delete data are excluded.
 const ASKED_FOR: [&str; 4] = ["base", "snapshot-", "verify-", "drill-"];
 
-/// Whether a job may be asked for.
+/// Whether a job can be run on demand.
 pub(super) fn is_asked_for(job: &str) -> bool {
     ASKED_FOR.iter().any(|begin| job.starts_with(begin))
 }
@@ -427,7 +429,7 @@ pub(super) struct RunView {
     pub asked: Timestamp,
 }
 
-/// Has a job done now; whoever does the cluster's jobs begins with it within a second or behind what he does.
+/// Queues a job. The agent starts it within a second, or after the job that is currently running.
 pub(super) fn run_now(server: &Server, asked: &Asked) -> Result<RunView, Reply> {
     let job = asked.field("job").unwrap_or_default().to_owned();
     let found = server.cluster(asked, |name, state| {
@@ -471,7 +473,8 @@ pub(super) fn drills(server: &Server, asked: &Asked) -> Answer {
     records(server, &asked)
 }
 
-/// For spreadsheets: what begins like a formula is none.
+/// Returns the job history as CSV. Cells are escaped so that spreadsheets do not evaluate them as
+/// formulas.
 pub(super) fn records_csv(server: &Server, asked: &Asked) -> Answer {
     let view = server.records(asked, RECORDS_MAX)?;
     let mut out =
@@ -556,7 +559,7 @@ pub(super) fn metrics(server: &Server, asked: &Asked) -> Answer {
         let board = server.shared.board();
         crate::metrics::render(&board, &board.alarms, asked.now)
     };
-    // As Prometheus names the text format.
+    // Content type of the Prometheus text format.
     Ok(Reply::bytes("text/plain; version=0.0.4; charset=utf-8", page))
 }
 

@@ -1,4 +1,4 @@
-//! What somebody asks for.
+//! A parsed HTTP request and its parameters.
 
 use super::access::Who;
 use super::reply::Reply;
@@ -6,23 +6,24 @@ use axum::http::Uri;
 use jiff::Timestamp;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// A request that may be answered.
+/// A request that has passed access control.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
-    /// Who asks.
+    /// The requesting user.
     pub(super) who: Who,
     pub(super) from: IpAddr,
     pub(super) has_tls: bool,
-    /// It was passed on by somebody who shows the clusters of many agents.
+    /// Whether the request was forwarded by a dashboard that combines several agents.
     pub(super) is_of_many: bool,
     pub(super) path: String,
-    /// The cluster that the path names.
+    /// Name of the cluster in the request path, if any.
     pub(super) cluster: Option<String>,
-    /// What stands behind the `?`, and what was sent as a form.
+    /// Query parameters, followed by the form fields of the body.
     pub(super) fields: Vec<(String, String)>,
     pub(super) cookie: Option<String>,
     pub(super) now: Timestamp,
-    /// When its page was drawn: ages are told as of then, and the browser goes on from there.
+    /// Time when the page was first rendered. Ages are rendered relative to it, and the browser
+    /// keeps them current.
     pub(super) drawn: Timestamp,
 }
 
@@ -45,13 +46,13 @@ impl Asked {
         }
     }
 
-    /// A field that is not empty.
+    /// Returns the first non-empty value of a parameter.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         let found = self.fields.iter().find(|(field, value)| field == name && !value.is_empty());
         found.map(|(_, value)| &**value)
     }
 
-    /// A field as something else.
+    /// Parses an optional parameter. `want` describes the expected value in the 400 response.
     pub(super) fn parsed<T>(
         &self,
         name: &str,
@@ -69,20 +70,20 @@ impl Asked {
         parse(text).map(Some).ok_or_else(wrong)
     }
 
-    /// A field that says when: with a zone, or without one in UTC.
+    /// Parses an optional time parameter. A time without a zone is UTC.
     pub(super) fn time(&self, name: &str) -> Result<Option<Timestamp>, Reply> {
         let want = "a time such as 2026-11-20T10:00:00Z";
         self.parsed(name, time, want)
     }
 
-    /// One that says how many.
+    /// Parses an optional integer parameter from 1 to `max`.
     pub(super) fn number(&self, name: &str, max: usize) -> Result<Option<usize>, Reply> {
         let parse = |text: &str| text.parse().ok().filter(|it| (1..=max).contains(it));
         self.parsed(name, parse, &format!("an integer from 1 to {max}"))
     }
 }
 
-/// A time as a URL or a browser's field has it.
+/// Parses an RFC 3339 time, or the value of a browser's `datetime-local` field as UTC.
 fn time(text: &str) -> Option<Timestamp> {
     let of_utc = || {
         let civil: jiff::civil::DateTime = text.parse().ok()?;

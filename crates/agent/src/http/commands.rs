@@ -1,4 +1,4 @@
-//! What somebody types to bring a moment back: the very commands, for this cluster and this archive.
+//! Builds the restore commands that the dashboard shows for a cluster, archive and time.
 
 use crate::config::{Archive, Cluster};
 use crate::words::{command, iso};
@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::Path;
 
-/// What stands for something that only whoever types it knows.
+/// Placeholder for the private key file, whose path only the user knows.
 const IDENTITY: &str = "IDENTITY-FILE";
 
 /// A command line with its description.
@@ -19,20 +19,21 @@ pub(super) struct Command {
     pub command: String,
 }
 
-/// An archive of a configuration.
+/// The configured archive that the commands read from.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source<'a> {
     pub config: &'a Path,
     pub cluster: &'a Cluster,
     pub archive: &'a Archive,
-    /// It takes an identity to read it.
+    /// Whether the archive is encrypted, so that reading it requires a private key.
     pub is_sealed: bool,
-    /// The members, where they are known.
+    /// Names of the cluster's members. Empty if unknown.
     pub members: &'a [String],
 }
 
 impl Source<'_> {
-    /// What brings the cluster back as it was then, or as the newest restore point has it.
+    /// Returns the commands that restore the state at `at`, or the newest restore point if `at` is
+    /// `None`.
     pub(super) fn commands(&self, at: Option<Timestamp>) -> Vec<Command> {
         let at = at.map_or_else(|| "latest".to_owned(), iso);
         let point = format!("{}@{at}", self.archive.place);
@@ -67,7 +68,7 @@ impl Source<'_> {
         ]
     }
 
-    /// A command as it is typed, with what it takes to reach the archive.
+    /// Formats a shell command, adding the flags needed to open the archive.
     pub(super) fn typed(&self, words: &[&str]) -> String {
         let (config, name) = (self.config.display().to_string(), &*self.cluster.name);
         let mut words: Vec<_> = ["rekindle"].iter().chain(words).copied().collect();
@@ -78,7 +79,8 @@ impl Source<'_> {
         command(&words)
     }
 
-    /// Hosts are reached by ssh, under names that only whoever does it knows.
+    /// Returns `--host` flags with placeholders, because only the user knows the members' SSH host
+    /// names.
     fn hosts(&self) -> Vec<String> {
         if self.members.len() < 2 {
             return Vec::new();

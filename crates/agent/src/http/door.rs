@@ -1,4 +1,4 @@
-//! Where connections come in, with TLS or without.
+//! The TCP listener of the HTTP server, with optional TLS.
 
 use crate::config::ServerTls;
 use axum::extract::connect_info::Connected;
@@ -18,21 +18,21 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at a time; more wait.
+/// Maximum number of open connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 256;
-/// Whoever does not agree on TLS in that time is gone.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// What fails to be accepted for want of files is tried again.
+/// Delay before retrying a failed `accept`, for example after running out of file descriptors.
 const AFTER_FAULT: Duration = Duration::from_millis(200);
 
-/// Who is at the other end.
+/// The client of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub address: IpAddr,
     pub has_tls: bool,
-    /// The common name of his certificate, if one was asked for and is good.
+    /// Common name of the client certificate, if the client presented a valid one.
     pub certificate: Option<String>,
-    /// His place among all connections.
+    /// Permit that counts this connection against [`CONNECTIONS_MAX`].
     _place: Arc<OwnedSemaphorePermit>,
 }
 
@@ -42,20 +42,21 @@ impl Connected<IncomingStream<'_, Door>> for Peer {
     }
 }
 
-/// Both ways of a connection.
+/// A plain or TLS connection.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 type Entered = (Box<dyn Stream>, Peer);
 
-/// Hands out connections that are ready: nobody waits for the handshake of another.
+/// A listener that yields connections after their handshake. Handshakes run concurrently, so a slow
+/// client blocks no other.
 pub(super) struct Door {
     own: SocketAddr,
     entered: Receiver<Entered>,
 }
 
 impl Door {
-    /// Opens it, within a runtime.
+    /// Starts accepting connections. Must be called inside a Tokio runtime.
     pub(super) fn open(
         listener: std::net::TcpListener,
         tls: Option<Arc<ServerConfig>>,
@@ -75,7 +76,7 @@ impl Listener for Door {
     async fn accept(&mut self) -> Entered {
         match self.entered.recv().await {
             Some(entered) => entered,
-            // Nobody comes any more: the agent ends.
+            // The accept task has ended, which happens only at shutdown.
             None => std::future::pending().await,
         }
     }
@@ -128,10 +129,10 @@ fn common_name(certificate: &[u8]) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// What is served with.
+/// Loads the server's TLS configuration.
 ///
 /// # Errors
-/// A file cannot be read, or they do not belong together.
+/// Fails if a file cannot be read, or if the key does not match the certificate.
 pub(super) fn tls(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
     let fault = |path: &Path, why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
     let certificates = |path: &Path| {
@@ -155,7 +156,7 @@ pub(super) fn tls(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
                 roots.add(root).map_err(|error| fault(path, &error))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-            // Whoever has none may show a token.
+            // A client without a certificate can authenticate with a token.
             let verifier = verifier.allow_unauthenticated().build();
             builder.with_client_cert_verifier(verifier.map_err(|error| fault(path, &error))?)
         }

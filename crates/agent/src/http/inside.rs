@@ -1,7 +1,8 @@
-//! What is inside of backups, and what a restore or a prune would do: commands of ours say it, which read a store.
+//! Serves backup contents and restore and prune plans by running `rekindle` commands that read the
+//! archive.
 //!
-//! What may never happen here: a command that changes anything; a word of a request that is taken for a flag; a value that
-//! somebody sees who may not see secrets, unless it is an object of Kubernetes, of which commands hide them.
+//! Invariants: only read-only commands run; request data is never interpreted as a flag; a user
+//! without the `readSecrets` role sees only Kubernetes objects, whose secrets the commands redact.
 
 use super::Server;
 use super::access::Refusal;
@@ -21,13 +22,13 @@ use serde_json::Value;
 use std::io;
 use std::sync::Arc;
 
-/// Runs a command of ours, of which these are the words, to its end.
+/// Runs a `rekindle` command with the given arguments and waits for it to exit.
 pub type Run = Arc<dyn Fn(&[String]) -> io::Result<Ended> + Send + Sync>;
 
-/// Keys that are listed where nobody says how many.
+/// Default number of keys in a response.
 const KEYS: usize = 1000;
 pub(super) const KEYS_MAX: usize = 50_000;
-/// Where Kubernetes keeps its objects.
+/// Key prefix of Kubernetes objects.
 const KUBERNETES: &str = "/registry";
 
 type Answer = Result<Reply, Reply>;
@@ -172,7 +173,7 @@ pub(super) struct Fate {
     pub reason: String,
 }
 
-/// An archive that is looked into for somebody.
+/// An archive that is being inspected for one request.
 pub(super) struct Inside<'a> {
     server: &'a Server,
     pub asked: &'a Asked,
@@ -180,13 +181,14 @@ pub(super) struct Inside<'a> {
 }
 
 impl<'a> Inside<'a> {
-    /// The archive that is named, or the one with the newest restore point.
+    /// Selects the requested archive, or by default the one with the newest restore point.
     pub(super) fn of(server: &'a Server, asked: &'a Asked) -> Result<Self, Reply> {
         let (archive, ..) = server.points(asked)?;
         Ok(Self { server, asked, archive })
     }
 
-    /// The archive as the cluster was then, or is.
+    /// Returns `ARCHIVE@TIME` for the time in the parameter `field`, or `ARCHIVE@latest` if it is
+    /// not set.
     pub(super) fn source(&self, field: &str) -> Result<String, Reply> {
         let at = self.asked.time(field)?.map_or_else(|| "latest".to_owned(), iso);
         Ok(format!("{}@{at}", self.archive.place))
@@ -203,7 +205,8 @@ impl<'a> Inside<'a> {
         self.ask(&words, &[&self.source("at")?, prefix])
     }
 
-    /// An object as YAML; to whoever may see secrets and wants to, any value as it is.
+    /// Returns a Kubernetes object as redacted YAML, or any raw value if the user may see secrets
+    /// and requested them.
     pub(super) fn value(&self, key: &str) -> Result<String, Reply> {
         let shown = if self.sees(key)? { "--show-secrets" } else { "-oyaml" };
         self.ask(&["get", shown], &[&self.source("at")?, key])
@@ -227,7 +230,7 @@ impl<'a> Inside<'a> {
         self.ask(&["diff", "--write-out=json"], &[&from, &to, prefix])
     }
 
-    /// What a new cluster of one member would get.
+    /// Returns the plan for restoring into a new single-member cluster.
     pub(super) fn restore_plan(&self) -> Result<String, Reply> {
         let directory = self.server.settings.state.join("restored");
         let directory = format!("--data-dir={}", directory.display());
@@ -235,7 +238,8 @@ impl<'a> Inside<'a> {
         self.ask(&[&words[..], &["--name=restored", &directory]].concat(), &[&self.source("at")?])
     }
 
-    /// What the next prune by schedule would do: its very command says it.
+    /// Returns the plan of the next scheduled prune, by running the job's own command with
+    /// `--dry-run`.
     pub(super) fn prune_plan(&self) -> Result<String, Reply> {
         let name = format!("prune-{}", self.archive.name);
         let cluster = self.server.cluster(self.asked, |_, state| state.cluster.clone())?;
@@ -253,8 +257,9 @@ impl<'a> Inside<'a> {
         self.ask(&words.chain(["--write-out=json"]).collect::<Vec<_>>(), &[])
     }
 
-    /// Whether he sees what is hidden: he may, and wants to, and it is said of him. Of what is no object nobody knows
-    /// whether it is a secret.
+    /// Whether to show secrets: the user must have the role and request them, and the access is
+    /// logged. Otherwise, keys that are not Kubernetes objects are refused, because any of them may
+    /// hold a secret.
     fn sees(&self, key: &str) -> Result<bool, Reply> {
         let who = &self.asked.who;
         match (self.asked.field("secrets") == Some("shown"), who.may(Role::SeeSecrets)) {
@@ -275,7 +280,8 @@ impl<'a> Inside<'a> {
         }
     }
 
-    /// What a command prints. What comes of the request stands behind all flags.
+    /// Runs a command and returns its standard output. `operands` come from the request, so they
+    /// are placed after `--`.
     fn ask(&self, words: &[&str], operands: &[&str]) -> Result<String, Reply> {
         if operands.iter().any(|it| it.contains('\0')) {
             return Err(Reply::fault(
@@ -311,12 +317,13 @@ impl<'a> Inside<'a> {
     }
 }
 
-/// The object that a key names.
+/// Parses a key as the name of a Kubernetes object.
 pub(super) fn object(key: &str) -> Option<ObjectKey> {
     ObjectKey::parse(key.as_bytes(), KUBERNETES)
 }
 
-/// Why a command failed, as it says so itself: `crates/cli/src/failure.rs` has its exit codes.
+/// Converts a failed command into an error response. The exit codes are defined in
+/// `crates/cli/src/failure.rs`.
 fn failed(ended: &Ended) -> Reply {
     if ended.too_long {
         return Reply::fault(
@@ -338,7 +345,7 @@ fn failed(ended: &Ended) -> Reply {
     Reply::fault(status, what, remedy.unwrap_or("check the archive with `rekindle archive verify`"))
 }
 
-/// What a command has printed, to be drawn.
+/// Parses a command's JSON output for rendering.
 pub(super) fn read<T: DeserializeOwned>(printed: &str) -> Result<T, Reply> {
     serde_json::from_str(printed).map_err(|error| {
         let what = format!("cannot parse the output of the rekindle process: {error}");

@@ -1,4 +1,4 @@
-//! Pages that stay fresh: what changes of one is sent to whoever looks at it.
+//! Live updates: sends the changed parts of a dashboard page as server-sent events.
 
 use super::Server;
 use super::asked::Asked;
@@ -15,27 +15,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How often is looked whether anything has changed.
+/// Interval between checks for changes.
 const EVERY: Duration = Duration::from_secs(1);
-/// Whoever hears nothing for longer than a few of these is not connected any more.
+/// Interval between keep-alive events. The browser reports a lost connection after missing a few.
 const BEAT: Duration = Duration::from_secs(5);
-/// Then the browser asks anew, and is asked anew who it is.
+/// Maximum duration of a stream. The browser then reconnects and is authenticated again.
 const LASTS: Duration = Duration::from_secs(3600);
 
-/// Somebody who looks at a page.
+/// A client that is subscribed to a page.
 struct Looking {
     server: Arc<Server>,
-    /// The page that he looks at, as he asked for it.
+    /// The request that renders the subscribed page.
     asked: Asked,
     route: &'static Route,
-    /// Digests of the parts that he has.
+    /// Digests of the page parts that the client has.
     known: Vec<String>,
     began: Instant,
     beat: Instant,
     _place: OwnedSemaphorePermit,
 }
 
-/// The page that is to be kept fresh, and its cluster.
+/// Returns the URI of the page to update, and the cluster in its path.
 pub(super) fn page_of(asked: &Asked) -> Option<(Uri, Option<String>)> {
     let uri: Uri = asked.field("of")?.parse().ok()?;
     let cluster = routes::find(&Method::GET, uri.path()).ok().and_then(|(_, cluster)| cluster);
@@ -74,7 +74,7 @@ pub(super) fn begin(server: Arc<Server>, asked: Asked) -> Reply {
 }
 
 impl Looking {
-    /// What has changed, as events; none when it is over.
+    /// Waits for the next changes or keep-alive event. Returns `None` when the stream has expired.
     async fn next(&mut self) -> Option<String> {
         loop {
             let events = self.changes();

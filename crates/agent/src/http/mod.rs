@@ -1,8 +1,10 @@
-//! The dashboard, the API and metrics: what is on the board, for people and for programs.
+//! The HTTP server for the dashboard, the API and metrics.
 //!
-//! Everything that is served is a line of one table ([`routes`](routes::ROUTES)): who may have it is decided there, before anything of it is
-//! done, and the API's description and its tests come from it. What may never happen here: a cluster or a store that is asked
-//! because somebody nameless looks; something that is restored or removed.
+//! Every endpoint is an entry in [`routes`](routes::ROUTES). That table drives access control,
+//! which runs before any handler, and also the OpenAPI description and the tests.
+//!
+//! Invariants: an anonymous request never causes a request to a cluster or a storage backend, and
+//! no request restores or deletes anything.
 
 mod access;
 mod api;
@@ -43,59 +45,62 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
-/// Requests of one address: so many at once, and then so many a second.
+/// Request rate limit per IP address: the burst size, and the sustained rate per second.
 const REQUESTS: (u32, f64) = (2000, 1000.0);
-/// How often it is said of one that he has shown a wrong token.
+/// Rate limit per IP address for logging invalid tokens: the burst size, and the sustained rate per
+/// second.
 const WRONG: (u32, f64) = (10, 0.5);
-/// Most bytes of what is sent here.
+/// Maximum size of a request body, in bytes.
 const BODY_MAX: usize = 16 << 10;
-/// Requests at a time that read from this host's disk, and those that run commands, which read from stores.
+/// Maximum number of concurrent requests that read the local disk. The same limit applies
+/// separately to requests that read an archive.
 const SLOW_MAX: usize = 2;
-/// Pages at a time that are kept fresh.
+/// Maximum number of concurrent live update streams.
 const LIVE_MAX: usize = 64;
 
-/// What an agent serves, and as what.
+/// Settings of the HTTP server.
 #[derive(Clone)]
 pub struct Settings {
-    /// Where.
+    /// Address to listen on.
     pub listen: SocketAddr,
-    /// With which certificate.
+    /// TLS files. If `None`, the server uses plain HTTP.
     pub tls: Option<ServerTls>,
-    /// Its configuration, for commands that people type.
+    /// Path of the configuration file, as shown in suggested commands.
     pub config: PathBuf,
-    /// What it remembers: records of runs are read from there.
+    /// The agent's state directory, from which the job history is read.
     pub state: PathBuf,
-    /// Its host, for people.
+    /// Host name shown to users.
     pub host: String,
-    /// Where it says who did what.
+    /// Destination of audit messages and warnings.
     pub log: Log,
-    /// How it looks inside of backups.
+    /// Runs the commands that read backup contents.
     pub run: Run,
-    /// What is shown instead of its own clusters.
+    /// Remote agents whose clusters are shown instead of local ones.
     pub others: Option<Arc<dyn Others>>,
 }
 
-/// What all requests have in common.
+/// State shared by all requests.
 struct Server {
     shared: Shared,
     settings: Settings,
     own: SocketAddr,
-    /// Who may, and the configuration that says so.
+    /// Cached access rules, with the configuration that they were built from.
     rules: Mutex<(Arc<Http>, Arc<Rules>)>,
     sessions: Mutex<Sessions>,
     rate: Mutex<Rate>,
     wrong: Mutex<Rate>,
     slow: Semaphore,
-    /// A store that hangs keeps nobody from what this host knows.
+    /// Limits requests that read an archive. Separate from `slow`, so that unresponsive storage
+    /// does not block local reads.
     far: Semaphore,
-    /// Those who look at a page for long.
+    /// Limits live update streams.
     live: Arc<Semaphore>,
 }
 
-/// Begins to serve, in a thread of its own; where.
+/// Starts the server in its own thread and returns the bound address.
 ///
 /// # Errors
-/// The address cannot be had, or the files for TLS are not good.
+/// Fails if the address cannot be bound or the TLS files are invalid.
 pub fn start(settings: Settings, shared: Shared) -> io::Result<SocketAddr> {
     let tls = settings.tls.as_ref().map(door::tls).transpose().map_err(io::Error::other)?;
     let listener = std::net::TcpListener::bind(settings.listen)?;
@@ -132,7 +137,7 @@ async fn serve(
     request: Request,
 ) -> Response {
     let is_api = request.uri().path().starts_with("/api/");
-    // A request must not be able to end the agent.
+    // A panic in a handler must not terminate the agent.
     let reply = panics::catch_async(answer(&server, &peer, request)).await;
     reply.unwrap_or_else(|_| Reply::broken()).into_response(is_api)
 }
@@ -185,7 +190,8 @@ async fn answer(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
     }
 }
 
-/// Does what reads from a disk or a store beside all else, and not too much of it at a time.
+/// Runs blocking work that reads a disk or an archive on a separate thread, with limited
+/// concurrency.
 async fn slowly(
     server: &Arc<Server>,
     needs: Needs,
@@ -205,7 +211,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Server {
-    /// Who may, as the configuration says it now.
+    /// Returns the access rules, rebuilding them if the configuration was reloaded.
     fn rules(&self) -> Arc<Rules> {
         let http = Arc::clone(&self.shared.board().http);
         let mut known = locked(&self.rules);
@@ -255,7 +261,7 @@ impl Server {
         })
     }
 
-    /// Who sees secrets, and who has something done, is said.
+    /// Logs requests that start a job or read secrets.
     fn audit(&self, route: &Route, asked: &Asked) {
         if let Needs::Role(role @ (Role::Operate | Role::SeeSecrets)) = route.needs {
             let name = asked.who.name.as_deref().unwrap_or("anonymous");
@@ -265,8 +271,8 @@ impl Server {
         }
     }
 
-    /// Says that somebody has shown a token that nobody has. He is not kept from trying: tokens are too long to be guessed, and
-    /// others come from the same address.
+    /// Logs an invalid token. The client is not locked out, because tokens are too long to guess
+    /// and other clients may share its address.
     fn say_wrong(&self, from: IpAddr, now: Instant) {
         if locked(&self.wrong).take(from, now).is_ok() {
             self.say(

@@ -1,4 +1,4 @@
-//! What the API has, in the words of OpenAPI 3.1; made of the routes.
+//! Generates the OpenAPI 3.1 description from the route table.
 
 use super::access::Needs;
 use super::api::{BASES_MAX, RECORDS_MAX};
@@ -8,7 +8,7 @@ use super::routes::{Answer, ROUTES, Route, Verb};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-/// The fields that requests take, what they are, and as what.
+/// Name, description and type of each query parameter.
 const FIELDS: &[(&str, &str, &str)] = &[
     (
         "archive",
@@ -40,7 +40,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The description of the API.
+/// Builds the OpenAPI document.
 #[must_use]
 pub(super) fn description() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|it| {
@@ -127,7 +127,7 @@ fn parameters(route: &Route) -> Vec<Value> {
         };
         json!({
             "name": name, "in": "query", "required": must, "description": about, "schema": schema,
-            // As browsers send forms.
+            // Browsers submit empty form fields.
             "allowEmptyValue": !must,
         })
     });
@@ -138,7 +138,7 @@ fn parameters(route: &Route) -> Vec<Value> {
 mod tests {
     use super::*;
 
-    /// A field that nobody describes is one that nobody finds.
+    /// A parameter that is missing from `FIELDS` would be silently omitted from the description.
     #[test]
     fn every_field_of_the_api_is_described() {
         for route in ROUTES.iter().filter(|route| route.path.starts_with("/api/")) {

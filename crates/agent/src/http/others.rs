@@ -1,6 +1,8 @@
-//! Clusters that other agents guard, shown as if they were this one's: so an operator has one dashboard for all of them.
+//! Shows the clusters of remote agents as if they were local, which gives the Kubernetes operator
+//! one dashboard for all of them.
 //!
-//! Who may do what is decided here, by the same table of routes; those who answer are asked by whoever knows them.
+//! Access control runs here with the same route table. The [`Others`] implementation then forwards
+//! the request.
 
 use super::Server;
 use super::asked::Asked;
@@ -13,30 +15,31 @@ use axum::http::Request;
 use axum::response::Response;
 use std::pin::Pin;
 
-/// Agents elsewhere, and what they guard.
+/// A set of remote agents and their clusters.
 pub trait Others: Send + Sync {
-    /// All their clusters, the worst first.
+    /// Returns the clusters of all agents, most critical first.
     fn clusters(&self) -> Vec<ClusterView>;
 
-    /// Has the agent of a cluster answer; of `/metrics`, which is no cluster's, all of them.
+    /// Forwards a request to the agent of `cluster`. For `/metrics`, `cluster` is `None` and all
+    /// agents are queried.
     fn answer(&self, cluster: Option<&str>, request: Request<Bytes>) -> Answer;
 }
 
-/// What comes of it.
+/// The pending response to a forwarded request.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Response, Unanswered>> + Send>>;
 
-/// Nobody could be asked.
+/// Error for a request that could not be forwarded to any agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unanswered {
-    /// As HTTP has it.
+    /// HTTP status code of the error response.
     pub status: u16,
-    /// What is wrong.
+    /// Description of the error.
     pub what: String,
-    /// What to do.
+    /// Recommended action.
     pub remedy: &'static str,
 }
 
-/// What others have to answer, answered by them.
+/// Forwards the request if a remote agent must answer it. Returns `None` if it is handled locally.
 pub(super) async fn answer(
     server: &Server,
     route: &Route,
@@ -59,7 +62,7 @@ pub(super) async fn answer(
 }
 
 impl Server {
-    /// All clusters that are shown here, the worst first.
+    /// Returns all clusters that this server shows, most critical first.
     pub(super) fn clusters(&self, asked: &Asked) -> Vec<ClusterView> {
         match &self.settings.others {
             Some(others) => others.clusters(),

@@ -1,13 +1,13 @@
-//! How often somebody may ask.
+//! Rate limiting per IP address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// Addresses that are remembered; with more, all begin anew.
+/// Maximum number of tracked addresses. When it is exceeded, all buckets are reset.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// So many at once, and then so many a second: of each address.
+/// A token bucket for each IP address.
 #[derive(Debug)]
 pub(super) struct Rate {
     burst: f64,
@@ -20,7 +20,7 @@ impl Rate {
         Self { burst: f64::from(burst), per_second, left: BTreeMap::new() }
     }
 
-    /// Takes one; where there is none left, how long until there is.
+    /// Takes one token. If the bucket is empty, returns the time until the next token is available.
     pub(super) fn take(&mut self, from: IpAddr, now: Instant) -> Result<(), Duration> {
         let left = self.left(from, now);
         if left < 1.0 {

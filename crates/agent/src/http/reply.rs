@@ -1,4 +1,4 @@
-//! What is answered.
+//! HTTP responses, including error responses and security headers.
 
 use super::access::Refusal;
 use super::pages;
@@ -10,11 +10,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Nothing comes from elsewhere, nothing runs that is not ours, and no other page shows this one.
+/// Content security policy: only same-origin resources and scripts, and no embedding in other
+/// pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-/// An answer.
+/// An HTTP response under construction.
 #[derive(Debug)]
 pub(super) struct Reply {
     status: u16,
@@ -27,9 +28,9 @@ pub(super) struct Reply {
 enum Content {
     Bytes(Vec<u8>),
     Stream(Body),
-    /// Another agent has said it, with all its headers.
+    /// A complete response from a remote agent, including its headers.
     OfOthers(Box<Response<Body>>),
-    /// A page or an object says it, as it was asked for.
+    /// An error, rendered as JSON for API requests and as a page otherwise.
     Fault(Fault),
 }
 
@@ -95,7 +96,7 @@ impl Reply {
             .with(header::RETRY_AFTER, seconds)
     }
 
-    /// What is wrong, where something is.
+    /// Returns the error, if this is an error response.
     pub(super) fn why(&self) -> Option<&Fault> {
         match &self.body {
             Content::Fault(fault) => Some(fault),
@@ -103,12 +104,12 @@ impl Reply {
         }
     }
 
-    /// Whether the request itself is at fault.
+    /// Whether the status is 400 Bad Request.
     pub(super) fn is_bad_request(&self) -> bool {
         self.status == 400
     }
 
-    /// Sends a browser there.
+    /// Redirects to `to` with 303 See Other.
     pub(super) fn go(to: &str) -> Self {
         Self { status: 303, ..Self::bytes("text/plain", "") }.with(header::LOCATION, to)
     }
@@ -122,7 +123,7 @@ impl Reply {
         self
     }
 
-    /// Who is not known yet may say who he is, where a page was asked for.
+    /// Replaces a 401 response with the sign-in form if `path` is a dashboard page.
     pub(super) fn for_path(self, path: &str) -> Self {
         if self.status != 401 || path.starts_with("/api/") || path == "/live" {
             return self;

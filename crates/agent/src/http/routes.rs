@@ -1,4 +1,4 @@
-//! All that is served: a line each.
+//! The table of all HTTP endpoints.
 
 use super::access::Needs;
 use super::asked::Asked;
@@ -10,17 +10,17 @@ use axum::http::Method;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::Value;
 
-/// What is done with something.
+/// HTTP method of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
-    /// It is looked at.
+    /// Reads data. Also matches HEAD.
     Get,
-    /// Something is done.
+    /// Performs an action.
     Post,
 }
 
 impl Verb {
-    /// As HTTP has it.
+    /// The method name in HTTP.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -30,45 +30,45 @@ impl Verb {
     }
 }
 
-/// How it is answered.
+/// Handler of a route, by how it must be run.
 #[derive(Clone, Copy)]
 pub(super) enum Call {
-    /// From the board.
+    /// Responds immediately from memory.
     Now(fn(&Server, &Asked) -> Result<Reply, Reply>),
-    /// With a page, from the board.
+    /// Renders a page from memory. Such pages support live updates.
     Page(fn(&Server, &Asked) -> Result<pages::Page, Reply>),
-    /// From this host's disk.
+    /// Reads the local disk or an archive, so it runs on a blocking thread.
     Slow(fn(&Server, &Asked) -> Result<Reply, Reply>),
-    /// With a page, from there.
+    /// Like `Slow`, but renders a page.
     SlowPage(fn(&Server, &Asked) -> Result<pages::Page, Reply>),
-    /// What changes of a page, as long as somebody looks.
+    /// Streams the changes of a page while the client is connected.
     Live,
 }
 
-/// What an answer is.
+/// Response type of a route, for the OpenAPI description.
 #[derive(Clone, Copy)]
 pub(super) enum Answer {
-    /// JSON that looks so.
+    /// JSON with this schema.
     Json(fn(&mut SchemaGenerator) -> Schema),
-    /// Something else, of this type.
+    /// Text with this media type.
     Text(&'static str),
 }
 
-/// Something that is served.
+/// An HTTP endpoint.
 pub(super) struct Route {
-    /// Whether it changes anything.
+    /// HTTP method of the endpoint.
     pub verb: Verb,
-    /// Where; `{cluster}` stands for a name.
+    /// Path pattern, in which `{cluster}` matches a cluster name.
     pub path: &'static str,
-    /// Who may have it.
+    /// Access requirement of the endpoint.
     pub needs: Needs,
-    /// What it is.
+    /// One-line summary for the OpenAPI description.
     pub about: &'static str,
-    /// The fields that it takes, by their names.
+    /// Names of the accepted query or form parameters.
     pub fields: &'static [&'static str],
-    /// What an answer is.
+    /// Type of a successful response.
     pub answer: Answer,
-    /// How it comes about.
+    /// Handler of the endpoint.
     pub call: Call,
 }
 
@@ -124,7 +124,7 @@ const fn operate(
     Route { verb: Verb::Post, path, needs, about, fields, answer, call }
 }
 
-/// What is read from a store, for those whom the configuration names.
+/// Builds a route that reads backup contents, which only configured users may access.
 const fn inside(
     path: &'static str,
     about: &'static str,
@@ -137,7 +137,7 @@ const fn inside(
 
 const RECORDS: &[&str] = &["job", "outcome", "from", "to", "limit"];
 
-/// All of it.
+/// All endpoints of the HTTP server.
 pub(super) const ROUTES: &[Route] = &[
     open("/metrics", "Get metrics in the Prometheus text format.", Call::Now(api::metrics)),
     open("/healthz", "Check that the agent is running.", Call::Now(api::healthz)),
@@ -402,7 +402,7 @@ pub(super) const ROUTES: &[Route] = &[
     anybody(Verb::Post, "/sign-out", "Sign out.", &[], Call::Now(pages::end_session)),
 ];
 
-/// The route of a path, and the cluster that it names.
+/// Finds the route for a request, and the cluster name in its path.
 pub(super) fn find(method: &Method, path: &str) -> Result<(&'static Route, Option<String>), Reply> {
     let mut other = None;
     for route in ROUTES {
@@ -429,7 +429,8 @@ pub(super) fn find(method: &Method, path: &str) -> Result<(&'static Route, Optio
     })
 }
 
-/// Whether a path is of a pattern; with what stands for `{cluster}` in it.
+/// Matches `path` against `pattern`. The inner value is the text that matched `{cluster}`, if the
+/// pattern has it.
 fn matches<'a>(pattern: &str, path: &'a str) -> Option<Option<&'a str>> {
     let Some((before, behind)) = pattern.split_once("{cluster}") else {
         return (pattern == path).then_some(None);

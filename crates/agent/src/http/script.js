@@ -1,11 +1,11 @@
-// What keeps a page fresh. Without it all is there still, as it was when the page was asked for.
+// Live updates for the dashboard. Without this script, pages are complete but static.
 'use strict';
 
-// As ago() of words.rs writes it.
+// Must match length() in words.rs.
 const length = (s) =>
   s < 100 ? `${s} s` : s < 6000 ? `${Math.floor(s / 60)} min` : s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} days`;
 
-// The agent's clock counts: this one may be wrong.
+// Milliseconds by which the browser's clock is ahead of the agent's. Ages use the agent's clock.
 let ahead = 0;
 let heard = Date.now();
 let source;
@@ -28,7 +28,7 @@ function ready(within) {
   ages(within);
 }
 
-// Where the slider is, in words and in the field beside it.
+// Updates the slider's accessible text, and returns its time in the format of the input field.
 function told(slider) {
   const at = new Date(slider.value * 1000).toISOString().slice(0, 19);
   slider.setAttribute('aria-valuetext', `${at.replace('T', ' ')} UTC`);
@@ -38,7 +38,7 @@ function told(slider) {
 function put(id, html) {
   const part = document.getElementById(id);
   const held = document.activeElement;
-  // Nobody is interrupted who is choosing something.
+  // Do not replace a part while the user is editing a field in it.
   if (!part || (part.contains(held) && held.matches('input, select'))) return;
   const open = [...part.querySelectorAll('details')].map((it) => it.open);
   const place = part.contains(held) ? [...part.querySelectorAll('a, button, summary, code')].indexOf(held) : -1;
@@ -74,12 +74,12 @@ function listen() {
   });
   source.onerror = () => {
     connected(false);
-    // The browser tries again by itself, unless it was refused.
+    // The browser reconnects automatically, unless the server refused the request.
     if (source.readyState === EventSource.CLOSED) setTimeout(listen, 5000);
   };
 }
 
-// Shows another view of the same page, without losing one's place.
+// Loads another view of the same page, keeping the scroll position and focus.
 async function visit(url, keep) {
   const answer = await fetch(url).catch(() => null);
   if (!answer?.ok) return void (location.href = url);

@@ -1,4 +1,5 @@
-//! Every route, by everybody: made of the table of routes, so that none is forgotten.
+//! Tests of the HTTP server. They iterate over the route table, so new routes are covered
+//! automatically.
 
 use super::routes::{ROUTES, Route, Verb};
 use super::{Answer, Others, Settings, Unanswered, access::Needs, start};
@@ -21,7 +22,7 @@ use std::sync::{Arc, Mutex};
 mod inside;
 mod tls;
 
-/// An agent's board that is served, and what was said of it.
+/// A running test server, with its board and captured log lines.
 struct Served {
     address: SocketAddr,
     said: Arc<Mutex<Vec<LogLine>>>,
@@ -29,7 +30,7 @@ struct Served {
     state: tempfile::TempDir,
 }
 
-/// Somebody for each role, whose token is its name and what makes it long enough.
+/// One user per role. Each token is the role name, padded to the minimum length.
 const ACCESS: &str = "access:
 - {name: view, token: view-0123456789abcdef}
 - {name: see-secrets, token: readSecrets-0123456789abcdef, roles: [seeSecrets]}
@@ -108,7 +109,8 @@ fn serve_behind(access: &str, others: Option<Arc<dyn Others>>, tls: Option<Serve
     Served { address, said, shared, state }
 }
 
-/// The status and the headers of an answer, and its body where that ends.
+/// Sends a request and returns the status, the lower-cased headers and the body. Event streams
+/// return an empty body.
 fn ask(
     served: &Served,
     verb: &str,
@@ -127,7 +129,7 @@ fn ask(
         "{verb} {path} HTTP/1.1\r\n{all}Connection: close\r\nContent-Length: {length}\r\n\r\n"
     )
     .unwrap();
-    // Whoever sends too much is not listened to until the end.
+    // The server may close the connection before an oversized body is fully sent.
     let _ = stream.write_all(body.as_bytes());
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
@@ -153,7 +155,8 @@ fn path_of(route: &Route) -> String {
     }
 }
 
-/// Every route by each role and none, in another's name, and for another host.
+/// Requests every route with each role, without credentials, cross-origin, with a foreign host name
+/// and through a proxy.
 #[test]
 fn every_route_by_everybody() {
     let served = serve(ACCESS);
@@ -167,15 +170,15 @@ fn every_route_by_everybody() {
         let good = [200, 202, 303];
         match route.needs {
             Needs::Open => {
-                check("anybody", &[], &good);
-                check("a scraper that knows it by another name", &["Host: x"], &good);
+                check("an anonymous client", &[], &good);
+                check("a scraper that uses another host name", &["Host: x"], &good);
                 continue;
             }
-            // Whoever has no token is told so.
-            Needs::Nobody => check("anybody", &[], &[200, 303, 401]),
+            // Signing in without a token returns 401.
+            Needs::Nobody => check("an anonymous client", &[], &[200, 303, 401]),
             needs @ (Needs::Role(_) | Needs::Named) => {
-                check("nobody", &[], &[401]);
-                check("a guesser", &["Authorization: Bearer guessed"], &[401]);
+                check("a client without credentials", &[], &[401]);
+                check("a client with an invalid token", &["Authorization: Bearer guessed"], &[401]);
                 for role in Role::ALL {
                     let may =
                         [Needs::Named, Needs::Role(Role::View), Needs::Role(role)].contains(&needs);
@@ -184,13 +187,13 @@ fn every_route_by_everybody() {
             }
         }
         let shown = token(Role::Operate);
-        check("a page of another", &[&shown, "Origin: http://evil.example"], &[403]);
-        check("another's name", &[&shown, "Host: evil.example"], &[421]);
-        check("who is passed on", &[&shown, "X-Forwarded-For: 10.0.0.1"], &[403]);
+        check("a cross-origin page", &[&shown, "Origin: http://evil.example"], &[403]);
+        check("a foreign host name", &[&shown, "Host: evil.example"], &[421]);
+        check("a proxied client", &[&shown, "X-Forwarded-For: 10.0.0.1"], &[403]);
     }
 }
 
-/// Nobody has to say who he is on this machine where nobody is named; he may look, and no more.
+/// Without configured users, local clients get anonymous view access and nothing more.
 #[test]
 fn whoever_is_here_may_look() {
     let served = serve("{}");
@@ -209,7 +212,7 @@ fn whoever_is_here_may_look() {
     assert_eq!(status, 405);
 }
 
-/// What makes no sense is the fault of whoever asks, and said so.
+/// Invalid parameters return a 4xx status, never a server error.
 #[test]
 fn what_makes_no_sense_is_refused() {
     let served = serve(ACCESS);
@@ -219,7 +222,7 @@ fn what_makes_no_sense_is_refused() {
     let bad = ["x", "-1", "0", "%00", "%ff%fe", "9999-99-99T99:99", "<b>", &*many, &*long];
     for route in ROUTES.iter().filter(|route| route.path != "/live") {
         let (verb, path) = (route.verb.name(), path_of(route));
-        // Who may not is refused before anything that he sends is read.
+        // An unauthorized request is refused before its parameters are read.
         let is_read = route.needs != Needs::Role(Role::Operate);
         for field in route.fields {
             for value in bad {
@@ -238,7 +241,7 @@ fn what_makes_no_sense_is_refused() {
     }
 }
 
-/// No secret is shown to somebody without its role, and never unasked; whoever sees one is named.
+/// Secrets are shown only with the role and on explicit request, and each access is logged.
 #[test]
 fn secrets_are_for_those_who_may_see_them_and_ask() {
     let served = serve(ACCESS);
@@ -284,7 +287,7 @@ fn a_browser_signs_in_and_out() {
     assert!(!said.iter().any(|line| line.text.contains("0123456789")), "{said:?}");
 }
 
-/// What takes anything away is not done over HTTP, whoever asks.
+/// Jobs that delete data cannot be started over HTTP by any user.
 #[test]
 fn jobs_are_asked_for_as_a_person_on_the_host_asks() {
     let served = serve(ACCESS);
@@ -306,7 +309,7 @@ fn jobs_are_asked_for_as_a_person_on_the_host_asks() {
     assert!(said.iter().any(|line| line.text == audit), "{said:?}");
 }
 
-/// A configuration that is read anew holds at once.
+/// A reloaded configuration revokes a token immediately.
 #[test]
 fn who_may_no_more_may_no_more() {
     let served = serve(ACCESS);
@@ -318,7 +321,7 @@ fn who_may_no_more_may_no_more() {
     assert_eq!(status(), 401);
 }
 
-/// What changes of a page is sent to whoever looks at it; what does not, is not.
+/// Live updates contain the changed parts of a page and no others.
 #[test]
 fn a_page_is_kept_fresh() {
     let served = serve("{}");
@@ -348,12 +351,12 @@ fn a_page_is_kept_fresh() {
         let data = lines.find(|line| line.starts_with("data: {")).unwrap();
         assert!(data.contains(&format!("\"id\":\"{part}\"")) && data.contains(what), "{data}");
     }
-    // The first thing behind them is a sign of life: nothing else has changed.
+    // The next event is a keep-alive, so nothing else changed.
     let event = lines.find(|line| line.starts_with("event: ")).unwrap();
     assert_eq!(event, "event: beat");
 }
 
-/// Other agents, who repeat what they are asked.
+/// Fake remote agents that echo each request.
 struct Far;
 
 impl Others for Far {
@@ -376,7 +379,7 @@ impl Others for Far {
     }
 }
 
-/// Whoever shows the clusters of others decides himself who may see them.
+/// The forwarding server applies its own access control to remote clusters.
 #[test]
 fn clusters_of_others_are_shown_to_who_may_see_them() {
     let served = serve_with(ACCESS, Some(Arc::new(Far)));

@@ -42,7 +42,7 @@ pub(super) enum Problem {
     Expired { alert: Key, cause: String },
 }
 
-/// See the module.
+/// The undelivered notifications of one webhook, with one entry per alert.
 #[derive(Default)]
 pub(super) struct Outbox(Vec<Pending>);
 
@@ -72,7 +72,8 @@ impl Outbox {
         let (index, pending) = due.min_by_key(|(_, it)| (it.failures > 0, it.due))?;
         pending.earlier.take_if(|earlier| send(earlier).is_ok());
         let Err(cause) = send(&pending.latest) else {
-            // An undelivered earlier state goes too: sent after the current one, it would be false.
+            // Drop an undelivered earlier state too, because it would be wrong if sent after the
+            // current one.
             self.0.remove(index);
             return None;
         };

@@ -1,4 +1,4 @@
-//! A cluster in one look, and its members.
+//! The Overview and Members pages of a cluster.
 
 use super::super::asked::Asked;
 use super::super::reply::Reply;
@@ -13,11 +13,11 @@ use crate::words::{bytes, grouped};
 use jiff::Timestamp;
 use maud::{Markup, html};
 
-/// Alarms that are about members.
+/// Names of the alerts that the Members page shows.
 const OF_MEMBERS: [&str; 6] =
     ["NoQuorum", "MemberUnwell", "ClusterUnwell", "RecoveryWanted", "NotChecked", "MembersDiffer"];
 
-/// The cluster in one look.
+/// Renders the Overview page.
 pub(in super::super) fn cluster(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let (view, jobs) = (api::view(server, asked)?, api::jobs_of(server, asked)?);
     let drawn = asked.drawn;
@@ -37,7 +37,7 @@ fn verdict(view: &ClusterView, drawn: Timestamp) -> Markup {
         section .verdict .(class(view.standing)) {
             h1 { (view.verdict) }
             @if view.newest.is_none() {
-                // What was proven and measured once helps nobody now.
+                // Without a restore point, past verifications and restore times are irrelevant.
                 @for it in &view.destinations { @if let Some(why) = &it.failure {
                     p { code { (it.place) } ": " (why) }
                 } }
@@ -154,14 +154,14 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
     }
 }
 
-/// Has a job done now, and shows the cluster again.
+/// Queues a job, then redirects to the Overview page.
 pub(in super::super) fn run(server: &Server, asked: &Asked) -> Result<Reply, Reply> {
     api::run_now(server, asked)?;
     let (name, job) = (asked.cluster.as_deref().unwrap_or_default(), asked.field("job"));
     Ok(Reply::go(&format!("/clusters/{name}?asked={}#jobs", job.unwrap_or_default())))
 }
 
-/// How its members are.
+/// Renders the Members page.
 pub(in super::super) fn members(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let view = api::members_of(server, asked)?;
     let findings = api::view(server, asked)?;

@@ -1,4 +1,4 @@
-//! All clusters, the worst first.
+//! The start page, which lists all clusters with the most critical first.
 
 use super::super::Server;
 use super::super::asked::Asked;
@@ -9,7 +9,7 @@ use crate::alarms::Alarm;
 use crate::overview::{ClusterView, How, Standing, headline};
 use maud::{Markup, html};
 
-/// The one cluster, or all of them.
+/// Renders the list of clusters, or redirects to the cluster if there is only one.
 pub(in super::super) fn first(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let views = server.clusters(asked);
     let is_of_others = server.settings.others.is_some();
@@ -88,13 +88,13 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
     table("Clusters, most critical first", &head, views.iter().map(row).collect())
 }
 
-/// Why there is nothing to restore.
+/// Returns the reason why the cluster has no restore point.
 fn lost(view: &ClusterView) -> &str {
     let failure = view.destinations.iter().find_map(|it| it.failure.as_deref());
     failure.unwrap_or("no backup exists yet")
 }
 
-/// A line is enough here: the cluster's page has all of it.
+/// Truncates a message for the table. The cluster's own page shows it in full.
 fn short(text: &str) -> String {
     const MOST: usize = 90;
     match text.char_indices().nth(MOST) {

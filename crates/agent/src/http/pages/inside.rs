@@ -1,4 +1,5 @@
-//! What was in the cluster at a moment, what became of it since, and how to have it again.
+//! Pages for browsing a backup: its keys, their values and history, and the differences between two
+//! times.
 
 use super::super::asked::Asked;
 use super::super::inside::{
@@ -16,12 +17,12 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use serde_json::Value;
 
-/// Keys of a comparison that are listed; the sums are of all.
+/// Maximum number of keys listed in a comparison. The totals still cover all keys.
 const LISTED: usize = 500;
-/// Letters of a value that changed.
+/// Maximum number of characters shown of a changed value.
 const LETTERS: usize = 300;
 
-/// Which keys there were.
+/// Renders the keys and sub-prefixes under a prefix.
 pub(in super::super) fn inside(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let prefix = asked.field("prefix").unwrap_or_default();
     let found = Inside::of(server, asked).and_then(|inside| below(&inside, prefix));
@@ -34,7 +35,7 @@ pub(in super::super) fn inside(server: &Server, asked: &Asked) -> Result<Page, R
     Ok(page(asked, "Backup contents", html))
 }
 
-/// A value, and its versions.
+/// Renders a key's value and its history.
 pub(in super::super) fn value(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let key = asked
         .field("key")
@@ -63,7 +64,7 @@ pub(in super::super) fn value(server: &Server, asked: &Asked) -> Result<Page, Re
     Ok(page(asked, "Backup contents", html))
 }
 
-/// What two moments differ in.
+/// Renders the differences between two points in time.
 pub(in super::super) fn differences(server: &Server, asked: &Asked) -> Result<Page, Reply> {
     let prefix = asked.field("prefix").unwrap_or_default();
     let (from, to) = (asked.time("from")?, asked.time("to")?);
@@ -92,7 +93,8 @@ fn page(asked: &Asked, what: &str, html: Markup) -> Page {
     Page { title, tab: Some("/inside"), parts: vec![Part { id: "inside", html }] }
 }
 
-/// Why there is nothing to see, amid a page on which something else can be chosen; what makes no sense is told alone.
+/// Renders an error inside the page, so that the user can still change the selection. A bad request
+/// is passed on as a separate error page.
 pub(super) fn told(reply: Reply) -> Result<Markup, Reply> {
     match reply.why() {
         Some(fault) if !reply.is_bad_request() => Ok(html! {
@@ -102,7 +104,7 @@ pub(super) fn told(reply: Reply) -> Result<Markup, Reply> {
     }
 }
 
-/// Another page of this kind, of the same archive and moment.
+/// Builds a link to another contents page, keeping the selected archive and time.
 fn link(asked: &Asked, page: &str, fields: &[(&str, &str)]) -> String {
     let mut link = form_urlencoded::Serializer::new(format!("{page}?"));
     for name in ["archive", "at"] {
@@ -118,7 +120,7 @@ fn archive(asked: &Asked) -> Markup {
     html! { @if let Some(archive) = asked.field("archive") { input type="hidden" name="archive" value=(archive); } }
 }
 
-/// Where another moment is chosen.
+/// Renders the form for selecting a point in time.
 fn moment(asked: &Asked, page: &str, kept: (&str, &str)) -> Markup {
     let at = asked.time("at").ok().flatten();
     let value = at.map(|at| at.strftime("%Y-%m-%dT%H:%M:%S").to_string());
@@ -136,9 +138,9 @@ fn moment(asked: &Asked, page: &str, kept: (&str, &str)) -> Markup {
     }
 }
 
-/// The way to a key, of which each part leads back.
+/// Renders breadcrumbs that link to each prefix of `key`.
 fn path(asked: &Asked, key: &str) -> Markup {
-    // The first slash is a part of what follows it.
+    // A leading slash belongs to the first component.
     let ends = key.match_indices('/').map(|(at, _)| at + 1).filter(|end| *end > 1);
     let (mut parts, mut begin) = (Vec::new(), 0);
     for end in ends {
@@ -202,7 +204,7 @@ fn listed(asked: &Asked, top: &str, keys: &Keys) -> Markup {
             Ok(name) => html! {
                 a href=(link(asked, "value", &[("key", name)])) { (name.strip_prefix(top).unwrap_or(name)) }
             },
-            // No request can name it.
+            // A key that is not valid UTF-8 cannot be passed as a parameter, so it gets no link.
             Err(_) => html! { (shown) },
         };
         Some(vec![
@@ -221,7 +223,7 @@ fn listed(asked: &Asked, top: &str, keys: &Keys) -> Markup {
     }
 }
 
-/// What is typed to have an object again.
+/// Renders the command that restores a Kubernetes object.
 fn put_back(server: &Server, inside: &Inside<'_>, key: &str) -> Result<Markup, Reply> {
     let Some(object) = object(key) else { return Ok(html! {}) };
     let group = object.group.map(|group| format!(".{group}")).unwrap_or_default();
@@ -262,7 +264,8 @@ fn versions(asked: &Asked, key: &str, history: &History) -> Markup {
     };
     let row = |version: &Version| {
         let at = version.time.filter(|_| !version.deleted).map(|at| {
-            // To the second: the version was there in the next one.
+            // Times are truncated to seconds, so link to the next second, in which the version
+            // existed.
             iso(at.checked_add(jiff::SignedDuration::from_secs(1)).unwrap_or(at))
         });
         vec![

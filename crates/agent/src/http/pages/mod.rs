@@ -1,5 +1,5 @@
-//! What people see. Pages are written here, by the server; `style.css` has how they look, and `script.js` what keeps them fresh:
-//! without it all is there still.
+//! Server-rendered dashboard pages. `style.css` styles them and `script.js` adds live updates. All
+//! content is available without JavaScript.
 
 mod cluster;
 mod fleet;
@@ -32,20 +32,21 @@ const STYLE: &str = include_str!("../style.css");
 const SCRIPT: &str = include_str!("../script.js");
 const ICON: &str = include_str!("../icon.svg");
 
-/// What tells this program's files from those that a browser may have of another.
+/// Digest of the static assets. Added to their URLs, so that browsers do not use cached assets of
+/// another version.
 static EDITION: LazyLock<String> = LazyLock::new(|| digest(&[STYLE, SCRIPT, ICON].concat()));
 
-/// A page, before the frame is put around it.
+/// The content of a page, without the header and footer.
 pub(super) struct Page {
-    /// What the window is called.
+    /// Title of the browser tab.
     pub(super) title: String,
-    /// Where one is, of [`TABS`]; none where it is no cluster's.
+    /// Path of the active entry in [`TABS`]. `None` if the page does not belong to a cluster.
     pub(super) tab: Option<&'static str>,
-    /// From top to bottom.
+    /// Sections of the page, from top to bottom.
     pub(super) parts: Vec<Part>,
 }
 
-/// A part that is drawn anew by itself when it changes.
+/// A section of a page that live updates replace independently.
 pub(super) struct Part {
     pub id: &'static str,
     pub html: Markup,
@@ -61,7 +62,7 @@ fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex().chars().take(12).collect()
 }
 
-/// The pages of a cluster: behind its path, and in words.
+/// A cluster's tabs: the path suffix and the label of each.
 const TABS: [(&str, &str); 7] = [
     ("", "Overview"),
     ("/points", "Restore points"),
@@ -72,7 +73,7 @@ const TABS: [(&str, &str); 7] = [
     ("/storage", "Storage"),
 ];
 
-/// The page with its frame.
+/// Renders a complete page with its header and footer.
 pub(super) fn whole(server: &Server, asked: &Asked, page: Page) -> Reply {
     let known: Vec<_> = page.parts.iter().map(Part::digest).collect();
     let mut live = form_urlencoded::Serializer::new("/live?".to_owned());
@@ -143,7 +144,7 @@ fn frame(title: &str, live: Option<&str>, body: Markup) -> Markup {
     }
 }
 
-/// What went wrong, as a page.
+/// Renders an error page.
 pub(super) fn fault(status: u16, fault: &Fault) -> Markup {
     let body = html! {
         main #main .alone {
@@ -156,7 +157,7 @@ pub(super) fn fault(status: u16, fault: &Fault) -> Markup {
     frame(&fault.error, None, body)
 }
 
-/// Where one says who one is.
+/// Renders the sign-in form.
 pub(super) fn sign_in(next: &str, was_wrong: bool) -> Markup {
     let body = html! {
         main #main .alone {
@@ -184,7 +185,8 @@ pub(super) fn sign_in_page(_: &Server, asked: &Asked) -> Result<Reply, Reply> {
     Ok(Reply::html(sign_in(next(asked), false)))
 }
 
-/// Where somebody wants to go afterwards: nowhere but here.
+/// Returns the path to redirect to after sign-in. Only local paths are accepted, to prevent an open
+/// redirect.
 fn next(asked: &Asked) -> &str {
     let is_own =
         |next: &&str| next.starts_with('/') && !next.starts_with("//") && !next.contains('\\');
@@ -215,7 +217,7 @@ fn cookie(secret: &str, has_tls: bool) -> String {
     format!("{COOKIE}={secret}; Path=/; HttpOnly; SameSite=Strict{secure}")
 }
 
-/// Their names change with what is in them.
+/// Serves a static asset. It can be cached indefinitely, because its URL changes with its content.
 fn asset(kind: &'static str, text: &'static str) -> Result<Reply, Reply> {
     Ok(Reply::bytes(kind, text).with(header::CACHE_CONTROL, "public, max-age=31536000, immutable"))
 }

@@ -1,4 +1,4 @@
-//! What several pages are made of.
+//! HTML components shared by several pages.
 
 use crate::alarms::{Alarm, Severity};
 use crate::overview::Standing;
@@ -6,17 +6,17 @@ use crate::words::{ago, iso, moment};
 use jiff::Timestamp;
 use maud::{Markup, html};
 
-/// How long ago it was. The browser goes on counting.
+/// Renders a relative time such as "5 min ago", which `script.js` keeps current.
 pub(super) fn age(at: Timestamp, drawn: Timestamp) -> Markup {
     html! { time .age datetime=(iso(at)) title={ (moment(at)) " UTC" } { (ago(at, drawn)) } }
 }
 
-/// A moment as it is.
+/// Renders an absolute time.
 pub(super) fn when(at: Timestamp) -> Markup {
     html! { time datetime=(iso(at)) { (moment(at)) } }
 }
 
-/// How a cluster stands, as a class of the style.
+/// Returns the CSS class for a cluster's status.
 pub(super) fn class(standing: Standing) -> &'static str {
     match standing {
         Standing::Lost | Standing::Urgent => "bad",
@@ -26,7 +26,8 @@ pub(super) fn class(standing: Standing) -> &'static str {
     }
 }
 
-/// A table that is a list of cards where there is no room for it. The roles hold where the style makes it one.
+/// Renders a table that becomes a list of cards on narrow screens. Explicit ARIA roles preserve the
+/// table semantics in that layout.
 pub(super) fn table(caption: &str, head: &[&str], rows: Vec<Vec<Markup>>) -> Markup {
     html! {
         table role="table" {
@@ -43,11 +44,12 @@ pub(super) fn table(caption: &str, head: &[&str], rows: Vec<Vec<Markup>>) -> Mar
     }
 }
 
-/// A command, and a button that copies it; which is there only where it works.
+/// Renders a command with a copy button. `script.js` shows the button only if the clipboard is
+/// available.
 pub(super) fn command(command: &str) -> Markup {
     html! {
         div .command {
-            // A word that is cut in two is hard to read, and to type.
+            // One span per word prevents line breaks inside a word.
             code { @for (number, word) in command.split(' ').enumerate() {
                 @if number > 0 { " " }
                 span { (word) }
@@ -57,7 +59,7 @@ pub(super) fn command(command: &str) -> Markup {
     }
 }
 
-/// What is wrong, and what to do.
+/// Renders alerts with their remedies.
 pub(super) fn alarms(alarms: &[Alarm], drawn: Timestamp) -> Markup {
     html! {
         @if !alarms.is_empty() {
@@ -79,7 +81,7 @@ pub(super) fn alarms(alarms: &[Alarm], drawn: Timestamp) -> Markup {
     }
 }
 
-/// A sentence begins with a capital letter.
+/// Capitalizes a message, unless its first word contains non-letters, as a path or a name might.
 pub(super) fn said(text: &str) -> String {
     let mut chars = text.chars();
     let is_word = text.split(' ').next().is_some_and(|it| it.chars().all(char::is_alphabetic));

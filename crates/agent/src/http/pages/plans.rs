@@ -1,4 +1,4 @@
-//! What a restore or the next prune would do. Neither is done from here.
+//! Pages that preview a restore or the next prune. Neither operation can be run from the dashboard.
 
 use super::super::Server;
 use super::super::asked::Asked;
@@ -10,7 +10,7 @@ use super::{Page, Part};
 use crate::words::grouped;
 use maud::{Markup, html};
 
-/// Restore points that are listed of each fate.
+/// Maximum number of restore points in each of the keep and delete lists.
 const LISTED: usize = 200;
 
 pub(in super::super) fn restore_plan(server: &Server, asked: &Asked) -> Result<Page, Reply> {

@@ -1,4 +1,4 @@
-//! What was done, and how it ended.
+//! The Job history and Drills pages.
 
 use super::super::asked::Asked;
 use super::super::reply::Reply;
@@ -10,7 +10,7 @@ use crate::words::{bytes, command as typed, iso, took};
 use maud::{Markup, html};
 use serde_json::Value;
 
-/// Records of a page.
+/// Default number of job runs per page.
 const SHOWN: usize = 100;
 const OUTCOMES: [Outcome; 5] =
     [Outcome::Done, Outcome::Failed, Outcome::Refused, Outcome::Away, Outcome::Interrupted];
@@ -41,7 +41,7 @@ pub(in super::super) fn records(server: &Server, asked: &Asked) -> Result<Page, 
     Ok(Page { title: format!("Job history of {name}"), tab: Some("/records"), parts })
 }
 
-/// The same request with another field.
+/// Returns the current query string with one parameter replaced, or removed if `value` is empty.
 fn with(asked: &Asked, name: &str, value: &str) -> String {
     let mut link = form_urlencoded::Serializer::new("?".to_owned());
     let kept = asked.fields.iter().filter(|(field, value)| field != name && !value.is_empty());

@@ -1,4 +1,4 @@
-//! What archives take, and what is written day by day.
+//! The Storage page: size and daily growth of each archive.
 
 use super::super::Server;
 use super::super::api::{self, Day, StorageView};
@@ -9,7 +9,7 @@ use super::{Page, Part};
 use crate::words::{bytes, command as typed, grouped};
 use maud::{Markup, html};
 
-/// Days that are drawn.
+/// Number of days in the chart and the table.
 const DAYS: usize = 31;
 
 pub(in super::super) fn storage(server: &Server, asked: &Asked) -> Result<Page, Reply> {
@@ -63,10 +63,10 @@ fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
     }
 }
 
-/// How high the days are drawn.
+/// Height of the chart, in SVG units.
 const HEIGHT: u64 = 100;
 
-/// A column for each day: what was in the store, and how much of it was dead; with a line for the cluster's records.
+/// Renders a bar per day for the stored and unused bytes, with a line for the cluster's data size.
 fn over_time(days: &[Day]) -> Markup {
     let days = last(days);
     let largest = days.iter().map(|day| day.size.max(day.stored.unwrap_or(0))).max();

@@ -1,4 +1,5 @@
-//! What can be brought back, on a line of time; and what brings a moment of it back.
+//! The Restore points page: a time axis of restore points, and the commands that restore the
+//! selected time.
 
 use super::super::Server;
 use super::super::api::{self, MomentView};
@@ -15,11 +16,11 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use std::collections::BTreeMap;
 
-/// How finely the line is drawn.
+/// Horizontal resolution of the time axis, in SVG units.
 const COLUMNS: u32 = 1200;
-/// Bases that are listed below it.
+/// Maximum number of base backups listed under the time axis.
 const LISTED: usize = 20;
-/// How much of time is shown, in seconds.
+/// Zoom levels: the label and the visible duration in seconds.
 const WIDTHS: [(&str, i64); 7] = [
     ("1 min", 60),
     ("10 min", 600),
@@ -31,14 +32,14 @@ const WIDTHS: [(&str, i64); 7] = [
 ];
 const USUAL: i64 = 86_400;
 
-/// What is shown.
+/// The archive and time range that the page displays.
 struct Shown<'a> {
     asked: &'a Asked,
     archive: &'a Archive,
     points: &'a Points,
     from: Timestamp,
     to: Timestamp,
-    /// The moment that somebody has chosen.
+    /// The time that the user selected, if any.
     at: Option<Timestamp>,
 }
 
@@ -47,7 +48,7 @@ pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, R
     let title = format!("Restore points of {}", view.name);
     let (archive, listed, points) = match server.points(asked) {
         Ok(found) => found,
-        // What is wrong with it is said where the others can still be chosen.
+        // Show the error inside the page, so that the user can still select another archive.
         Err(reply) => {
             let why = reply.why().map(|fault| &*fault.error);
             let html = html! { section .verdict .bad { h1 { "Cannot list the restore points." } @if let Some(why) = why { p { (why) } } } };
@@ -77,7 +78,8 @@ pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, R
     Ok(Page { title, tab: Some("/points"), parts })
 }
 
-/// From when to when: as it was asked for, around the moment that was chosen, or until now.
+/// Returns the visible time range: the requested range, or else a day around the selected time or
+/// up to now.
 fn window(asked: &Asked, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp), Reply> {
     let (from, to) = (asked.time("from")?, asked.time("to")?);
     let width = SignedDuration::from_secs(USUAL);
@@ -96,14 +98,15 @@ fn window(asked: &Asked, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp)
     Ok((begin, end))
 }
 
-/// Now, or a little later: a line that moves all the time would be drawn all the time.
+/// Rounds `now` up to a step that depends on `width`, so that live updates do not redraw the axis
+/// every second.
 fn soon(now: Timestamp, width: i64) -> Timestamp {
     let step = (width / 288).max(1);
     let next = (now.as_second() / step + 1) * step;
     Timestamp::from_second(next).unwrap_or(now)
 }
 
-/// Which archive is looked at, where there are several.
+/// Renders the archive selector, if the cluster has several archives.
 fn archives(all: &[Destination], shown: Option<&str>) -> Markup {
     let archives: Vec<_> = all.iter().filter(|it| it.is_archive).collect();
     html! {
@@ -132,7 +135,7 @@ impl Shown<'_> {
         link.finish()
     }
 
-    /// Another page, of the moment that was chosen.
+    /// Builds a link to another page for the same archive, passing the selected time as `field`.
     fn then(&self, page: &str, field: &str) -> String {
         let mut link = form_urlencoded::Serializer::new(format!("{page}?"));
         link.append_pair("archive", &self.archive.name);
@@ -142,7 +145,8 @@ impl Shown<'_> {
         link.finish()
     }
 
-    /// The same with so much of time, around the moment that was chosen or up to now.
+    /// Builds a link to a view of `seconds` duration, centered on the selected time or keeping the
+    /// current end.
     fn zoomed(&self, seconds: i64) -> String {
         let width = SignedDuration::from_secs(seconds);
         let end = match self.at {

@@ -1,4 +1,4 @@
-//! Who comes with a certificate, by real handshakes.
+//! Tests of client certificate authentication, with real TLS handshakes.
 
 use super::serve_behind;
 use crate::config::ServerTls;
@@ -28,7 +28,7 @@ fn client(authority: &Path, own: Option<&CertFiles>) -> ClientConfig {
     }
 }
 
-/// The status of an answer; none where nobody listens to such a one.
+/// Returns the HTTP status of a request, or `None` if the server rejects the handshake.
 fn status(address: SocketAddr, client: ClientConfig, header: &str) -> Option<String> {
     let name = "localhost".try_into().unwrap();
     let connection = ClientConnection::new(Arc::new(client), name).unwrap();
@@ -45,7 +45,7 @@ fn status(address: SocketAddr, client: ClientConfig, header: &str) -> Option<Str
 
 #[test]
 fn a_certificate_opens_for_whom_it_names() {
-    let (ca, other) = (Ca::new("ours"), Ca::new("somebody else's"));
+    let (ca, other) = (Ca::new("ours"), Ca::new("untrusted"));
     let own = ca.issue("server", &Leaf::server());
     let tls = ServerTls { cert: own.cert, key: own.key, client_ca: Some(ca.path()) };
     let access = "access:
@@ -58,9 +58,9 @@ fn a_certificate_opens_for_whom_it_names() {
     };
     let of = |ca: &Ca, name: &str| ca.issue(name, &Leaf::client(name));
     assert_eq!(ask(Some(&of(&ca, "operator")), "").as_deref(), Some("200"));
-    // Known to the authority, and to nobody here.
+    // Issued by the trusted CA, but not to a configured user.
     assert_eq!(ask(Some(&of(&ca, "stranger")), "").as_deref(), Some("401"));
-    // One of the right name that somebody else has made.
+    // A configured name, but issued by an untrusted CA.
     assert_eq!(ask(Some(&of(&other, "operator")), ""), None);
     assert_eq!(ask(None, "").as_deref(), Some("401"));
     let token = "Authorization: Bearer view-0123456789abcdef\r\n";
