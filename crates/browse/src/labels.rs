@@ -24,7 +24,8 @@ enum Is {
 /// A part of a selector that makes no sense.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{part:?} is no requirement of a label: app=web, app!=web, app, !app, app in (a,b), app notin (a,b)"
+    "invalid label selector {part:?}: expected a form such as app=web, app!=web, app, !app, \
+         app in (a,b) or app notin (a,b)"
 )]
 pub struct NoSelector {
     /// That part.

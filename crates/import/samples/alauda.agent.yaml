@@ -1,23 +1,23 @@
-# Made from an EtcdBackupConfiguration of Alauda. Look it through, then: rekindle agent --config FILE --check
-# - ACCESS_KEY and SECRET_KEY of the Secret in secretRef become the variables below
-# - any certificate is taken for the store's: better name its authority in store.ca, or caSecretRef
-# - ttl goes for the copies in the bucket, too
+# Converted from an Alauda EtcdBackupConfiguration. Review this file, then run: rekindle agent --config FILE --check
+# - Set the environment variables below to ACCESS_KEY and SECRET_KEY from the Secret in secretRef.
+# - The storage server's TLS certificate is not verified. Prefer a CA certificate in storage.cacert (operator: caSecretRef).
+# - maxAge (converted from ttl) also applies to the copies in the bucket.
 clusters:
   - name: main
     manifest: "/etc/kubernetes/manifests/etcd.yaml"
-    paused: "as it was in the EtcdBackupConfiguration"
+    paused: "the original EtcdBackupConfiguration was paused"
     snapshots:
       - name: snapshots
         schedule: "0 0 * * *"
-        to:
+        destinations:
           - "/cpaas/snapshot-etcd-%Y%m%d-%H%M%S.db"
           - "s3://backups/one/snapshot-etcd-%Y%m%d-%H%M%S.db"
-        store:
+        storage:
           endpointUrl: "https://minio:9000"
           skipTlsVerify: true
-          # Of the agent's environment, or file:PATH.
-          variables:
+          # ${NAME} is read from the agent's environment. Use file:PATH to read a value from a file.
+          env:
             AWS_ACCESS_KEY_ID: "${AWS_ACCESS_KEY_ID}"
             AWS_SECRET_ACCESS_KEY: "${AWS_SECRET_ACCESS_KEY}"
-        keep:
-          ttl: 7776000
+        retention:
+          maxAge: 7776000s

@@ -1,13 +1,13 @@
-# Made from an EtcdBackupConfiguration of Alauda. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - any certificate is taken for the store's: better name its authority in store.ca, or caSecretRef
+# Converted from an Alauda EtcdBackupConfiguration. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - The storage server's TLS certificate is not verified. Prefer a CA certificate in storage.cacert (operator: caSecretRef).
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
   name: main
 spec:
-  # The etcd of this cluster is found by the static pods of its control-plane nodes. One that is part of
-  # k3s has none: name it with etcd.endpoints and etcd.tlsSecretRef, and leave localStorage out.
-  paused: true # as it was in the EtcdBackupConfiguration
+  # The operator discovers this cluster's etcd from the static pods on the control-plane nodes.
+  # k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, and remove localStorage.
+  paused: true # the original EtcdBackupConfiguration was paused
   schedule: "0 0 * * *"
   localStorage:
     path: "/cpaas"

@@ -1,6 +1,6 @@
-# Made from flags of etcdbrctl. Look it through, then: rekindle agent --config FILE --check
-# - set the store's endpoint to what ECS_ENDPOINT or OCS_ENDPOINT was
-# - what was backed up until now comes along with: rekindle archive import OLD-PLACE NEW-ARCHIVE
+# Converted from etcdbrctl flags. Review this file, then run: rekindle agent --config FILE --check
+# - Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.
+# - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 clusters:
   - name: main
     endpoints:
@@ -10,16 +10,16 @@ clusters:
     cert: "/etc/etcd/client.crt"
     key: "/etc/etcd/client.key"
     archives:
-      # First: rekindle archive init --generate-keys one.txt --generate-keys other.txt s3://backups/one/rekindle
-      - place: "s3://backups/one/rekindle"
-        store:
-          # Of the agent's environment, or file:PATH.
-          variables:
+      # Create the archive first: rekindle archive init --generate-keys one.txt --generate-keys other.txt s3://backups/one/rekindle
+      - url: "s3://backups/one/rekindle"
+        storage:
+          # ${NAME} is read from the agent's environment. Use file:PATH to read a value from a file.
+          env:
             AWS_ACCESS_KEY_ID: "${AWS_ACCESS_KEY_ID}"
             AWS_SECRET_ACCESS_KEY: "${AWS_SECRET_ACCESS_KEY}"
         prune:
-          keep:
+          retention:
             last: 10
     capture:
       flushInterval: "20s"
-      bases: "0 */1 * * *"
+      baseBackupSchedule: "0 */1 * * *"

@@ -1,6 +1,6 @@
-# Made from flags of etcdbrctl. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - set the store's endpoint to what ECS_ENDPOINT or OCS_ENDPOINT was
-# - what was backed up until now comes along with: rekindle archive import OLD-PLACE NEW-ARCHIVE
+# Converted from etcdbrctl flags. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.
+# - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
@@ -16,7 +16,7 @@ spec:
     flushInterval: "20s"
     bases: "0 */1 * * *"
   encryption:
-    # Public keys (age1...) of those who can read the archive: age-keygen makes them. Two at least.
+    # Public keys (age1...) that the archive is encrypted to. Create at least two with age-keygen.
     recipients: []
   remoteStorage:
     s3:

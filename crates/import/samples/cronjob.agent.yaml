@@ -1,6 +1,6 @@
-# Made from a CronJob. Look it through, then: rekindle agent --config FILE --check
-# - what is done with the snapshot afterwards is not carried over: `to` takes buckets, `keep` says what stays; of a resource remoteStorage and retention
-# - paths are those within its container: name the host's
+# Converted from a CronJob. Review this file, then run: rekindle agent --config FILE --check
+# - Commands that run after the snapshot were not converted. Use `destinations` for uploads (operator: remoteStorage) and `retention` to delete old snapshots.
+# - The paths refer to the CronJob's container. Replace them with paths on the host.
 clusters:
   - name: main
     endpoints:
@@ -12,5 +12,5 @@ clusters:
       - name: snapshots
         schedule: "0 */6 * * *"
         timeZone: "Europe/Berlin"
-        to:
+        destinations:
           - "/backup/etcd-%Y-%m-%d_%H-%M.db"

@@ -1,13 +1,13 @@
-# Made from a CronJob. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - what is done with the snapshot afterwards is not carried over: `to` takes buckets, `keep` says what stays; of a resource remoteStorage and retention
-# - paths are those within its container: name the host's
+# Converted from a CronJob. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Commands that run after the snapshot were not converted. Use `destinations` for uploads (operator: remoteStorage) and `retention` to delete old snapshots.
+# - The paths refer to the CronJob's container. Replace them with paths on the host.
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
   name: main
 spec:
-  # The etcd of this cluster is found by the static pods of its control-plane nodes. One that is part of
-  # k3s has none: name it with etcd.endpoints and etcd.tlsSecretRef, and leave localStorage out.
+  # The operator discovers this cluster's etcd from the static pods on the control-plane nodes.
+  # k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, and remove localStorage.
   schedule: "0 */6 * * *"
   timeZone: "Europe/Berlin"
   localStorage:

@@ -1,7 +1,7 @@
-# Made from a line of a crontab. Look it through, then: rekindle agent --config FILE --check
-# - the user and password are not carried over: `user` and `password` of the cluster, or its userSecretRef
-# - cron goes by the host's time zone, and this by UTC: set timeZone
-# - the date in names of files is that of UTC
+# Converted from a crontab line. Review this file, then run: rekindle agent --config FILE --check
+# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
+# - cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the same times.
+# - Dates in file names are in UTC.
 clusters:
   - name: main
     endpoints:
@@ -12,5 +12,5 @@ clusters:
     snapshots:
       - name: snapshots
         schedule: "15 2 * * *"
-        to:
+        destinations:
           - "/backup/snap-%F.db"

@@ -1,7 +1,7 @@
-# Made from a line of a crontab. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - the user and password are not carried over: `user` and `password` of the cluster, or its userSecretRef
-# - cron goes by the host's time zone, and this by UTC: set timeZone
-# - the date in names of files is that of UTC
+# Converted from a crontab line. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
+# - cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the same times.
+# - Dates in file names are in UTC.
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
@@ -13,4 +13,4 @@ spec:
     # kubectl create secret generic etcd-tls --from-file=ca.crt="/pki/ca.crt" --from-file=tls.crt="/pki/c.crt" --from-file=tls.key="/pki/c.key"
     tlsSecretRef: {name: etcd-tls}
   schedule: "15 2 * * *"
-  # "/backup" is no place for backups of another etcd: name a bucket in remoteStorage.
+  # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.

@@ -1,7 +1,7 @@
-# Made from a line of a crontab. Look it through, then: rekindle agent --config FILE --check
-# - not carried over: --command-timeout
-# - the date in names of files is that of UTC
-# - the user and password are not carried over: `user` and `password` of the cluster, or its userSecretRef
+# Converted from a crontab line. Review this file, then run: rekindle agent --config FILE --check
+# - Settings that were not converted: --command-timeout
+# - Dates in file names are in UTC.
+# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
 clusters:
   - name: main
     endpoints:
@@ -10,17 +10,17 @@ clusters:
       - name: snapshots
         schedule: "0 * * * *"
         timeZone: "Europe/Berlin"
-        to:
+        destinations:
           - "/backup/hourly-%H.db"
       - name: snapshots-2
         schedule: "30 3 * * *"
         timeZone: "Europe/Berlin"
-        to:
+        destinations:
           - "/backup/daily-%F.db"
       - name: snapshots-3
         schedule: "0 5 * * 0"
         timeZone: "Europe/Berlin"
-        to:
+        destinations:
           - "/backup/weekly-%F.db"
   - name: main-2
     endpoints:
@@ -29,5 +29,5 @@ clusters:
       - name: snapshots
         schedule: "0 4 * * *"
         timeZone: "Europe/Berlin"
-        to:
+        destinations:
           - "/backup/other-%F.db"

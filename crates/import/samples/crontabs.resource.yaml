@@ -1,7 +1,7 @@
-# Made from a line of a crontab. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - not carried over: --command-timeout
-# - the date in names of files is that of UTC
-# - the user and password are not carried over: `user` and `password` of the cluster, or its userSecretRef
+# Converted from a crontab line. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Settings that were not converted: --command-timeout
+# - Dates in file names are in UTC.
+# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
@@ -13,7 +13,7 @@ spec:
     tlsSecretRef: {name: etcd-tls}
   schedule: "0 * * * *"
   timeZone: "Europe/Berlin"
-  # "/backup" is no place for backups of another etcd: name a bucket in remoteStorage.
+  # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.
 ---
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
@@ -26,7 +26,7 @@ spec:
     tlsSecretRef: {name: etcd-tls}
   schedule: "30 3 * * *"
   timeZone: "Europe/Berlin"
-  # "/backup" is no place for backups of another etcd: name a bucket in remoteStorage.
+  # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.
 ---
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
@@ -39,7 +39,7 @@ spec:
     tlsSecretRef: {name: etcd-tls}
   schedule: "0 4 * * *"
   timeZone: "Europe/Berlin"
-  # "/backup" is no place for backups of another etcd: name a bucket in remoteStorage.
+  # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.
 ---
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
@@ -52,4 +52,4 @@ spec:
     tlsSecretRef: {name: etcd-tls}
   schedule: "0 5 * * 0"
   timeZone: "Europe/Berlin"
-  # "/backup" is no place for backups of another etcd: name a bucket in remoteStorage.
+  # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.

@@ -1,26 +1,26 @@
-# Made from an Etcd of etcd-druid. Look it through, then: rekindle agent --config FILE --check
-# - cacert, cert and key of the cluster are in the Secrets that spec.etcd.clientUrlTls names
-# - the store's credentials are in the Secret that spec.backup.store.secretRef names
-# - not carried over: deltaSnapshotMemoryLimit, garbageCollectionPeriod, port
-# - what was backed up until now comes along with: rekindle archive import OLD-PLACE NEW-ARCHIVE
+# Converted from an etcd-druid Etcd resource. Review this file, then run: rekindle agent --config FILE --check
+# - Add the cluster's TLS files (cacert, cert, key). They are in the Secrets listed in spec.etcd.clientUrlTls.
+# - Add the storage credentials. They are in the Secret given in spec.backup.store.secretRef.
+# - Settings that were not converted: deltaSnapshotMemoryLimit, garbageCollectionPeriod, port
+# - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 clusters:
   - name: main
     endpoints:
       - "https://etcd-main-client.shoot--one.svc:2379"
     archives:
-      # First: rekindle archive init --generate-keys one.txt --generate-keys other.txt s3://backups/etcd-main/rekindle
-      - place: "s3://backups/etcd-main/rekindle"
-        store:
-          # Of the agent's environment, or file:PATH.
-          variables:
+      # Create the archive first: rekindle archive init --generate-keys one.txt --generate-keys other.txt s3://backups/etcd-main/rekindle
+      - url: "s3://backups/etcd-main/rekindle"
+        storage:
+          # ${NAME} is read from the agent's environment. Use file:PATH to read a value from a file.
+          env:
             AWS_ACCESS_KEY_ID: "${AWS_ACCESS_KEY_ID}"
             AWS_SECRET_ACCESS_KEY: "${AWS_SECRET_ACCESS_KEY}"
         prune:
-          keep:
+          retention:
             within: 1h
             hourly: 24
             daily: 7
             weekly: 4
     capture:
       flushInterval: "300s"
-      bases: "0 */6 * * *"
+      baseBackupSchedule: "0 */6 * * *"

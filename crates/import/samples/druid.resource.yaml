@@ -1,8 +1,8 @@
-# Made from an Etcd of etcd-druid. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - cacert, cert and key of the cluster are in the Secrets that spec.etcd.clientUrlTls names
-# - the store's credentials are in the Secret that spec.backup.store.secretRef names
-# - not carried over: deltaSnapshotMemoryLimit, garbageCollectionPeriod, port
-# - what was backed up until now comes along with: rekindle archive import OLD-PLACE NEW-ARCHIVE
+# Converted from an etcd-druid Etcd resource. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Add the cluster's TLS files (cacert, cert, key). They are in the Secrets listed in spec.etcd.clientUrlTls.
+# - Add the storage credentials. They are in the Secret given in spec.backup.store.secretRef.
+# - Settings that were not converted: deltaSnapshotMemoryLimit, garbageCollectionPeriod, port
+# - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
@@ -16,7 +16,7 @@ spec:
     flushInterval: "300s"
     bases: "0 */6 * * *"
   encryption:
-    # Public keys (age1...) of those who can read the archive: age-keygen makes them. Two at least.
+    # Public keys (age1...) that the archive is encrypted to. Create at least two with age-keygen.
     recipients: []
   remoteStorage:
     s3:

@@ -1,7 +1,7 @@
-# Made from a configuration of k3s. Look it through, then: rekindle agent --config FILE --check
-# - of rke2 the paths have rke2 for k3s
-# - any certificate is taken for the store's: better name its authority in store.ca, or caSecretRef
-# - then set etcd-disable-snapshots: true, or both make them
+# Converted from a k3s configuration. Review this file, then run: rekindle agent --config FILE --check
+# - The paths are for k3s. On rke2, replace k3s with rke2 in each path.
+# - The storage server's TLS certificate is not verified. Prefer a CA certificate in storage.cacert (operator: caSecretRef).
+# - Set etcd-disable-snapshots: true in the original configuration, or both tools will take snapshots.
 clusters:
   - name: main
     endpoints:
@@ -12,15 +12,15 @@ clusters:
     snapshots:
       - name: snapshots
         schedule: "*/30 * * * *"
-        to:
+        destinations:
           - "/var/lib/rancher/k3s/server/db/snapshots/rekindle/etcd-snapshot-%Y%m%dT%H%M%SZ.db"
           - "s3://backups/one/etcd-snapshot-%Y%m%dT%H%M%SZ.db"
-        store:
+        storage:
           endpointUrl: "https://minio:9000"
           skipTlsVerify: true
-          # Of the agent's environment, or file:PATH.
-          variables:
+          # ${NAME} is read from the agent's environment. Use file:PATH to read a value from a file.
+          env:
             AWS_ACCESS_KEY_ID: "${AWS_ACCESS_KEY_ID}"
             AWS_SECRET_ACCESS_KEY: "${AWS_SECRET_ACCESS_KEY}"
-        keep:
+        retention:
           last: 72

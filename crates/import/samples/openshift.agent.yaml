@@ -1,6 +1,6 @@
-# Made from a Backup of OpenShift. Look it through, then: rekindle agent --config FILE --check
-# - NODE is this control-plane node's name; each of them has its own file
-# - the volume of the claim etcd-backup is not mounted here: name a directory or a bucket
+# Converted from an OpenShift Backup resource. Review this file, then run: rekindle agent --config FILE --check
+# - Replace NODE with the name of this control-plane node. Each node needs its own configuration file.
+# - The PersistentVolumeClaim etcd-backup is not mounted. Set a directory or a bucket as the destination.
 clusters:
   - name: main
     endpoints:
@@ -12,7 +12,7 @@ clusters:
       - name: snapshots
         schedule: "20 4 * * *"
         timeZone: "UTC"
-        to:
+        destinations:
           - "/var/lib/etcd-backup/snapshot-%Y%m%dT%H%M%SZ.db"
-        keep:
+        retention:
           last: 5

@@ -1,12 +1,12 @@
-# Made from a Backup of OpenShift. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - the volume of the claim etcd-backup is not mounted here: name a directory or a bucket
+# Converted from an OpenShift Backup resource. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - The PersistentVolumeClaim etcd-backup is not mounted. Set a directory or a bucket as the destination.
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
   name: main
 spec:
-  # The etcd of this cluster is found by the static pods of its control-plane nodes. One that is part of
-  # k3s has none: name it with etcd.endpoints and etcd.tlsSecretRef, and leave localStorage out.
+  # The operator discovers this cluster's etcd from the static pods on the control-plane nodes.
+  # k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, and remove localStorage.
   schedule: "20 4 * * *"
   timeZone: "UTC"
   localStorage:

@@ -1,5 +1,5 @@
-# Made from a configuration of rke2. Look it through, then: rekindle agent --config FILE --check
-# - then set etcd-disable-snapshots: true, or both make them
+# Converted from an rke2 configuration. Review this file, then run: rekindle agent --config FILE --check
+# - Set etcd-disable-snapshots: true in the original configuration, or both tools will take snapshots.
 clusters:
   - name: main
     endpoints:
@@ -10,7 +10,7 @@ clusters:
     snapshots:
       - name: snapshots
         schedule: "0 */12 * * *"
-        to:
+        destinations:
           - "/backup/rekindle/etcd-snapshot-%Y%m%dT%H%M%SZ.db"
-        keep:
+        retention:
           last: 10

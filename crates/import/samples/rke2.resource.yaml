@@ -1,12 +1,12 @@
-# Made from a configuration of rke2. Look it through, then: kubectl apply --dry-run=server -f FILE
-# - then set etcd-disable-snapshots: true, or both make them
+# Converted from an rke2 configuration. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Set etcd-disable-snapshots: true in the original configuration, or both tools will take snapshots.
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
   name: main
 spec:
-  # The etcd of this cluster is found by the static pods of its control-plane nodes. One that is part of
-  # k3s has none: name it with etcd.endpoints and etcd.tlsSecretRef, and leave localStorage out.
+  # The operator discovers this cluster's etcd from the static pods on the control-plane nodes.
+  # k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, and remove localStorage.
   schedule: "0 */12 * * *"
   localStorage:
     path: "/backup/rekindle"

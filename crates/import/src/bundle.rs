@@ -52,13 +52,13 @@ pub struct Selection {
 #[derive(Debug, thiserror::Error)]
 pub enum SelectFault {
     /// Several databases are equally suitable.
-    #[error("it contains several databases")]
+    #[error("the file contains more than one etcd database")]
     Ambiguous,
     /// No database has the requested name.
-    #[error("it contains no database with that name")]
+    #[error("the file contains no etcd database with the given name")]
     NoSuchEntry,
     /// Part of the bundle is unreadable, and may have held a more suitable database.
-    #[error("it cannot be read completely: {0}")]
+    #[error("part of the file is unreadable: {0}")]
     Incomplete(io::Error),
 }
 
@@ -173,8 +173,9 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
                 path.starts_with(b"metadata/version") || path.starts_with(b"resources/");
             if is_velero && self.contents.databases.is_empty() {
                 return Err(UnpackFault::Other {
-                    what: "a backup of Velero: objects of Kubernetes as JSON, not etcd's database",
-                    remedy: "restore it with velero",
+                    what: "a Velero backup, which contains Kubernetes objects as JSON and no etcd \
+                           database",
+                    remedy: "restore this backup with Velero",
                 });
             }
             let name = printable(&path);

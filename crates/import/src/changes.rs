@@ -68,7 +68,7 @@ pub enum ChangesFault {
     #[error("{0}")]
     Read(#[from] io::Error),
     /// It ends too early, or is no list of changes.
-    #[error("change {number} cannot be read: {fault}")]
+    #[error("cannot parse change {number}: {fault}")]
     Json {
         /// Which one, from 1.
         number: u64,
@@ -76,7 +76,7 @@ pub enum ChangesFault {
         fault: String,
     },
     /// A key or value that is no base64, a time that is none, a negative number.
-    #[error("change {number} makes no sense: its {what} cannot be one")]
+    #[error("change {number} has an invalid {what}")]
     Senseless {
         /// Which one, from 1.
         number: u64,
@@ -84,7 +84,7 @@ pub enum ChangesFault {
         what: &'static str,
     },
     /// The SHA-256 at its end is that of something else.
-    #[error("its SHA-256 is not that of its changes: it was damaged, or cut off")]
+    #[error("SHA-256 checksum mismatch: the delta snapshot is corrupt or truncated")]
     Digest,
 }
 
@@ -163,7 +163,7 @@ impl<R: Read> Changes<R> {
             (State::Between, Some(b',')) => self.at += 1,
             (State::Between, Some(b']')) => return self.end(1),
             (State::Begin, Some(b'n')) => return self.end(4),
-            _ => return Err(self.fault("no list of changes")),
+            _ => return Err(self.fault("expected a JSON list of changes")),
         }
         if self.state == State::Begin && self.sign()? == Some(b']') {
             return self.end(1);
@@ -180,8 +180,10 @@ impl<R: Read> Changes<R> {
                     return Ok(Some(change));
                 }
                 Some(Err(error)) if !error.is_eof() => error.to_string(),
-                _ if self.has_ended => "it is cut off".to_owned(),
-                _ if content.len() > CHANGE_MAX => "it is longer than any change can be".to_owned(),
+                _ if self.has_ended => "the delta snapshot is truncated".to_owned(),
+                _ if content.len() > CHANGE_MAX => {
+                    "the change exceeds the size limit of 256 MiB".to_owned()
+                }
                 _ => {
                     self.fill()?;
                     continue;
@@ -339,12 +341,12 @@ mod tests {
             let said = read(&object(json)).unwrap_err().to_string();
             assert!(said.contains(want), "{said}");
         };
-        check("{}", "no list of changes");
-        check("[1]", "change 1 cannot be read");
-        check(&format!("[{},", put("a", 7, b"")), "change 2 cannot be read");
+        check("{}", "list of changes");
+        check("[1]", "cannot parse change 1");
+        check(&format!("[{},", put("a", 7, b"")), "cannot parse change 2");
         check(&format!("[{}]x", put("a", 7, b"")), "SHA-256");
-        check(&format!("[{}]", put("", 7, b"")), "its key");
+        check(&format!("[{}]", put("", 7, b"")), "invalid key");
         check(&format!("[{}]", put("a", -7, b"")), "revision");
-        check(&format!("[{}]", put("a", 7, b"").replace("2026-", "x")), "its time");
+        check(&format!("[{}]", put("a", 7, b"").replace("2026-", "x")), "invalid time");
     }
 }

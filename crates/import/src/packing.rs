@@ -110,7 +110,7 @@ pub enum UnpackFault {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// It is a backup of something else.
-    #[error("it is {what}")]
+    #[error("the file is {what}")]
     Other {
         /// What it is.
         what: &'static str,
@@ -118,7 +118,7 @@ pub enum UnpackFault {
         remedy: &'static str,
     },
     /// An archive without a database of etcd in it.
-    #[error("there is no snapshot of etcd in it")]
+    #[error("the file contains no etcd snapshot")]
     NoSnapshot,
     /// A tar or zip has databases, but none of them was selected.
     #[error("{fault}")]
@@ -129,7 +129,7 @@ pub enum UnpackFault {
         databases: Vec<Database>,
     },
     /// It unpacks to more than there is room for.
-    #[error("it unpacks to more than {most} bytes")]
+    #[error("the unpacked size is more than {most} bytes")]
     TooLarge {
         /// The most that was to be written.
         most: u64,
@@ -201,7 +201,7 @@ impl Packed {
             return Ok(None);
         }
         if head.starts_with(b"age-encryption.org/v1") {
-            let remedy = "decrypt it first: age --decrypt --identity KEY FILE > snapshot.db";
+            let remedy = "decrypt the file first: age --decrypt --identity KEY FILE > snapshot.db";
             return Err(UnpackFault::Other { what: "encrypted with age", remedy });
         }
         Ok(match head {
@@ -382,8 +382,8 @@ mod tests {
             let said = unpacked(bytes, most).unwrap_err().to_string();
             assert!(said.contains(want), "{said}");
         };
-        check(&a_zip(&[("a", b"b")]), 1 << 20, "no snapshot");
-        check(&a_tar(&[("a", b"b")]), 1 << 20, "no snapshot");
+        check(&a_zip(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
+        check(&a_tar(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
         check(&gzip(&a_tar(&[("metadata/version", b"1")])), 1 << 20, "Velero");
         check(b"age-encryption.org/v1\n-> X25519", 1 << 20, "encrypted with age");
         // A megabyte of nothing is some bytes when it is packed.

@@ -60,8 +60,9 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
         };
         let mut charge = |bytes: usize| {
             let rest = left.checked_sub(bytes as u64);
-            left =
-                rest.ok_or_else(|| io::Error::other(format!("it has more than {most} bytes")))?;
+            left = rest.ok_or_else(|| {
+                io::Error::other(format!("the tar file contains more than {most} bytes"))
+            })?;
             Ok::<_, io::Error>(())
         };
         let what = match kind {

@@ -76,11 +76,12 @@ pub struct Set {
 #[non_exhaustive]
 pub enum SetFault {
     /// None of them is a snapshot.
-    #[error("there are changes, and no full snapshot that they go on from")]
+    #[error("found delta snapshots, but no full snapshot to apply them to")]
     NoFull,
     /// None of them is a snapshot from before that revision.
     #[error(
-        "there is no full snapshot from revision {wanted} or before: the first one has {first}"
+        "no full snapshot exists at or before revision {wanted}: the oldest is at revision \
+             {first}"
     )]
     TooEarly {
         /// The revision that is wanted.
@@ -90,7 +91,8 @@ pub enum SetFault {
     },
     /// What leads there is not whole.
     #[error(
-        "revision {to} cannot be reached: nothing has the revisions from {missing} on that lead there"
+        "cannot restore revision {to}: the delta snapshot that contains revision {missing} is \
+             missing"
     )]
     Gap {
         /// The first revision that no object has.

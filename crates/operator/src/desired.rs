@@ -150,8 +150,9 @@ fn check_room<'a>(told: impl Iterator<Item = &'a Orders>, new: &Orders) -> Resul
         false => Ok(()),
         true => Err(vec![Fault {
             field: "remoteStorage".to_owned(),
-            what: "the files of its Secrets have no room beside those of others: give a caSecretRef with the store's own \
-                   authority alone"
+            what: "the referenced Secrets are too large for the agent's Secret, which other \
+                   configurations share; put only the storage server's CA certificate in \
+                   caSecretRef"
                 .to_owned(),
         }]),
     }

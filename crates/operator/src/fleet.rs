@@ -64,13 +64,13 @@ fn view(
     let (mut view, agent) = worst.unwrap_or_else(|| {
         let mut view = unheard(&name, configuration.status.as_ref());
         if verdict.faults.is_empty() && now.duration_since(since) > BEGINS_FOR {
-            raise(&mut view, "NotGuarded", "no agent guards it".to_owned(), since);
+            raise(&mut view, "NotGuarded", "no agent is backing up this cluster".to_owned(), since);
         }
         (view, None)
     });
     for (node, agent) in of_group() {
         if let Some(why) = &agent.silent {
-            let what = format!("the agent on {node} does not answer: {why}");
+            let what = format!("cannot reach the agent on {node}: {why}");
             raise(&mut view, "NotGuarded", what, since);
         }
     }
@@ -93,7 +93,7 @@ fn unheard(name: &str, status: Option<&ConfigurationStatus>) -> ClusterView {
     let newest = status.and_then(|it| it.restore_points.as_ref()?.newest);
     ClusterView {
         name: name.to_owned(),
-        verdict: "No agent has told of it yet.".to_owned(),
+        verdict: "No agent has reported on this cluster yet.".to_owned(),
         newest: newest.map(|at| Newest { at, revision: None, place: String::new() }),
         ..ClusterView::default()
     }
@@ -102,7 +102,8 @@ fn unheard(name: &str, status: Option<&ConfigurationStatus>) -> ClusterView {
 /// Has somebody look at once.
 fn raise(view: &mut ClusterView, name: Name, summary: String, since: Timestamp) {
     let severity = Severity::Critical;
-    let remedy = format!("kubectl describe ebc {} says more", view.name);
+    let remedy =
+        format!("run `kubectl describe ebc {}` in the operator's namespace for details", view.name);
     let (cluster, subject, muted) = (view.name.clone(), String::new(), false);
     view.alarms
         .insert(0, Alarm { name, severity, cluster, subject, summary, remedy, since, muted });
@@ -185,22 +186,19 @@ mod tests {
         change(&mut heard, &mut wanted);
         let fleet = Fleet::new(&configurations, &wanted, &heard, at(minute));
         let line = |view: &ClusterView| {
-            let agent = fleet.agents.get(&view.name).map_or("nobody", |it| it);
+            let agent = fleet.agents.get(&view.name).map_or("none", |it| it);
             let why = view.alarms.first().map_or("", |alarm| &alarm.summary);
-            format!("{} {} {agent} {why}", view.name, view.standing.word()).trim_end().to_owned()
+            format!("{} {:?} {agent} {why}", view.name, view.standing).trim_end().to_owned()
         };
         fleet.clusters.iter().map(line).collect()
     }
 
     #[test]
     fn the_worst_of_all_clusters_is_first_and_told_by_who_is_worst_off() {
-        assert_eq!(
-            shown(1, |_, _| ()),
-            ["one Look at it b", "new Not known yet nobody", "two Well a"]
-        );
+        assert_eq!(shown(1, |_, _| ()), ["one Warned b", "new Begins none", "two Well a"]);
         assert_eq!(
             shown(6, |_, _| ()),
-            ["new No backup nobody no agent guards it", "one Look at it b", "two Well a"]
+            ["new Lost none no agent is backing up this cluster", "one Warned b", "two Well a"]
         );
     }
 
@@ -214,9 +212,9 @@ mod tests {
         assert_eq!(
             shown(1, silent),
             [
-                "new No backup nobody spec.schedule: none",
-                "one Urgent b the agent on a does not answer: refused",
-                "two Urgent a the agent on a does not answer: refused",
+                "new Lost none spec.schedule: none",
+                "one Urgent b cannot reach the agent on a: refused",
+                "two Urgent a cannot reach the agent on a: refused",
             ]
         );
     }

@@ -113,7 +113,7 @@ impl Orders {
             Some(etcd) => maker.reaching(&mut cluster, etcd).map_err(|fault| vec![fault])?,
         }
         if spec.paused {
-            cluster["paused"] = "spec.paused of its EtcdBackupConfiguration is true".into();
+            cluster["paused"] = "spec.paused is true in the EtcdBackupConfiguration".into();
         }
         let storages = maker.storages(spec);
         if storages.is_empty() {
@@ -165,7 +165,8 @@ impl Orders {
             Some(owner) => Err(vec![fault(
                 "localStorage or remoteStorage",
                 format!(
-                    "{owner} writes its snapshots there, and each would remove the other's: name another path or dir"
+                    "configuration {owner} already writes snapshots to this location, and \
+                         each would prune the other's snapshots; choose another path or dir"
                 ),
             )]),
         }
@@ -185,15 +186,17 @@ impl Orders {
 
 /// The field that a person wrote, of one in an agent's configuration.
 fn field_of(path: &str) -> &'static str {
-    const FIELDS: [(&str, &str); 11] = [
+    const FIELDS: [(&str, &str); 13] = [
         (".recipients", "encryption.recipients"),
         (".hostFiles", "hostFiles"),
         (".capture.bases", "capture.bases"),
+        (".capture.baseBackupSchedule", "capture.bases"),
         (".capture.flushInterval", "capture.flushInterval"),
         (".verify.", "verify.schedule"),
         (".drill.", "drill.schedule"),
         (".prune.", "retention"),
         (".keep", "retention"),
+        (".retention", "retention"),
         (".schedule", "schedule"),
         (".timeZone", "timeZone"),
         (".endpoints", "etcd.endpoints"),
@@ -411,7 +414,7 @@ impl Maker<'_> {
         let Some(found) = self.secrets.get(name) else {
             return Err(fault(
                 field,
-                format!("there is no Secret {name} in this namespace: make it"),
+                format!("Secret {name} not found in this namespace; create the Secret"),
             ));
         };
         let data = found.data.iter().flatten();
@@ -422,12 +425,17 @@ impl Maker<'_> {
             return Ok(value.clone());
         }
         let has = match keys.next() {
-            None => "nothing".to_owned(),
+            None => "none".to_owned(),
             Some((first, _)) => {
                 keys.fold(first.to_owned(), |all, (key, _)| format!("{all}, {key}"))
             }
         };
-        Err(fault(field, format!("the Secret {name} has no {key}, but {has}: add it")))
+        Err(fault(
+            field,
+            format!(
+                "Secret {name} has no value for the key {key} (keys found: {has}); add the key"
+            ),
+        ))
     }
 
     /// Hands on a key of a Secret; the path that agents find it at.

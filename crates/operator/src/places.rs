@@ -18,9 +18,12 @@ const METADATA: [&str; 4] =
 /// # Errors
 /// Why not.
 pub fn check(url: &str) -> Result<(), String> {
-    let parsed = Url::parse(url).map_err(|error| format!("{url} is no URL: {error}"))?;
+    let parsed = Url::parse(url).map_err(|error| format!("invalid URL {url}: {error}"))?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
-        return Err("a URL has no password in it here: give a Secret".to_owned());
+        return Err(
+            "the URL must not contain a user name or password; put the credentials in a Secret"
+                .to_owned(),
+        );
     }
     let host = parsed.host_str().unwrap_or_default();
     let bare = host.trim_matches(['[', ']']);
@@ -34,10 +37,15 @@ pub fn check(url: &str) -> Result<(), String> {
 fn check_name(name: &str) -> Result<(), String> {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     if METADATA.contains(&&*name) {
-        return Err("there a cloud tells machines their secrets".to_owned());
+        return Err(
+            "cloud metadata services are not allowed, because they expose credentials".to_owned()
+        );
     }
     if name.is_empty() || name == "localhost" || name.ends_with(".localhost") {
-        return Err("that is the agent itself: name a host".to_owned());
+        return Err(
+            "this address refers to the agent's own pod; use the server's host name or IP address"
+                .to_owned(),
+        );
     }
     Ok(())
 }
@@ -50,9 +58,12 @@ fn check_address(address: IpAddr) -> Result<(), String> {
     };
     let canonical = address.to_canonical();
     if is_secret {
-        Err("a link-local address, where a cloud tells machines their secrets".to_owned())
+        Err("link-local and cloud metadata addresses are not allowed, because they can expose \
+             credentials"
+            .to_owned())
     } else if canonical.is_loopback() || canonical.is_unspecified() {
-        Err("that is the agent itself: name a host".to_owned())
+        Err("this address refers to the agent's own pod; use the server's host name or IP address"
+            .to_owned())
     } else {
         Ok(())
     }

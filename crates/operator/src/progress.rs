@@ -37,10 +37,16 @@ pub struct Wanted<'a> {
 pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
     let waits = |message: &str| RunStatus { message: message.to_owned(), ..RunStatus::default() };
     let Some(group) = wanted.agents else {
-        return (waits("no agent guards that configuration: look at its conditions"), Vec::new());
+        return (
+            waits(
+                "no agent runs this configuration; check the conditions of the \
+                 EtcdBackupConfiguration",
+            ),
+            Vec::new(),
+        );
     };
     if wanted.jobs.is_empty() {
-        let message = "the configuration has nothing of that kind".to_owned();
+        let message = "the EtcdBackupConfiguration defines no job of this kind".to_owned();
         let completion_time = Some(wanted.since);
         let phase = Phase::Failed;
         return (RunStatus { phase, message, completion_time, records: Vec::new() }, Vec::new());
@@ -65,14 +71,16 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
     }
     let all = records.len() + asks.len();
     let (phase, message) = match (all, asks.len(), failed) {
-        (0, ..) => return (waits("its agents do not answer yet"), Vec::new()),
-        (_, 0, _) if unheard > 0 => (Phase::Running, format!("{unheard} agents do not answer yet")),
-        (_, 0, 0) => (Phase::Done, format!("{all} of {all} done")),
+        (0, ..) => return (waits("waiting for the agents to respond"), Vec::new()),
+        (_, 0, _) if unheard > 0 => {
+            (Phase::Running, format!("waiting for {unheard} of the agents to respond"))
+        }
+        (_, 0, 0) => (Phase::Done, format!("{all} of {all} jobs done")),
         (_, 0, _) => {
             let why = records.iter().find_map(|record| record.reason.clone()).unwrap_or_default();
-            (Phase::Failed, cut(&format!("{failed} of {all} failed: {why}")))
+            (Phase::Failed, cut(&format!("{failed} of {all} jobs failed: {why}")))
         }
-        (_, left, _) => (Phase::Running, format!("{} of {all} done", all - left)),
+        (_, left, _) => (Phase::Running, format!("{} of {all} jobs done", all - left)),
     };
     let completion_time = ended.filter(|_| phase.is_final());
     (RunStatus { phase, message, completion_time, records }, asks)

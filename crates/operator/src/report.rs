@@ -188,30 +188,38 @@ impl Judge<'_> {
     fn ready(&self) -> State {
         if !self.verdict.faults.is_empty() {
             let before = match self.verdict.agents {
-                Some(_) => " What was wanted before goes on.",
-                None => " Nothing is backed up.",
+                Some(_) => " The previous configuration stays in effect.",
+                None => " No backups are being taken.",
             };
             let message = format!("{}.{before}", told(&self.verdict.faults));
             return state("False", "Refused", message);
         }
         let Some(group) = &self.verdict.agents else {
-            return state("False", "NotGuarded", "Nobody was told of it yet.");
+            return state(
+                "False",
+                "NotGuarded",
+                "The configuration is not assigned to an agent yet.",
+            );
         };
         let mut of_group = self.heard.iter().filter(|(_, agent)| agent.group == *group);
         let silent = of_group.find_map(|(node, agent)| Some((node, agent.silent.as_ref()?)));
         if let Some((node, why)) = silent {
-            let message = format!("The agent on {node} does not answer: {why}.");
+            let message = format!("Cannot reach the agent on {node}: {why}.");
             return state("Unknown", "AgentSilent", message);
         }
         if self.clusters.is_empty() {
             let message = format!(
-                "No agent has begun with it yet. If that lasts: kubectl describe pods -l \
-                 app.kubernetes.io/instance={group}"
+                "No agent has loaded this configuration yet. If this persists, run: kubectl \
+                 describe pods -l app.kubernetes.io/instance={group}"
             );
             return state("False", "AgentsBegin", message);
         }
         if self.configuration.spec.paused {
-            return state("True", "Paused", "Nothing is done by schedule: spec.paused is true.");
+            return state(
+                "True",
+                "Paused",
+                "Scheduled jobs are paused because spec.paused is true.",
+            );
         }
         let critical = self.clusters.iter().find_map(|(node, cluster)| {
             let urgent = |alarm: &&Alarm| alarm.severity == Severity::Critical;
@@ -257,8 +265,16 @@ impl Judge<'_> {
             return state("False", "Away", message);
         }
         match remotes().any(|(_, it)| it.newest.is_some()) {
-            true => state("True", "Written", "It has backups, and took the last one."),
-            false => state("Unknown", "NothingWritten", "Nothing was written there yet."),
+            true => state(
+                "True",
+                "Written",
+                "The remote storage has backups, and the last write succeeded.",
+            ),
+            false => state(
+                "Unknown",
+                "NothingWritten",
+                "No backup has been written to the remote storage yet.",
+            ),
         }
     }
 
@@ -277,7 +293,11 @@ impl Judge<'_> {
         let archives = self.clusters.values().flat_map(|it| &it.view.destinations);
         let has = archives.filter(|it| it.is_archive).any(|it| it.newest.is_some());
         match has {
-            true => state("True", "Following", "Every second can be brought back."),
+            true => state(
+                "True",
+                "Following",
+                "Continuous backup is running, and point-in-time recovery is available.",
+            ),
             false => state("Unknown", "Begins", "No archive has a restore point yet."),
         }
     }
@@ -297,11 +317,12 @@ impl Judge<'_> {
                 state("True", "Seen", message)
             }
             None if self.is_closed() => {
-                let what = "The archives are encrypted, and no identity is here: nothing is verified, and nothing pruned. Give \
-                            encryption.identitySecretRef, or do both elsewhere.";
+                let what = "The archives are not verified or pruned, because they are encrypted and no \
+                     private key is configured. Set encryption.identitySecretRef, or verify and \
+                     prune them from another host.";
                 state("Unknown", "Encrypted", what)
             }
-            None => state("Unknown", not, "That was not seen yet: it is done by schedule."),
+            None => state("Unknown", not, "This scheduled check has not completed yet."),
         }
     }
 

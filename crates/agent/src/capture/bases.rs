@@ -98,7 +98,7 @@ impl Drop for Snapshots {
 impl Place {
     fn serve(&self, orders: &Receiver<()>) {
         for () in orders {
-            let panicked = |_| Err("its thread has panicked".to_owned());
+            let panicked = |_| Err("internal error: the snapshot thread panicked".to_owned());
             let report = match crate::panics::catch(|| self.take()).unwrap_or_else(panicked) {
                 Ok(taken) => Report::Snapshot(Arc::new(taken)),
                 Err(cause) => {
@@ -119,7 +119,7 @@ impl Place {
         self.runtime.block_on(async {
             tokio::select! {
                 answer = call => answer.map_err(|error| error.to_string()),
-                _ = over.wait_for(|over| *over) => Err("capture has ended".to_owned()),
+                _ = over.wait_for(|over| *over) => Err("continuous backup is shutting down".to_owned()),
             }
         })
     }
@@ -138,11 +138,17 @@ impl Place {
         let is_alone = able.len() == 1;
         for (member, status) in picked {
             if !self.members.is_own(status.header) {
-                failures.push(format!("{}: it is of another cluster", member.endpoint()));
+                failures.push(format!(
+                    "{}: the member belongs to a different cluster",
+                    member.endpoint()
+                ));
                 continue;
             }
             if self.members.is_suspect(MemberId(status.header.member_id)) {
-                failures.push(format!("{}: other members contradict it", member.endpoint()));
+                failures.push(format!(
+                    "{}: the member's HashKV differs from that of the majority",
+                    member.endpoint()
+                ));
                 continue;
             }
             match self.take_from(&member, &status, floor) {
@@ -169,7 +175,10 @@ impl Place {
         drop(snapshot);
         let (revision, compact) = facts(file.shared()).map_err(|error| error.to_string())?;
         if revision.get() < floor {
-            return Err(format!("its snapshot is of revision {revision}, before {floor}"));
+            return Err(format!(
+                "the member's snapshot is out of date: it is at revision {revision}, but the \
+                 cluster had reached {floor}"
+            ));
         }
         let origin = Origin {
             cluster: ClusterId(status.header.cluster_id),
@@ -187,7 +196,8 @@ impl Place {
         match free >= need {
             true => Ok(()),
             false => Err(format!(
-                "{} has {} MiB free, and a snapshot may need {} MiB: make room, or name another --spool",
+                "not enough free space in {}: {} MiB is free, and the snapshot may need {} MiB; \
+                 free some space, or choose another directory with --spool",
                 self.spool.display(),
                 free >> 20,
                 need >> 20
@@ -296,7 +306,7 @@ impl Base<'_> {
         let finding = status.report.findings.first().map(ToString::to_string);
         if status.report.content_damage > 0 || status.record_damage_total > 0 {
             let cause =
-                format!("the member's snapshot is damaged: {}", finding.unwrap_or_default());
+                format!("the member's snapshot is corrupt: {}", finding.unwrap_or_default());
             return Err(Error::Spool { path: self.snapshot.path.display().to_string(), cause });
         }
         prepared.unreadable().iter().for_each(unreadable);
@@ -312,8 +322,9 @@ impl Base<'_> {
         let Origin { member, state, .. } = self.snapshot.origin;
         self.members.doubts().contradicted(member, state);
         let cause = format!(
-            "the snapshot of member {member} contradicts what was followed: {contradiction}. The next one decides, of another \
-             member where there is one; rekindle check --deep compares them"
+            "the snapshot of member {member} conflicts with the changes that were backed up: \
+             {contradiction}. The next snapshot, from another member if possible, will decide \
+             which is correct. Run `rekindle check --deep` to compare the members"
         );
         Error::Spool { path: self.snapshot.path.display().to_string(), cause }
     }
@@ -334,7 +345,8 @@ impl Base<'_> {
         match crc.value() == self.snapshot.crc {
             true => Ok(()),
             false => {
-                let cause = "it is not what came: the disk or the memory of this host is at fault";
+                let cause = "checksum mismatch: the snapshot file differs from the data that was \
+                     received, so this host's disk or memory may be faulty";
                 Err(Error::Spool { path: path.display().to_string(), cause: cause.to_owned() })
             }
         }

@@ -136,10 +136,10 @@ pub enum Error {
     #[error(transparent)]
     Strangers(#[from] Strangers),
     /// It was stopped before it followed anything.
-    #[error("stopped before anything was followed")]
+    #[error("stopped before continuous backup had started")]
     Stopped,
     /// The machine gives no threads.
-    #[error("starting threads: {0}")]
+    #[error("cannot start a thread: {0}")]
     Threads(#[from] std::io::Error),
 }
 

@@ -218,7 +218,7 @@ struct Beginning {
 enum Ended {
     #[error(transparent)]
     Failed(#[from] Error),
-    #[error("the member is not of the cluster that is followed")]
+    #[error("the member belongs to a different cluster than the one being backed up")]
     Stranger,
 }
 

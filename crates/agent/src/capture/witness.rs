@@ -37,9 +37,11 @@ pub(super) async fn ask(members: &Members, now: fn() -> Moment) -> Result<Said, 
     let began = Instant::now();
     let newest = client.linearizable_revision().await.map_err(|error| error.to_string())?;
     if began.elapsed() > SLOW {
-        return Err("the cluster is too busy to be asked for a HashKV".to_owned());
+        return Err(
+            "the cluster is responding slowly, so the HashKV request was skipped".to_owned()
+        );
     }
-    let revision = Revision::new(newest).ok_or("it has no revision")?;
+    let revision = Revision::new(newest).ok_or("the cluster reported an invalid revision")?;
     let asked = client.members().iter().zip(ask_all(&client).await);
     let mut able: Vec<_> =
         asked.filter_map(|(member, it)| Some((member.clone(), it.status.ok()?))).collect();
@@ -48,7 +50,9 @@ pub(super) async fn ask(members: &Members, now: fn() -> Moment) -> Result<Said, 
     able.retain(|(_, status)| !status.is_learner && known.insert(status.header.member_id));
     if able.iter().any(|(_, status)| status.db_size_in_use > IN_USE_MAX) {
         return Err(
-            "the database is so large that a HashKV would stop members for seconds".to_owned()
+            "the database is larger than 2 GiB, so a HashKV request would block the members for \
+             several seconds"
+                .to_owned(),
         );
     }
     able.sort_by_key(|(_, status)| status.leader == status.header.member_id);

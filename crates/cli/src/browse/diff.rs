@@ -18,25 +18,26 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Show which keys differ between two of anything: snapshots, stopped members, points of an archive, a running cluster.
+/// Compare the keys of two snapshots, stopped members, restore points or running clusters.
 ///
-/// Keys are marked + where only B has them, - where only A has them, and ~ where value or lease differ. They are added up
-/// for each kind and namespace of Kubernetes, and for other keys by prefix. Of two points of one history in an archive
-/// only the log between them is read: there a key that was written again counts as changed, whatever was written.
+/// A key is marked + if only B has it, - if only A has it, and ~ if its value or lease differs. A
+/// summary groups Kubernetes objects by kind and namespace, and other keys by prefix. For two
+/// restore points on the same timeline of an archive, only the change log between them is read. In
+/// that case, a rewritten key counts as changed even if its value is the same.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DiffArgs {
-    /// Snapshot file or URL, db file, data directory of a stopped member, ARCHIVE[@POINT], or live for the cluster that
-    /// --endpoints or a manifest names.
+    /// First source: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub a: PathBuf,
-    /// The same: what became of it.
+    /// Second source, in any of the forms that A accepts.
     pub b: PathBuf,
-    /// Only keys that begin so.
+    /// Compare only the keys with this prefix.
     #[arg(default_value = "")]
     pub prefix: OsString,
-    /// Print what they add up to, and no keys.
-    #[arg(long)]
+    /// Print only the summary, without the list of keys.
+    #[arg(long = "summary", alias = "sums")]
     pub sums: bool,
-    /// Show what changed in the values, too.
+    /// Also show the changes inside each value.
     #[arg(long, conflicts_with = "sums")]
     pub values: bool,
     #[command(flatten)]
@@ -87,7 +88,10 @@ fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences
     let mut between = Between::behind(first, wanted.clone());
     let has_all = one.archive.between(timeline, first, last, |key, value| {
         let kv = KeyValue::parse(value).map_err(|fault| {
-            Failure::new(Code::BadData, format!("record {key} of the log makes no sense: {fault}"))
+            Failure::new(
+                Code::BadData,
+                format!("corrupt key version {key} in the change log: {fault}"),
+            )
         })?;
         between.add(key, &kv);
         Ok::<_, Failure>(())
@@ -100,7 +104,10 @@ fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences
 fn compare(a: &Opened, b: &Opened, wanted: Wanted) -> Result<Differences, Failure> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| {
-        Failure::new(Code::Failed, format!("asking the machine for randomness: {error}"))
+        Failure::new(
+            Code::Failed,
+            format!("cannot get random bytes from the operating system: {error}"),
+        )
     })?;
     let mut comparison = Comparison::new(Seed(seed), wanted.clone());
     until_enough(a.each(&wanted, &mut |key, kv| {
@@ -184,7 +191,7 @@ impl Report<'_> {
 
     fn text(&self, lines: &mut Lines) -> Result<(), Halt> {
         if self.differences.is_empty() {
-            return lines.line("nothing differs");
+            return lines.line("no differences");
         }
         if !self.args.sums {
             for difference in self.differences.iter() {
@@ -201,7 +208,7 @@ impl Report<'_> {
                 }
                 let is_same = self.values.is_some() && changes.is_empty();
                 if is_same && difference.change == Change::Changed {
-                    lines.line(&format!("{:>24}written again, nothing else", ""))?;
+                    lines.line(&format!("{:>24}rewritten with the same content", ""))?;
                 }
             }
             lines.line("")?;
@@ -210,11 +217,13 @@ impl Report<'_> {
             let [added, removed, changed] = sum;
             format!("{added:>9} {removed:>9} {changed:>9} {size:>18}  {group}")
         };
-        lines.line(&line(["ADDED", "REMOVED", "CHANGED"], "SIZE", "OF"))?;
+        lines.line(&line(["ADDED", "REMOVED", "CHANGED"], "SIZE", "GROUP"))?;
         let sums = self.sums();
         let (total, known) = (self.differences.total(), self.known());
-        for (group, sum) in
-            sums.iter().map(|(group, sum)| (shown(group), sum)).chain([("all".to_owned(), &total)])
+        for (group, sum) in sums
+            .iter()
+            .map(|(group, sum)| (shown(group), sum))
+            .chain([("total".to_owned(), &total)])
         {
             let counts = [sum.added, sum.removed, sum.changed].map(grouped);
             let size = match known {

@@ -20,20 +20,22 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Print a key's value, or objects of Kubernetes, as a snapshot, a stopped member, an archive at any point or a running
-/// cluster has them.
+/// Print keys or Kubernetes objects from a snapshot, a stopped member, a restore point or a running
+/// cluster.
 ///
-/// Objects are named as kubectl has it: deploy/web -n shop, pods -A -l app=web. What Secrets hold is hidden unless
-/// --show-secrets is given.
+/// Select objects as in kubectl: `deploy/web -n shop` or `pods -A -l app=web`. The contents of
+/// Secrets are hidden unless you pass --show-secrets.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct GetArgs {
-    /// Snapshot file or URL, db file, data directory of a stopped member, ARCHIVE[@POINT], or live for the cluster that
-    /// --endpoints or a manifest names.
+    /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub source: PathBuf,
-    /// Keys, or objects: RESOURCE/NAME..., RESOURCE NAME..., RESOURCE[,RESOURCE...]
+    /// Keys, or Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]
+    #[arg(value_name = "KEY_OR_OBJECT")]
     pub what: Vec<OsString>,
-    /// How values are printed [default: a single object as YAML, several as a table, other values as they are]
-    #[arg(short = 'o', value_enum, value_name = "FORM", conflicts_with = "format")]
+    /// Output format for values [default: YAML for one object, a table for several objects, raw
+    /// bytes for other values]
+    #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
     pub form: Option<Form>,
     #[command(flatten)]
     pub choice: Choice,
@@ -47,34 +49,34 @@ pub(crate) struct GetArgs {
     pub output: OutputArgs,
 }
 
-/// Which objects are meant.
+/// Flags that select Kubernetes objects.
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Kubernetes")]
 pub(crate) struct Choice {
     /// Namespace of the objects [default: default]
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// Objects of all namespaces.
+    /// Select objects in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     pub all_namespaces: bool,
-    /// Only objects with such labels, such as app=web,tier!=cache.
+    /// Select objects by label, such as app=web,tier!=cache.
     #[arg(short = 'l', long, value_name = "LABELS", default_value = "")]
     pub selector: String,
-    /// Objects of this kind, whatever they are called; may be given several times.
+    /// Select all objects of this kind; can be repeated.
     #[arg(long, value_name = "KIND")]
     pub kind: Vec<String>,
 }
 
-/// How values are printed.
+/// Output format for values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
-    /// As `kubectl get -o yaml`.
+    /// YAML, as printed by `kubectl get -o yaml`.
     Yaml,
-    /// As `kubectl get -o json`.
+    /// JSON, as printed by `kubectl get -o json`.
     Json,
-    /// The names of the objects.
+    /// Object names only.
     Name,
-    /// The very bytes that etcd has.
+    /// The exact bytes stored in etcd.
     Raw,
 }
 
@@ -93,8 +95,8 @@ impl Choice {
         for kind in &self.kind {
             // A variable of the shell that is empty must not mean everything.
             let named = objects::names(&[kind.into()]).ok_or_else(|| {
-                Failure::usage(format!("--kind {kind:?} is no kind of object"))
-                    .remedy("name one as kubectl does: --kind deploy")
+                Failure::usage(format!("invalid --kind {kind:?}: not a Kubernetes resource type"))
+                    .remedy("use a resource type that kubectl accepts, such as --kind deploy")
             });
             all.extend(named?);
         }
@@ -120,8 +122,9 @@ impl Choice {
 pub(crate) fn run(args: &GetArgs) -> Result<(), Failure> {
     args.reach.check(&[&args.source])?;
     if args.what.is_empty() && !args.choice.is_made() {
-        return Err(Failure::usage("nothing is named that is to be printed").remedy(
-            "name a key, or objects: deploy/web -n shop; rekindle keys lists what there is",
+        return Err(Failure::usage("no key or object was specified").remedy(
+            "pass a key, or objects such as `deploy/web -n shop`; `rekindle keys` lists the \
+             available keys",
         ));
     }
     let get = Get {
@@ -161,8 +164,8 @@ impl Get<'_> {
         let typed = objects::names(&self.args.what);
         let are_keys = typed.is_none() && !self.args.what.is_empty();
         if are_keys && choice.is_made() {
-            let what = "a key is named, and flags that choose objects of Kubernetes";
-            return Err(Failure::usage(what).remedy("leave -n, -A, -l and --kind out").into());
+            let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
+            return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
         }
         let mut names = typed.unwrap_or_default();
         names.extend(choice.kinds()?);
@@ -181,11 +184,11 @@ impl Get<'_> {
         }
         let what: Vec<_> = self.args.what.iter().map(|it| printable(key_bytes(it))).collect();
         let what = match (&what[..], &choice.namespace) {
-            ([], _) => "there are no such objects".to_owned(),
+            ([], _) => "no matching objects found".to_owned(),
             (what, Some(namespace)) => {
-                format!("there is no {} in namespace {namespace}", what.join(", "))
+                format!("{} not found in namespace {namespace}", what.join(", "))
             }
-            (what, None) => format!("there is no {}", what.join(", ")),
+            (what, None) => format!("{} not found", what.join(", ")),
         };
         Err(Failure::new(Code::NotFound, what).remedy(self.where_it_went()).into())
     }
@@ -200,8 +203,8 @@ impl Get<'_> {
             _ => None,
         };
         deleted.unwrap_or_else(|| {
-            "rekindle keys lists what there is, and rekindle history says when a key was deleted; -n names another \
-             namespace, -A means all of them"
+            "list the keys with `rekindle keys`, or check with `rekindle history` whether the key \
+             was deleted; use -n for another namespace, or -A for all namespaces"
                 .to_owned()
         })
     }
@@ -221,7 +224,8 @@ impl Get<'_> {
         match typed.iter().find(|key| !found.contains_key(key.as_slice())) {
             None => Ok(true),
             Some(key) => {
-                Err(Failure::new(Code::NotFound, format!("there is no {}", printable(key))).into())
+                Err(Failure::new(Code::NotFound, format!("key {} not found", printable(key)))
+                    .into())
             }
         }
     }
@@ -247,7 +251,7 @@ impl Get<'_> {
         let format = self.args.output.format.unwrap_or_default();
         if format != Format::Table || self.args.form == Some(Form::Raw) {
             if self.secrets == Secrets::Hidden && stored.may_be_secret(&self.decoder) {
-                return Err(refused("--show-secrets prints it all the same").into());
+                return Err(refused("add --show-secrets to print the value anyway").into());
             }
             return match format {
                 Format::Table => lines.write(value),
@@ -268,9 +272,9 @@ impl Get<'_> {
             }
             (_, Some(Form::Name)) => lines.line(&shown),
             (Content::Hidden, _) => {
-                Err(refused("--show-secrets prints its bytes as they are").into())
+                Err(refused("add --show-secrets to print the raw bytes").into())
             }
-            (Content::Bytes, Some(_)) => Err(refused("-o raw prints its bytes as they are").into()),
+            (Content::Bytes, Some(_)) => Err(refused("use -o raw to print the raw bytes").into()),
             (Content::Bytes, None) if std::io::stdout().is_terminal() => {
                 lines.line(&printable_text(value))
             }
@@ -418,7 +422,10 @@ fn json_on_terminal(text: String) -> String {
 
 fn warn_if_cut(object: &Object, shown: &str) {
     if !object.is_whole {
-        eprintln!("warning: {shown}: not all of it is known to this rekindle; -o raw has all");
+        eprintln!(
+            "warning: {shown} has fields that this version of rekindle cannot decode; use -o raw \
+             to print the complete value"
+        );
     }
 }
 

@@ -20,15 +20,17 @@ use std::path::PathBuf;
 /// Most fields that are named of one change.
 const FIELDS_MAX: usize = 12;
 
-/// Show each version of a key that an archive has: when it was written, and what changed.
+/// Show every version of a key, with its time and its changes.
 ///
-/// Times are those at which it was seen; what was not watched has about a time, or one before which it was there. A
-/// snapshot and a stopped member know what was not compacted away, and no times.
+/// Each time is when continuous backup received the change. For a change that was not received
+/// live, the time is an estimate ("about") or an upper bound ("before"). A snapshot or a stopped
+/// member has only the versions that were not compacted, and no times.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct HistoryArgs {
-    /// Archive, also up to a point: ARCHIVE[@POINT]; or a snapshot or a stopped member's data directory.
+    /// Source to read: ARCHIVE, ARCHIVE@POINT for the versions up to that point, a snapshot, or a
+    /// stopped member's data directory.
     pub source: PathBuf,
-    /// The key, or an object: RESOURCE/NAME
+    /// Key, or a Kubernetes object as RESOURCE/NAME
     pub key: OsString,
     /// Namespace of the object [default: default]
     #[arg(short, long, value_name = "NAME", help_heading = "Kubernetes")]
@@ -55,8 +57,10 @@ pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
     args.reach.check(&[])?;
     let source = args.reach.open(&args.source, &args.store)?;
     if source.is_live() {
-        return Err(Failure::usage("a running cluster does not tell what a key was before")
-            .remedy("name an archive of it, or a snapshot"));
+        return Err(Failure::usage(
+            "history cannot read earlier versions of a key from a running cluster",
+        )
+        .remedy("use an archive or a snapshot of the cluster as the source"));
     }
     let typed = key_bytes(&args.key);
     let decoder = args.kubernetes.decoder()?;
@@ -69,11 +73,12 @@ pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
         _ => (typed.to_vec(), tell(&source, typed)?),
     };
     for error in &told.doubts {
-        eprintln!("warning: this may not be all, or not what was: {error}");
+        eprintln!("warning: the history may be incomplete or incorrect: {error}");
     }
     if told.versions.is_empty() {
-        let what = format!("nothing is known of {}", printable(&key));
-        return Err(Failure::new(Code::NotFound, what).remedy("rekindle keys lists what there is"));
+        let what = format!("no versions of {} found", printable(&key));
+        return Err(Failure::new(Code::NotFound, what)
+            .remedy("list the available keys with `rekindle keys`"));
     }
     until_enough(print(args, &decoder, &key, &told))?;
     match told.doubts.into_iter().next() {
@@ -100,7 +105,9 @@ pub(super) fn deleted(
         None => String::new(),
     };
     let (revision, before) = (last.revision, last.revision.get() - 1);
-    Some(format!("it was deleted at revision {revision}{at}: ARCHIVE@{before} has it still"))
+    Some(format!(
+        "use ARCHIVE@{before} as the source: the key was deleted at revision {revision}{at}"
+    ))
 }
 
 /// The key of an object, if one is named.
@@ -164,7 +171,7 @@ fn print(args: &HistoryArgs, decoder: &Decoder, key: &[u8], told: &Told) -> Resu
     let mut lines = Lines::new();
     let format = args.output.format();
     if format == Format::Table {
-        lines.line(&row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "WHAT"))?;
+        lines.line(&row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
     }
     let (mut before, mut json) = (None, Vec::new());
     for version in &told.versions {
@@ -217,9 +224,9 @@ fn table_lines(
     let missing = entry.version.saturating_sub(earlier).saturating_sub(1);
     let what = match (entry.version, changes.len()) {
         (1, _) => "created".to_owned(),
-        (_, _) if missing > 0 => format!("written; {missing} versions before it are not known"),
-        (_, 0) => "written, nothing changed".to_owned(),
-        _ => "changed".to_owned(),
+        (_, _) if missing > 0 => format!("modified; earlier versions missing: {missing}"),
+        (_, 0) => "rewritten with the same content".to_owned(),
+        _ => "modified".to_owned(),
     };
     let (number, size, lease) = (entry.version.to_string(), bytes(entry.bytes), lease(entry.lease));
     lines.line(&row(&revision, &time, &number, &size, &lease, &what))?;
@@ -228,7 +235,9 @@ fn table_lines(
     }
     match changes.len().saturating_sub(FIELDS_MAX) {
         0 => Ok(()),
-        more => lines.line(&format!("{:>14}and {more} fields more: -w json has all", "")),
+        more => {
+            lines.line(&format!("{:>14}and {more} more; use -w json to see all changed fields", ""))
+        }
     }
 }
 

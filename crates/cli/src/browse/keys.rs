@@ -12,25 +12,25 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// List the keys of a snapshot, a stopped member, an archive at any point, or a running cluster.
+/// List the keys in a snapshot, a stopped member, a restore point or a running cluster.
 ///
-/// With --tree says who fills it: keys and bytes below each prefix. Keys are printed in one line each: what a terminal
-/// would obey stands as \xNN, and a backslash as two.
+/// With --tree, shows the number of keys and bytes under each prefix. Each key is printed on one
+/// line. Control characters are printed as \xNN, and a backslash is doubled.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct KeysArgs {
-    /// Snapshot file or URL, db file, data directory of a stopped member, ARCHIVE[@POINT], or live for the cluster that
-    /// --endpoints or a manifest names.
+    /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub source: PathBuf,
-    /// Only keys that begin so.
+    /// List only the keys with this prefix.
     #[arg(default_value = "")]
     pub prefix: OsString,
-    /// At most so many keys.
+    /// Maximum number of keys to list.
     #[arg(long, value_name = "COUNT", conflicts_with = "tree")]
     pub limit: Option<usize>,
-    /// Add up what lies below each prefix that ends with a slash, the largest first.
+    /// Show the total keys and bytes under each prefix that ends with a slash, largest first.
     #[arg(long)]
     pub tree: bool,
-    /// So many levels of prefixes.
+    /// Number of prefix levels that --tree shows.
     #[arg(long, value_name = "LEVELS", default_value_t = 2, requires = "tree")]
     pub depth: usize,
     #[command(flatten)]
@@ -139,10 +139,10 @@ impl Listing {
         }
         self.lines.flush()?;
         if is_cut && self.format == Format::Table {
-            eprintln!("there are more: --limit {} was reached", self.limit);
+            eprintln!("more keys exist: the list was truncated by --limit {}", self.limit);
         }
         if self.count == 0 {
-            eprintln!("there is no such key");
+            eprintln!("no matching keys found");
         }
         Ok(())
     }

@@ -87,7 +87,7 @@ impl Live {
 fn explained(error: Error) -> Failure {
     match &error {
         Error::Etcd { fault: EtcdFault::Compacted, .. } => {
-            let what = "the cluster has compacted the revision at which it was being read";
+            let what = "the cluster compacted the revision that was being read";
             Failure::new(Code::Transient, what)
         }
         _ => explain(error),

@@ -13,17 +13,18 @@ use std::path::PathBuf;
 /// Where a cluster keeps the definitions of its custom resources, below its prefix.
 const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
-/// How objects of Kubernetes are read.
+/// Flags that control how Kubernetes objects are decoded.
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Kubernetes")]
 pub(crate) struct KubernetesArgs {
-    /// Where the API server keeps its objects, if not where almost all do.
+    /// Key prefix under which the API server stores objects (its --etcd-prefix flag).
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     pub etcd_prefix: String,
-    /// Print what Secrets hold.
+    /// Print the contents of Secrets.
     #[arg(long)]
     pub show_secrets: bool,
-    /// The EncryptionConfiguration of the API server, to read what is encrypted at rest.
+    /// The API server's EncryptionConfiguration file, to decrypt objects that are encrypted at
+    /// rest.
     #[arg(long, value_name = "FILE")]
     pub encryption_config: Option<PathBuf>,
 }
@@ -36,7 +37,8 @@ impl KubernetesArgs {
             std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
         // Neither says more of what is wrong: a key may stand there.
         let senseless = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
-        let value: Value = serde_saphyr::from_str(&text).map_err(|_| senseless("it is no YAML"))?;
+        let value: Value =
+            serde_saphyr::from_str(&text).map_err(|_| senseless("the file is not valid YAML"))?;
         let keys = Keys::of_configuration(&value).map_err(|fault| senseless(&fault.to_string()))?;
         Ok(decoder.with_keys(keys))
     }
@@ -133,9 +135,9 @@ pub(super) fn defined(source: &Opened, decoder: &Decoder) -> Result<Vec<Resource
 pub(super) fn unreadable(stored: &Stored<'_>, decoder: &Decoder, shown: &str) -> Failure {
     match decoder.decode(stored.key, stored.value, stored.mod_revision) {
         Err(fault) => Failure::new(Code::BadData, format!("{shown}: {fault}")),
-        Ok(_) => {
-            Failure::refused(format!("{shown} is a Secret: its bytes would tell what it holds"))
-        }
+        Ok(_) => Failure::refused(format!(
+            "{shown} is a Secret, and printing its raw bytes would reveal its contents"
+        )),
     }
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 /// The source that is the cluster which the flags of the connection name.
 const LIVE: &str = "live";
 
-/// How sources are reached.
+/// Flags for opening a source: the spool, private keys and the cluster connection.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Reach {
     #[command(flatten)]
@@ -79,9 +79,12 @@ impl Reach {
     pub(crate) fn check(&self, sources: &[&Path]) -> Result<(), Failure> {
         let named = self.connect.endpoints.is_some() || self.connect.from_manifest.is_some();
         if named && !sources.contains(&Path::new(LIVE)) {
-            let what = "a cluster is named, and none of the sources is one";
-            return Err(Failure::usage(what)
-                .remedy("name it as the source: rekindle keys live --endpoints URLS"));
+            let what = "connection flags for a cluster were given, but this command is not reading from \
+                 a running cluster";
+            return Err(Failure::usage(what).remedy(
+                "remove the connection flags, or use `live` as the source: rekindle keys live \
+                 --endpoints URLS",
+            ));
         }
         Ok(())
     }

@@ -53,8 +53,8 @@ pub(super) fn change(change: &FieldChange) -> String {
     let name = if path.is_empty() { path } else { format!("{path}: ") };
     match (&change.before, &change.after) {
         (Some(before), Some(after)) => format!("{name}{} -> {}", short(before), short(after)),
-        (Some(before), None) => format!("{name}{} -> gone", short(before)),
-        (None, Some(after)) => format!("{name}new: {}", short(after)),
+        (Some(before), None) => format!("{name}{} -> (removed)", short(before)),
+        (None, Some(after)) => format!("{name}(not set) -> {}", short(after)),
         (None, None) => name,
     }
 }
@@ -71,7 +71,7 @@ fn short(value: &Value) -> String {
         value => printable_text(value.to_string().as_bytes()),
     };
     match text.char_indices().nth(LETTERS_MAX) {
-        Some((end, _)) => format!("{}... ({} letters)", &text[..end], text.chars().count()),
+        Some((end, _)) => format!("{}... ({} characters)", &text[..end], text.chars().count()),
         None => text,
     }
 }

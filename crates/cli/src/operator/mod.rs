@@ -25,49 +25,54 @@ use std::time::Duration;
 const NAMESPACE: &str = "rekindle";
 const STOPS_EVERY: Duration = Duration::from_millis(100);
 
-/// Back up etcd as Kubernetes resources say.
+/// Manage etcd backups with Kubernetes resources.
 ///
-/// Install it with `rekindle operator manifests | kubectl apply --server-side -f -`, and make an
-/// EtcdBackupConfiguration. Without a command this is the operator itself: it runs agents for the
-/// configurations of its namespace until it is stopped; they go on without it.
+/// Install the operator with `rekindle operator manifests | kubectl apply --server-side -f -`, then
+/// create an EtcdBackupConfiguration. Without a subcommand, this command runs the operator, which
+/// deploys agents for the configurations in its namespace. The agents keep running when the
+/// operator stops.
 #[derive(Debug, ClapArgs)]
 #[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
 pub(crate) struct OperatorArgs {
     #[command(subcommand)]
     pub command: Option<OperatorCommand>,
-    /// The namespace whose configurations it takes [default: POD_NAMESPACE, else rekindle]
+    /// Namespace to watch for configurations [default: POD_NAMESPACE, otherwise rekindle]
     #[arg(long, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// The image that agents are started from [default: REKINDLE_IMAGE]
+    /// Container image for the agents [default: REKINDLE_IMAGE]
     #[arg(long)]
     pub image: Option<String>,
-    /// How the API server is reached [default: KUBECONFIG, ~/.kube/config, or the pod's account]
+    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, ~/.kube/config, or the pod's
+    /// service account]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// Serve a dashboard and metrics of all agents there, such as 0.0.0.0:8379.
+    /// Address on which to serve the combined dashboard and metrics of all agents, such as
+    /// 0.0.0.0:8379.
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<SocketAddr>,
-    /// Where no operator has worked yet, begin with a configuration: a snapshot every six hours on
-    /// each control-plane node, in /var/backups/etcd, for a week.
+    /// On the operator's first start in the namespace, create a default configuration: a snapshot
+    /// every 6 hours on each control-plane node, kept in /var/backups/etcd for 7 days.
     #[arg(long)]
     pub first_configuration: bool,
     #[command(flatten)]
     pub volume: VolumeArgs,
-    /// How lines of the log look.
+    /// Format of the log lines.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     pub log_format: LogFormat,
 }
 
-/// What agents of other clusters keep their state in.
+/// Persistent storage for the agents that back up external etcd clusters.
 #[derive(Debug, Default, ClapArgs)]
 pub(crate) struct VolumeArgs {
-    /// Give each agent of other clusters a volume of this size, such as 20Gi, for what it remembers:
-    /// for each of its clusters, 20 at most, the size of the database and up to 2 GiB of what it has
-    /// followed. Without one, a new pod begins anew: the next backup is written in full, and in an
-    /// encrypted archive it begins another history.
+    /// Size of a persistent volume for each agent that backs up external etcd clusters, such as
+    /// 20Gi.
+    ///
+    /// An agent handles up to 20 clusters. For each cluster, allow the size of its database plus up
+    /// to 2 GiB of buffered changes. Without a volume, a new pod starts with no state: its next
+    /// base backup is written in full, and starts a new timeline if the archive is encrypted.
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub agent_volume: Option<String>,
-    /// The storage class of these volumes [default: the cluster's own]
+    /// Storage class of the agent volumes [default: the cluster's default storage class]
     #[arg(long, value_name = "NAME", requires = "agent_volume")]
     pub agent_storage_class: Option<String>,
 }
@@ -79,7 +84,7 @@ fn parse_size(text: &str) -> Result<String, String> {
     let is_size = number.parse::<u64>().is_ok_and(|number| number > 0);
     match is_size && ["", "Ki", "Mi", "Gi", "Ti", "Pi", "k", "M", "G", "T", "P"].contains(&unit) {
         true => Ok(text.to_owned()),
-        false => Err("a size is written as 20Gi or 500Mi".to_owned()),
+        false => Err("expected a size such as 20Gi or 500Mi".to_owned()),
     }
 }
 
@@ -93,29 +98,31 @@ impl VolumeArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorCommand {
     Manifests(ManifestsArgs),
+    /// Take an on-demand backup through the operator, and wait for the result.
     Backup(wish::WishArgs),
+    /// Run an on-demand drill (test restore) through the operator, and wait for the result.
     Drill(wish::WishArgs),
     #[command(hide = true)]
     Pod(pod::PodArgs),
 }
 
-/// Print all that is to be installed: definitions of resources, the operator, and what it may.
+/// Print the manifests that install the operator: the CRDs, the Deployment and its RBAC rules.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ManifestsArgs {
-    /// The namespace that it lives in, with all configurations.
+    /// Namespace for the operator and its configurations.
     #[arg(long, value_name = "NAME", default_value = NAMESPACE)]
     pub namespace: String,
-    /// The image that the operator and agents are started from.
+    /// Container image for the operator and the agents.
     #[arg(long, default_value = concat!("rekindle:", env!("CARGO_PKG_VERSION")))]
     pub image: String,
-    /// Have the operator begin with a configuration, where it is the first one here: a snapshot
-    /// every six hours on each control-plane node, in /var/backups/etcd, for a week.
+    /// Let the operator create a default configuration on its first start: a snapshot every 6 hours
+    /// on each control-plane node, kept in /var/backups/etcd for 7 days.
     #[arg(long)]
     pub first_configuration: bool,
     #[command(flatten)]
     pub volume: VolumeArgs,
-    /// Print instead what Prometheus and Grafana take: a ServiceMonitor, a PrometheusRule and a
-    /// ConfigMap with the dashboard.
+    /// Print the monitoring manifests instead: a ServiceMonitor, a PrometheusRule and a ConfigMap
+    /// with the Grafana dashboard.
     #[arg(long)]
     pub monitoring: bool,
 }
@@ -145,8 +152,10 @@ fn installed(args: &ManifestsArgs) -> String {
 fn operate(args: &OperatorArgs) -> Result<(), Failure> {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let image = args.image.clone().or_else(|| env("REKINDLE_IMAGE")).ok_or_else(|| {
-        Failure::usage("nothing says which image agents are started from")
-            .remedy("give --image; what rekindle operator manifests prints sets REKINDLE_IMAGE")
+        Failure::usage("no container image is set for the agents").remedy(
+            "pass --image or set REKINDLE_IMAGE; the manifests from `rekindle operator manifests` \
+             set this variable",
+        )
     })?;
     let namespace = args.namespace.clone().or_else(|| env("POD_NAMESPACE"));
     let namespace = namespace.unwrap_or_else(|| NAMESPACE.to_owned());
@@ -159,8 +168,9 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
     let stop = stop_flag()?;
     let dashboard = args.listen.map(|listen| serve(listen, &identity, &log)).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime
-        .map_err(|error| Failure::new(Code::Failed, format!("starting the runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot start the async runtime: {error}"))
+    })?;
     runtime.block_on(async {
         let client = client(args.kubeconfig.as_deref()).await?;
         let (begins, volume) = (args.first_configuration, args.volume.volume());
@@ -173,10 +183,12 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
 fn serve(listen: SocketAddr, identity: &str, log: &Log) -> Result<Dashboard, Failure> {
     let served = Dashboard::serve(listen, identity.to_owned(), Arc::clone(log));
     let (dashboard, address) = served.map_err(|error| {
-        Failure::new(Code::Failed, format!("serving at {listen}: {error}"))
-            .remedy("name another address: --listen")
+        Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}"))
+            .remedy("choose another address with --listen")
     })?;
-    let text = format!("a dashboard of all agents is at http://{address}/, for this host alone");
+    let text = format!(
+        "serving the dashboard of all agents at http://{address}/ (local connections only)"
+    );
     log(LogLine { level: Level::Info, cluster: None, job: None, text });
     Ok(dashboard)
 }
@@ -192,15 +204,19 @@ async fn lead(
 ) {
     let note = |text: String| log(LogLine { level: Level::Info, cluster: None, job: None, text });
     let mut lease = Lease::new(client.clone(), &settings.namespace, identity.clone());
-    note(format!("{identity} waits for its turn in namespace {}", settings.namespace));
+    note(format!(
+        "operator {identity} is waiting for the leader lease in namespace {}",
+        settings.namespace
+    ));
     loop {
         tokio::select! {
             () = lease.acquire() => {}
             () = stopped(stop) => return,
         }
-        note(format!("{identity} is the one that works"));
+        note(format!("operator {identity} acquired the leader lease"));
         tokio::select! {
-            () = lease.keep() => note("another one works now, or the API server is away".to_owned()),
+            () = lease.keep() => note("lost the leader lease: another operator holds it, or the \
+                                       API server is unreachable".to_owned()),
             () = work(client.clone(), settings.clone(), dashboard, Arc::clone(&log)) => {}
             () = stopped(stop) => {
                 lease.release().await;
@@ -223,8 +239,8 @@ async fn stopped(stop: &AtomicBool) {
 async fn client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let unusable = |error: &dyn std::fmt::Display| {
-        Failure::usage(format!("no way to the Kubernetes API: {error}"))
-            .remedy("name a kubeconfig: --kubeconfig FILE")
+        Failure::usage(format!("cannot configure the Kubernetes API client: {error}"))
+            .remedy("pass a valid kubeconfig with --kubeconfig FILE")
     };
     let config = match kubeconfig {
         Some(path) => {
@@ -266,6 +282,6 @@ mod tests {
             monitoring: false,
         };
         let remedy = "rekindle operator manifests > dist/kubernetes/rekindle.yaml";
-        assert!(kept == installed(&args), "write it anew: {remedy}");
+        assert!(kept == installed(&args), "regenerate the manifests: {remedy}");
     }
 }

@@ -30,18 +30,18 @@ const MAKES_EVERY: Duration = Duration::from_secs(10);
 /// What stands for something that only the pod knows.
 const OF_POD: [&str; 2] = ["NODE_IP", "POD_IP"];
 
-/// Run the agent of a pod that the operator has made.
+/// Run the agent inside a pod that the operator created.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PodArgs {}
 
 pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
     let (from, to) = (Path::new(MOUNTED), Path::new(GIVEN));
     let take = move || take(from, to, &|name| std::env::var(name).ok());
-    take().map_err(|error| Failure::io("taking what the operator tells, to", to, &error))?;
+    take().map_err(|error| Failure::io("copying the operator's configuration to", to, &error))?;
     if rustix::process::geteuid().is_root()
         && let Err(error) = leave_program(&Path::new(STATE).join("bin"))
     {
-        tell(Level::Warning, format!("leaving this program on the node: {error}"));
+        tell(Level::Warning, format!("cannot copy the rekindle binary to the node: {error}"));
     }
     thread::spawn(move || {
         loop {
@@ -50,7 +50,9 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
                 // The agent reads its configuration anew.
                 Ok(true) => _ = kill_process(getpid(), Signal::HUP),
                 Ok(false) => {}
-                Err(error) => tell(Level::Warning, format!("looking for news: {error}")),
+                Err(error) => {
+                    tell(Level::Warning, format!("cannot check for configuration updates: {error}"))
+                }
             }
         }
     });
@@ -81,8 +83,9 @@ fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Res
             told.insert(name, fs::read(entry.path())?);
         }
     }
-    let config =
-        told.remove(CONFIG).ok_or_else(|| io::Error::other(format!("no {CONFIG} in it")))?;
+    let config = told
+        .remove(CONFIG)
+        .ok_or_else(|| io::Error::other(format!("{CONFIG} is missing from the mounted Secret")))?;
     let mut config = String::from_utf8_lossy(&config).into_owned();
     for name in OF_POD {
         config = config.replace(&format!("${{{name}}}"), &env(name).unwrap_or_default());
@@ -146,7 +149,10 @@ fn make_archives(given: &Path) {
                 Err(why) => {
                     // Once, until it is something else.
                     if told.insert(archive.place.clone(), why.clone()).as_ref() != Some(&why) {
-                        let text = format!("{} cannot be made yet: {why}", archive.place);
+                        let text = format!(
+                            "cannot create archive {} yet, will retry: {why}",
+                            archive.place
+                        );
                         tell(Level::Warning, text);
                     }
                 }
@@ -161,7 +167,7 @@ fn make(given: &Path, archive: &Archive) -> Result<(), String> {
     let config = configured::read(&file).map_err(|failure| failure.what)?;
     let cluster = config.cluster(Some(&archive.cluster));
     let found = cluster.and_then(|it| it.archive(&archive.place));
-    let found = found.ok_or("the configuration does not name it")?;
+    let found = found.ok_or("the archive is not in the agent's configuration")?;
     if open_configured(found).is_ok() {
         return Ok(());
     }
@@ -182,7 +188,7 @@ fn make(given: &Path, archive: &Archive) -> Result<(), String> {
     }
     let made = init.output().map_err(|error| error.to_string())?;
     if made.status.success() {
-        tell(Level::Info, format!("made the archive {}", archive.place));
+        tell(Level::Info, format!("created archive {}", archive.place));
         return Ok(());
     }
     let said = String::from_utf8_lossy(&made.stderr);
@@ -203,7 +209,7 @@ mod tests {
         fs::write(from.join("..v1/a.key"), "secret").unwrap();
         let env = |name: &str| (name == "NODE_IP").then(|| "10.0.0.1".to_owned());
         assert!(take(&from, &to, &env).unwrap());
-        assert!(!take(&from, &to, &env).unwrap(), "nothing is new");
+        assert!(!take(&from, &to, &env).unwrap(), "nothing has changed");
         let read = |name: &str| fs::read_to_string(to.join(name)).unwrap();
         assert_eq!((&*read("config.json"), &*read("a.key")), ("at 10.0.0.1, ${OTHER}", "secret"));
         let mode = std::os::unix::fs::PermissionsExt::mode(
@@ -212,9 +218,9 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         fs::remove_file(from.join("..v1/a.key")).unwrap();
         take(&from, &to, &env).unwrap();
-        assert!(!to.join("a.key").exists(), "a key that was taken away stays nowhere");
+        assert!(!to.join("a.key").exists(), "a removed key must be deleted");
         fs::remove_file(from.join("..v1/config.json")).unwrap();
         assert!(take(&from, &to, &env).is_err());
-        assert!(to.join("config.json").exists(), "the last configuration goes on to hold");
+        assert!(to.join("config.json").exists(), "the last configuration must be kept");
     }
 }

@@ -19,22 +19,22 @@ use std::time::{Duration, Instant};
 
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
 
-/// Have the operator's agents do it now, and wait for it.
+/// Run a job on the operator's agents now, and wait for the result.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct WishArgs {
-    /// The EtcdBackupConfiguration; it may be left out where there is one only.
+    /// Name of the EtcdBackupConfiguration [default: the only configuration in the namespace]
     pub configuration: Option<String>,
-    /// Its namespace.
+    /// Namespace of the EtcdBackupConfiguration.
     #[arg(long, short, value_name = "NAME", default_value = NAMESPACE)]
     pub namespace: String,
-    /// How the API server is reached [default: KUBECONFIG, or ~/.kube/config]
+    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, or ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// Only ask for it.
+    /// Create the request and exit without waiting for the result.
     #[arg(long)]
     pub no_wait: bool,
-    /// Wait no longer than that.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
+    /// Maximum time to wait for the result.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
     pub timeout: Duration,
 }
 
@@ -76,7 +76,7 @@ where
     let made =
         calls.wait(async { api.create(&PostParams::default(), &object).await.map_err(of_api) })?;
     let name = made.name_any();
-    print(&format!("{} {name} asked for\n", K::kind(&())))?;
+    print(&format!("{} {name} created\n", K::kind(&())))?;
     if args.no_wait {
         return Ok(());
     }
@@ -93,9 +93,13 @@ where
             Phase::Done => return print(&table(&status)),
             Phase::Failed => return Err(Failure::new(Code::Failed, status.message)),
             Phase::Waiting | Phase::Running if Instant::now() >= until => {
-                let what = format!("{name} is not done yet: {last}");
-                return Err(Failure::new(Code::Transient, what)
-                    .remedy(format!("it goes on: kubectl -n {} describe {name}", args.namespace)));
+                let kind = K::kind(&()).to_lowercase();
+                let what = format!("timed out waiting for {name} to finish: {last}");
+                return Err(Failure::new(Code::Transient, what).remedy(format!(
+                    "check on the request, which stays active: kubectl -n {} describe {kind} \
+                     {name}",
+                    args.namespace
+                )));
             }
             Phase::Waiting | Phase::Running => {}
         }
@@ -122,20 +126,26 @@ async fn the_only(client: Client, namespace: &str) -> Result<String, Failure> {
         [only] => Ok(only.name_any()),
         [] => Err(Failure::new(
             Code::NotFound,
-            format!("namespace {namespace} has no EtcdBackupConfiguration"),
+            format!("no EtcdBackupConfiguration found in namespace {namespace}"),
         )
-        .remedy("name another one: --namespace")),
-        _ => Err(Failure::usage("there are several configurations").remedy("name one")),
+        .remedy("select another namespace with --namespace")),
+        _ => Err(Failure::usage("the namespace has more than one EtcdBackupConfiguration")
+            .remedy("pass the name of one configuration as an argument")),
     }
 }
 
 fn of_api(error: kube::Error) -> Failure {
     match error {
         kube::Error::Api(answer) if answer.code == 404 => {
-            Failure::new(Code::NotFound, answer.message.clone())
-                .remedy("rekindle operator manifests prints what is to be installed")
+            Failure::new(Code::NotFound, answer.message.clone()).remedy(
+                "install the operator: rekindle operator manifests | kubectl apply --server-side \
+                 -f -",
+            )
         }
         kube::Error::Api(answer) => Failure::refused(answer.message.clone()),
-        error => Failure::new(Code::Transient, format!("the API server does not answer: {error}")),
+        error => Failure::new(
+            Code::Transient,
+            format!("cannot reach the Kubernetes API server: {error}"),
+        ),
     }
 }

@@ -43,15 +43,16 @@ const CARRIED: [&str; 15] = [
     "--compression-policy",
     "--defragmentation-schedule",
 ];
-const DEFRAGMENTS: &str = "members are defragmented when they need it, not on a schedule: set `defragment` of the cluster";
+const DEFRAGMENTS: &str = "The defragmentation schedule was not converted. Set `defragment` on the cluster to \
+     defragment members when they need it.";
 
 /// An `Etcd` of etcd-druid, group `druid.gardener.cloud`.
 pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
-    let tool = "an Etcd of etcd-druid";
+    let tool = "an etcd-druid Etcd resource";
     let backup = at(document, "/spec/backup");
     let store = at(backup, "/store");
     if !store.is_object() {
-        return Err(ConvertFault::Empty { tool, what: "has no spec.backup.store" });
+        return Err(ConvertFault::Empty { tool, what: "spec.backup.store is missing" });
     }
     let told = Told {
         schedule: text(at(backup, "/fullSnapshotSchedule")),
@@ -70,12 +71,14 @@ pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
     let endpoint = format!("https://{name}-client.{namespace}.svc:2379");
     let cluster = Cluster { endpoints: vec![endpoint], ..Cluster::default() };
     let mut notes = vec![
-        "cacert, cert and key of the cluster are in the Secrets that spec.etcd.clientUrlTls names"
+        "Add the cluster's TLS files (cacert, cert, key). They are in the Secrets listed in \
+         spec.etcd.clientUrlTls."
             .into(),
     ];
     if !at(store, "/secretRef").is_null() {
         notes.push(
-            "the store's credentials are in the Secret that spec.backup.store.secretRef names"
+            "Add the storage credentials. They are in the Secret given in \
+             spec.backup.store.secretRef."
                 .into(),
         );
     }
@@ -114,7 +117,7 @@ pub(super) fn of_flags(text: &str) -> Option<Settings> {
     if flag("defragmentation-schedule").is_some() {
         notes.push(Note::Agent(DEFRAGMENTS.to_owned()));
     }
-    Some(settings("flags of etcdbrctl", told, line::cluster(&words, ""), notes))
+    Some(settings("etcdbrctl flags", told, line::cluster(&words, ""), notes))
 }
 
 fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Note>) -> Settings {
@@ -129,14 +132,16 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
         }
         "local" | "" => ("", &[][..]),
         other => {
-            let what =
-                format!("the provider {other} is asked through its S3 interface: set its endpoint");
+            let what = format!(
+                "The storage provider {other} is accessed through its S3 API. Set the storage \
+                 endpoint."
+            );
             notes.push(what.into());
             ("s3://", S3_SECRETS)
         }
     };
     if matches!(provider.as_str(), "ecs" | "ocs") && told.endpoint.is_none() {
-        notes.push("set the store's endpoint to what ECS_ENDPOINT or OCS_ENDPOINT was".into());
+        notes.push("Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.".into());
     }
     // Beside what the old tool has, which stays to be restored from.
     let root =
@@ -146,7 +151,10 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
         .filter(|part| !part.is_empty())
         .collect::<Vec<_>>()
         .join("/");
-    notes.push("what was backed up until now comes along with: rekindle archive import OLD-PLACE NEW-ARCHIVE".into());
+    notes.push(
+        "To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE"
+            .into(),
+    );
     let keep = match told.policy.as_deref() {
         Some("LimitBased") => vec![("last", told.most.unwrap_or_else(|| "7".to_owned()))],
         // Its exponential policy: all of an hour, then one an hour, a day, a week.
@@ -156,7 +164,9 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
     };
     let follows = told.delta_period.unwrap_or_else(|| DELTA_PERIOD.to_owned());
     if follows.starts_with('0') {
-        notes.push("changes between snapshots were not backed up: now they are, every 5s".into());
+        notes.push(
+            "Delta snapshots were disabled. This configuration backs up changes every 5s.".into(),
+        );
     }
     let store =
         Bucket { endpoint_url: told.endpoint, region: told.region, secrets, ..Bucket::default() };

@@ -33,7 +33,7 @@ pub(super) fn of_crontab(text: &str) -> Vec<Result<Settings, ConvertFault>> {
 }
 
 fn of_line(line: &str, zone: Option<String>, variables: &str) -> Result<Settings, ConvertFault> {
-    let tool = "a line of a crontab";
+    let tool = "a crontab line";
     let fields = if line.starts_with('@') { 1 } else { 5 };
     let mut rest = line;
     for _ in 0..fields {
@@ -41,18 +41,20 @@ fn of_line(line: &str, zone: Option<String>, variables: &str) -> Result<Settings
     }
     let schedule = line.strip_suffix(rest).unwrap_or_default().trim();
     if schedule.is_empty() || schedule.contains("etcdctl") {
-        return Err(ConvertFault::Empty { tool, what: "does not begin with a schedule" });
+        return Err(ConvertFault::Empty { tool, what: "the line does not start with a schedule" });
     }
     let is_local = zone.is_none();
     // In a crontab a bare % is the end of the command.
     let mut settings =
         of_command(tool, schedule, zone, &(variables.to_owned() + &rest.replace("\\%", "%")))?;
     if is_local {
-        settings
-            .notes
-            .push("cron goes by the host's time zone, and this by UTC: set timeZone".into());
+        settings.notes.push(
+            "cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the \
+             same times."
+                .into(),
+        );
     }
-    settings.notes.push("the date in names of files is that of UTC".into());
+    settings.notes.push("Dates in file names are in UTC.".into());
     Ok(settings)
 }
 
@@ -77,12 +79,17 @@ pub(super) fn of_cron_job(document: &Value) -> Result<Settings, ConvertFault> {
     };
     let found = lists.flatten().map(command).find(|it| it.contains("etcdctl") && it.contains(SAVE));
     let (Some(found), Some(schedule)) = (found, text(at(spec, "/schedule"))) else {
-        return Err(ConvertFault::Empty { tool, what: "has no etcdctl snapshot save" });
+        return Err(ConvertFault::Empty {
+            tool,
+            what: "it has no schedule or does not run etcdctl snapshot save",
+        });
     };
     let mut settings = of_command(tool, &schedule, text(at(spec, "/timeZone")), &found)?;
     settings.paused =
-        (at(spec, "/suspend") == true).then(|| "as the CronJob was suspended".to_owned());
-    settings.notes.push("paths are those within its container: name the host's".into());
+        (at(spec, "/suspend") == true).then(|| "the original CronJob was suspended".to_owned());
+    settings.notes.push(
+        "The paths refer to the CronJob's container. Replace them with paths on the host.".into(),
+    );
     Ok(settings)
 }
 
@@ -104,20 +111,29 @@ fn of_command(
     // It may have been the word of a shell.
     let target = plain(behind).next().map(|target| target.trim_matches(['"', '\'']).to_owned());
     let Some(target) = target else {
-        return Err(ConvertFault::Empty { tool, what: "does not say where its snapshot goes" });
+        return Err(ConvertFault::Empty {
+            tool,
+            what: "etcdctl snapshot save has no destination file",
+        });
     };
     let mut notes = Vec::new();
     if !target.contains('%') {
-        notes.push(Note::Agent("its snapshot had one name; dated ones are kept beside each other: /path/etcd-%Y%m%dT%H%M%SZ.db".to_owned()));
+        notes.push(Note::Agent(
+            "The snapshot has a fixed file name. To keep several snapshots, add a date, as in \
+             /path/etcd-%Y%m%dT%H%M%SZ.db"
+                .to_owned(),
+        ));
     }
     if target.contains('$') {
         notes.push(
-            "what the shell would have put into the name of the file is not known here".into(),
+            "The file name contains a shell variable or command that was not expanded. Replace it."
+                .into(),
         );
     }
     if flag(&words, "user").is_some() {
         notes.push(
-            "the user and password are not carried over: `user` and `password` of the cluster, or its userSecretRef"
+            "The etcd user and password were not converted. Set `user` and `password` on the \
+             cluster (operator: etcd.userSecretRef)."
                 .into(),
         );
     }
@@ -126,7 +142,11 @@ fn of_command(
         &["--endpoints", "--cacert", "--cert", "--key", "--user", "--password"],
     ));
     if dated.len() > from + own.len() {
-        notes.push("what is done with the snapshot afterwards is not carried over: `to` takes buckets, `keep` says what stays; of a resource remoteStorage and retention".into());
+        notes.push(
+            "Commands that run after the snapshot were not converted. Use `destinations` for \
+             uploads (operator: remoteStorage) and `retention` to delete old snapshots."
+                .into(),
+        );
     }
     let job = Job { schedule: schedule.to_owned(), time_zone, to: vec![target], ..Job::default() };
     let cluster = cluster(&words, dated.get(..from).unwrap_or_default());

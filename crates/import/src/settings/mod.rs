@@ -29,12 +29,13 @@ pub enum Form {
 pub enum ConvertFault {
     /// Nothing in it is known.
     #[error(
-        "it is none of: an Etcd of etcd-druid, flags of etcdbrctl, a configuration of k3s or rke2, a Backup of OpenShift, an \
-         EtcdBackupConfiguration of Alauda, a CronJob or a line of a crontab with etcdctl snapshot save"
+        "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags, a k3s or \
+             rke2 configuration, an OpenShift Backup resource, an Alauda EtcdBackupConfiguration, \
+             or a CronJob or crontab line that runs etcdctl snapshot save"
     )]
     Unknown,
     /// It is known, and tells nothing that could be done.
-    #[error("it is {tool}, and {what}")]
+    #[error("found {tool}, but {what}")]
     Empty {
         /// Whose it is.
         tool: &'static str,
@@ -90,7 +91,7 @@ impl From<String> for Note {
 fn not_carried(said: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
     let others: BTreeSet<_> = said.filter(|name| !carried.contains(&name.as_str())).collect();
     let others = others.into_iter().collect::<Vec<_>>().join(", ");
-    (!others.is_empty()).then(|| format!("not carried over: {others}").into())
+    (!others.is_empty()).then(|| format!("Settings that were not converted: {others}").into())
 }
 
 /// The names of what a mapping has.
@@ -139,7 +140,8 @@ struct Bucket {
 }
 
 /// What is said where a store's certificate was not looked at.
-const UNVERIFIED: &str = "any certificate is taken for the store's: better name its authority in store.ca, or caSecretRef";
+const UNVERIFIED: &str = "The storage server's TLS certificate is not verified. Prefer a CA certificate in \
+     storage.cacert (operator: caSecretRef).";
 
 const S3_SECRETS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
@@ -165,7 +167,7 @@ pub fn convert(text: &str, path: &str, form: Form) -> Result<String, ConvertFaul
     let Some(first) = settings.first_mut() else {
         return Err(faults.into_iter().next().unwrap_or(ConvertFault::Unknown));
     };
-    first.notes.extend(faults.iter().map(|fault| Note::from(format!("left out: {fault}"))));
+    first.notes.extend(faults.iter().map(|fault| Note::from(format!("Skipped: {fault}"))));
     Ok(match form {
         Form::Agent => written::yaml(&settings),
         Form::Resource => resource::yaml(&settings),

@@ -32,12 +32,15 @@ pub(super) fn is_one(document: &Value) -> bool {
 
 pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault> {
     let (tool, kind) = match path.contains("rke2") {
-        true => ("a configuration of rke2", "rke2"),
-        false => ("a configuration of k3s", "k3s"),
+        true => ("an rke2 configuration", "rke2"),
+        false => ("a k3s configuration", "k3s"),
     };
     let said = |name: &str| text(document.get(name).unwrap_or(&Value::Null));
     if said("etcd-disable-snapshots").as_deref() == Some("true") {
-        return Err(ConvertFault::Empty { tool, what: "it wants no snapshots" });
+        return Err(ConvertFault::Empty {
+            tool,
+            what: "snapshots are disabled by etcd-disable-snapshots",
+        });
     }
     let data = said("data-dir").unwrap_or_else(|| format!("/var/lib/rancher/{kind}"));
     let own = said("etcd-snapshot-dir").unwrap_or_else(|| format!("{data}/server/db/snapshots"));
@@ -46,7 +49,9 @@ pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault>
     let mut to = vec![format!("{own}/rekindle/{file}")];
     let mut notes = Vec::new();
     if kind == "k3s" {
-        notes.push(Note::Agent("of rke2 the paths have rke2 for k3s".to_owned()));
+        notes.push(Note::Agent(
+            "The paths are for k3s. On rke2, replace k3s with rke2 in each path.".to_owned(),
+        ));
     }
     let mut store = Bucket::default();
     if said("etcd-s3").as_deref() == Some("true") {
@@ -86,6 +91,10 @@ pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault>
     };
     let own = names(document).filter(|it| it.starts_with("etcd-s"));
     notes.extend(not_carried(own, &CARRIED));
-    notes.push("then set etcd-disable-snapshots: true, or both make them".into());
+    notes.push(
+        "Set etcd-disable-snapshots: true in the original configuration, or both tools will take \
+         snapshots."
+            .into(),
+    );
     Ok(Settings { tool, cluster, paused: None, job, notes })
 }

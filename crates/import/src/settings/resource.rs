@@ -35,7 +35,8 @@ fn resource(settings: &Settings, name: &str) -> String {
         line(
             &mut text,
             4,
-            "# Public keys (age1...) of those who can read the archive: age-keygen makes them. Two at least.",
+            "# Public keys (age1...) that the archive is encrypted to. Create at least two with \
+             age-keygen.",
         );
         line(&mut text, 4, "recipients: []");
     } else {
@@ -56,12 +57,14 @@ fn of_cluster(text: &mut String, cluster: &Cluster) -> bool {
         line(
             text,
             2,
-            "# The etcd of this cluster is found by the static pods of its control-plane nodes. One that is part of",
+            "# The operator discovers this cluster's etcd from the static pods on the \
+             control-plane nodes.",
         );
         line(
             text,
             2,
-            "# k3s has none: name it with etcd.endpoints and etcd.tlsSecretRef, and leave localStorage out.",
+            "# k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, \
+             and remove localStorage.",
         );
         return true;
     }
@@ -104,7 +107,8 @@ fn storage(text: &mut String, job: &Job, is_own: bool) {
                     text,
                     2,
                     &format!(
-                        "# {} is no place for backups of another etcd: name a bucket in remoteStorage.",
+                        "# The local directory {} cannot be used for an external etcd cluster. \
+                         Set a bucket in remoteStorage.",
                         quoted(directory)
                     ),
                 );

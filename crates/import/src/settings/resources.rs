@@ -8,17 +8,20 @@ use serde_json::Value;
 
 /// `Backup` of `config.openshift.io`.
 pub(super) fn of_openshift(document: &Value) -> Result<Settings, ConvertFault> {
-    let tool = "a Backup of OpenShift";
+    let tool = "an OpenShift Backup resource";
     let spec = at(document, "/spec/etcd");
     let Some(schedule) = text(at(spec, "/schedule")) else {
-        return Err(ConvertFault::Empty { tool, what: "has no spec.etcd.schedule" });
+        return Err(ConvertFault::Empty { tool, what: "spec.etcd.schedule is missing" });
     };
     let mut notes = vec![Note::Agent(
-        "NODE is this control-plane node's name; each of them has its own file".to_owned(),
+        "Replace NODE with the name of this control-plane node. Each node needs its own \
+         configuration file."
+            .to_owned(),
     )];
     if let Some(claim) = text(at(spec, "/pvcName")) {
         let what = format!(
-            "the volume of the claim {claim} is not mounted here: name a directory or a bucket"
+            "The PersistentVolumeClaim {claim} is not mounted. Set a directory or a bucket as the \
+             destination."
         );
         notes.push(what.into());
     }
@@ -29,7 +32,7 @@ pub(super) fn of_openshift(document: &Value) -> Result<Settings, ConvertFault> {
     }
     if !at(retention, "/retentionSize").is_null() {
         notes.push(
-            "retentionSize is not carried over: say with `keep` or `retention` how many stay"
+            "retentionSize was not converted. Set the number of backups to keep in `retention`."
                 .into(),
         );
     }
@@ -50,10 +53,10 @@ pub(super) fn of_openshift(document: &Value) -> Result<Settings, ConvertFault> {
 
 /// `EtcdBackupConfiguration` of `enhancement.cluster.alauda.io`.
 pub(super) fn of_alauda(document: &Value) -> Result<Settings, ConvertFault> {
-    let tool = "an EtcdBackupConfiguration of Alauda";
+    let tool = "an Alauda EtcdBackupConfiguration";
     let spec = at(document, "/spec");
     let Some(schedule) = text(at(spec, "/schedule")) else {
-        return Err(ConvertFault::Empty { tool, what: "has no spec.schedule" });
+        return Err(ConvertFault::Empty { tool, what: "spec.schedule is missing" });
     };
     let file = "snapshot-etcd-%Y%m%d-%H%M%S.db";
     let (mut to, mut notes) = (Vec::new(), Vec::new());
@@ -76,12 +79,14 @@ pub(super) fn of_alauda(document: &Value) -> Result<Settings, ConvertFault> {
             skip_tls_verify: at(s3, "/skipTLSVerify") == true && at(s3, "/caSecretRef").is_null(),
         };
         notes.push(Note::Agent(
-            "ACCESS_KEY and SECRET_KEY of the Secret in secretRef become the variables below"
+            "Set the environment variables below to ACCESS_KEY and SECRET_KEY from the Secret in \
+             secretRef."
                 .to_owned(),
         ));
         if store.ca_secret.is_some() {
             notes.push(Note::Agent(
-                "write the authority of the store's certificate to a file, and name it in store.ca"
+                "Save the storage server's CA certificate to a file, and set storage.cacert to \
+                 its path."
                     .to_owned(),
             ));
         } else if store.skip_tls_verify {
@@ -89,17 +94,19 @@ pub(super) fn of_alauda(document: &Value) -> Result<Settings, ConvertFault> {
         }
     }
     if to.is_empty() {
-        return Err(ConvertFault::Empty { tool, what: "names no place for backups" });
+        return Err(ConvertFault::Empty { tool, what: "no storage location is configured" });
     }
     notes
         .extend(not_carried(names(spec), &["schedule", "paused", "localStorage", "remoteStorage"]));
     let keep: Vec<_> =
         text(at(spec, "/localStorage/ttl")).map(|ttl| ("ttl", ttl)).into_iter().collect();
     if !keep.is_empty() && to.len() > 1 {
-        notes.push(Note::Agent("ttl goes for the copies in the bucket, too".to_owned()));
+        notes.push(Note::Agent(
+            "maxAge (converted from ttl) also applies to the copies in the bucket.".to_owned(),
+        ));
     }
     let paused = (at(spec, "/paused") == true)
-        .then(|| "as it was in the EtcdBackupConfiguration".to_owned());
+        .then(|| "the original EtcdBackupConfiguration was paused".to_owned());
     let job = Job { schedule, time_zone: None, to, store, keep, follows: None };
     let cluster =
         Cluster { manifest: Some("/etc/kubernetes/manifests/etcd.yaml"), ..Cluster::default() };

@@ -34,16 +34,16 @@ fn samples_become_what_was_agreed() {
 fn what_is_something_else_is_refused() {
     let refused = |text: &str| convert(text, "file", Form::Agent).unwrap_err().to_string();
     for other in ["", "text", "{", "kind: Pod", "a: b", "[1, 2]", "etcdctl get a", "\0"] {
-        assert!(refused(other).contains("none of"), "{other}");
+        assert!(refused(other).contains("unrecognized input"), "{other}");
     }
     for (empty, want) in [
-        ("kind: Etcd", "no spec.backup.store"),
-        ("kind: Backup", "no spec.etcd.schedule"),
-        ("kind: EtcdBackupConfiguration\nspec: {schedule: '@daily'}", "no place"),
-        ("kind: CronJob", "no etcdctl snapshot save"),
-        ("etcd-disable-snapshots: true", "wants no snapshots"),
-        ("* * * * * etcdctl snapshot save", "where its snapshot goes"),
-        ("etcdctl snapshot save /a", "a schedule"),
+        ("kind: Etcd", "spec.backup.store is missing"),
+        ("kind: Backup", "spec.etcd.schedule is missing"),
+        ("kind: EtcdBackupConfiguration\nspec: {schedule: '@daily'}", "no storage location"),
+        ("kind: CronJob", "does not run etcdctl snapshot save"),
+        ("etcd-disable-snapshots: true", "snapshots are disabled"),
+        ("* * * * * etcdctl snapshot save", "no destination file"),
+        ("etcdctl snapshot save /a", "does not start with a schedule"),
     ] {
         assert!(refused(empty).contains(want), "{empty}: {}", refused(empty));
     }
@@ -76,7 +76,7 @@ fn what_is_something_else_among_others_is_left_out() {
     let job = include_str!("../../samples/cronjob.yaml");
     let text = format!("kind: CronJob\nspec: {{schedule: '@daily'}}\n---\n{job}---\nkind: Pod\n");
     let made = convert(&text, "jobs.yaml", Form::Agent).unwrap();
-    assert!(made.contains("# - left out: it is a CronJob, and has no etcdctl"), "{made}");
+    assert!(made.contains("# - Skipped: found a CronJob, but"), "{made}");
     assert_eq!(made.matches("schedule:").count(), 1, "{made}");
 }
 
@@ -99,7 +99,9 @@ spec:
                 snapshot save /b/x.db
 ";
     let made = convert(job, "job.yaml", Form::Agent).unwrap();
-    for wanted in ["https://a:2379", "to:\n          - \"/b/x.db\"", "cacert: \"/certs/ca.crt\""] {
+    for wanted in
+        ["https://a:2379", "destinations:\n          - \"/b/x.db\"", "cacert: \"/certs/ca.crt\""]
+    {
         assert!(made.contains(wanted), "{made}");
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn head(settings: &[Settings], form: Form, check: &str) -> String {
         all
     };
     let tools = once(settings.iter().map(|it| it.tool.to_owned()).collect()).join(" and ");
-    let mut text = format!("# Made from {tools}. Look it through, then: {check}\n");
+    let mut text = format!("# Converted from {tools}. Review this file, then run: {check}\n");
     let notes = settings.iter().flat_map(|it| &it.notes).filter_map(|note| note.of(form));
     for note in once(notes.map(str::to_owned).collect()) {
         let _ = writeln!(text, "# - {note}");
@@ -63,8 +63,8 @@ fn archive(text: &mut String, job: &Job, flush: &str) {
     let place = job.to.first().map_or("", String::as_str);
     line(text, 4, "archives:");
     let init = "rekindle archive init --generate-keys one.txt --generate-keys other.txt";
-    line(text, 6, &format!("# First: {init} {place}"));
-    line(text, 6, &format!("- place: {}", quoted(place)));
+    line(text, 6, &format!("# Create the archive first: {init} {place}"));
+    line(text, 6, &format!("- url: {}", quoted(place)));
     store(text, 8, &job.store);
     if !job.keep.is_empty() {
         line(text, 8, "prune:");
@@ -72,7 +72,7 @@ fn archive(text: &mut String, job: &Job, flush: &str) {
     }
     line(text, 4, "capture:");
     field(text, 6, "flushInterval", Some(flush));
-    field(text, 6, "bases", Some(&job.schedule));
+    field(text, 6, "baseBackupSchedule", Some(&job.schedule));
     field(text, 6, "timeZone", job.time_zone.as_deref());
 }
 
@@ -82,7 +82,7 @@ fn snapshots(text: &mut String, settings: &[&Settings]) {
         line(text, 6, &format!("- name: {}", nth("snapshots", index)));
         field(text, 8, "schedule", Some(&job.schedule));
         field(text, 8, "timeZone", job.time_zone.as_deref());
-        list(text, 8, "to", &job.to);
+        list(text, 8, "destinations", &job.to);
         store(text, 8, &job.store);
         keep(text, 8, job);
     }
@@ -93,16 +93,21 @@ fn store(text: &mut String, indent: usize, bucket: &Bucket) {
     if endpoint_url.is_none() && region.is_none() && ca.is_none() && secrets.is_empty() {
         return;
     }
-    line(text, indent, "store:");
+    line(text, indent, "storage:");
     field(text, indent + 2, "endpointUrl", endpoint_url.as_deref());
     field(text, indent + 2, "region", region.as_deref());
-    field(text, indent + 2, "ca", ca.as_deref());
+    field(text, indent + 2, "cacert", ca.as_deref());
     if *skip_tls_verify {
         line(text, indent + 2, "skipTlsVerify: true");
     }
     if !secrets.is_empty() {
-        line(text, indent + 2, "# Of the agent's environment, or file:PATH.");
-        line(text, indent + 2, "variables:");
+        line(
+            text,
+            indent + 2,
+            "# ${NAME} is read from the agent's environment. Use file:PATH to read a value from a \
+             file.",
+        );
+        line(text, indent + 2, "env:");
     }
     for name in *secrets {
         field(text, indent + 4, name, Some(&format!("${{{name}}}")));
@@ -113,9 +118,12 @@ fn keep(text: &mut String, indent: usize, job: &Job) {
     if job.keep.is_empty() {
         return;
     }
-    line(text, indent, "keep:");
+    line(text, indent, "retention:");
     for (rule, value) in &job.keep {
-        line(text, indent + 2, &format!("{rule}: {value}"));
+        match *rule {
+            "ttl" => line(text, indent + 2, &format!("maxAge: {value}s")),
+            rule => line(text, indent + 2, &format!("{rule}: {value}")),
+        }
     }
 }
 

@@ -103,7 +103,7 @@ impl Agents {
     /// Asks an agent for a run of a job now. One that runs already is no failure: it is asked again later.
     pub(super) async fn ask(&self, ask: &Ask) -> Result<(), String> {
         let Some(Followed { door, .. }) = self.followed.get(&ask.agent) else {
-            return Err(format!("{} is gone", ask.agent));
+            return Err(format!("agent {} is no longer running", ask.agent));
         };
         let path = format!("{API}/clusters/{}/runs?job={}", ask.cluster, ask.job);
         let answer = door.asks(Method::POST, &path).send().await;
@@ -201,7 +201,7 @@ impl Door {
         }
         let body = answer.bytes().await.map_err(|error| plain(&error))?;
         serde_json::from_slice(&body)
-            .map_err(|error| format!("its answer is not understood: {error}"))
+            .map_err(|error| format!("cannot parse the agent's response: {error}"))
     }
 
     /// How all its clusters are; records only where something seems to have been done, and now and then.
@@ -255,7 +255,7 @@ async fn fault(answer: reqwest::Response) -> String {
     let body = answer.bytes().await.unwrap_or_default();
     match serde_json::from_slice::<Fault>(&body) {
         Ok(fault) => fault.error,
-        Err(_) => format!("it answers {status}"),
+        Err(_) => format!("the agent returned HTTP status {status}"),
     }
 }
 

@@ -57,7 +57,9 @@ impl Dashboard {
             state: PathBuf::new(),
             host,
             log,
-            run: Arc::new(|_| Err(io::Error::other("that is for agents to do"))),
+            run: Arc::new(|_| {
+                Err(io::Error::other("the operator does not run commands; only agents do"))
+            }),
             others: Some(Arc::new(All(Arc::clone(&shown)))),
         };
         let address = start(settings, shared.clone())?;
@@ -111,8 +113,9 @@ impl Others for All {
         match found {
             Some((agent, door)) => Box::pin(pass_on(agent, door, request)),
             None => {
-                let what = format!("no agent tells of {cluster}");
-                let remedy = "kubectl describe ebc says why";
+                let what = format!("no agent reports on cluster {cluster}");
+                let remedy =
+                    "run `kubectl describe ebc` in the operator's namespace to see the reason";
                 Box::pin(async { Err(Unanswered { status: 404, what, remedy }) })
             }
         }
@@ -147,8 +150,8 @@ async fn pass_on(
     }
     let answer = asks.send().await.map_err(|error| Unanswered {
         status: 502,
-        what: format!("the agent on {agent} does not answer: {}", super::agents::plain(&error)),
-        remedy: "try again; kubectl get pods and its log say more",
+        what: format!("cannot reach the agent on {agent}: {}", super::agents::plain(&error)),
+        remedy: "try again, or check the agent's pod with `kubectl get pods` and `kubectl logs`",
     })?;
     let mut answer = Response::<reqwest::Body>::from(answer).map(Body::new);
     // These are of the way to the agent.

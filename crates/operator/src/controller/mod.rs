@@ -73,7 +73,11 @@ pub async fn work(client: Client, settings: Settings, dashboard: Option<&Dashboa
                 LOOKS_EVERY
             }
             Err(error) => {
-                controller.say(Level::Warning, None, format!("{error}; trying again in {again:?}"));
+                controller.say(
+                    Level::Warning,
+                    None,
+                    format!("reconciliation failed: {error}; retrying in {again:?}"),
+                );
                 let later = (again * 2).min(AGAIN_MAX);
                 std::mem::replace(&mut again, later)
             }
@@ -210,11 +214,11 @@ impl Controller<'_> {
                 _ => (Level::Warning, EventType::Warning),
             };
             let name = configuration.name_any();
-            self.say(level, Some(name), format!("{type_} is {status}: {message}"));
+            self.say(level, Some(name), format!("Condition {type_} is {status}: {message}"));
             let event = Event {
                 type_: kind,
                 reason: reason.clone(),
-                note: Some(format!("{type_} is {status}: {message}")),
+                note: Some(format!("Condition {type_} is {status}: {message}")),
                 action: type_.clone(),
                 secondary: None,
             };

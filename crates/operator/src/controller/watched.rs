@@ -155,7 +155,7 @@ impl Watchers {
                     }
                     Err(error) if !is_silent => {
                         is_silent = true;
-                        let text = format!("watching {kind}s: {error}; it is tried again");
+                        let text = format!("cannot watch {kind} resources, will retry: {error}");
                         log(LogLine { level: Level::Warning, cluster: None, job: None, text });
                     }
                     Err(_) => {}

@@ -5,7 +5,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Which etcd is backed up, when, and to where.
+/// Backup settings for one etcd cluster: what to back up, the schedule and the storage.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "rekindle.dev",
@@ -16,273 +16,308 @@ use serde::{Deserialize, Serialize};
     category = "rekindle",
     status = "ConfigurationStatus",
     derive = "PartialEq",
-    doc = "Which etcd is backed up, when, and to where. Deleting one deletes no backup.",
+    doc = "Configures the backups of one etcd cluster: the schedule, the storage and the \
+           retention. Deleting this resource does not delete any backup.",
     validation = ("self.metadata.name.size() <= 40 && !self.metadata.name.contains('.')",
-        "its name has at most 40 characters, and no dots"),
+        "metadata.name must have at most 40 characters and no dots"),
     printcolumn(name = "Ready", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].status"#),
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Last success", type_ = "date", json_path = ".status.lastSuccess"),
     printcolumn(name = "Newest point", type_ = "date", json_path = ".status.restorePoints.newest"),
-    printcolumn(name = "What", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].message"#, priority = 1),
+    printcolumn(name = "Message", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].message"#, priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(
     validation = ("has(self.schedule) || has(self.capture)",
-        "nothing says when: give a schedule for snapshots, or capture to follow the cluster"),
+        "no backup is configured: set schedule for snapshots, or capture for continuous backup"),
     validation = ("has(self.localStorage) || has(self.remoteStorage) || has(self.moreRemoteStorage)",
-        "nothing says where to: give localStorage or remoteStorage"),
+        "no storage is configured: set localStorage or remoteStorage"),
     validation = ("!has(self.etcd) || !has(self.localStorage)",
-        "localStorage is a directory of control-plane nodes: backups of another etcd go to remoteStorage"),
+        "localStorage cannot be used with etcd: it is a directory on the control-plane nodes, so \
+         use remoteStorage for an external etcd cluster"),
     validation = ("!has(self.capture) || has(self.encryption)",
-        "capture makes archives: say in encryption who can read them (recipients), or unencrypted: true"),
+        "capture requires encryption: set encryption.recipients, or encryption.unencrypted: true"),
     validation = ("!has(self.hostFiles) || (!has(self.etcd) && has(self.capture) && has(self.encryption) && !self.encryption.unencrypted)",
-        "hostFiles are keys of control-plane nodes: they go into archives (capture) that are encrypted (encryption.recipients)")
+        "hostFiles requires capture and encryption.recipients, because the files include private \
+         keys; it cannot be used for an external etcd cluster")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigurationSpec {
-    /// Another etcd than that of this cluster's control-plane nodes, which is found by its static pods.
+    /// Connection settings for an external etcd cluster. If omitted, the etcd on this Kubernetes
+    /// cluster's control-plane nodes is backed up; it is discovered from its static pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<Etcd>,
-    /// When snapshots are made, as files that etcd's own tools read: a cron of five fields, `@daily` and the like, or
-    /// `@every 10m`.
+    /// Schedule for snapshots, which are files that etcdutl can restore: a five-field cron
+    /// expression, a shortcut such as `@daily`, or an interval such as `@every 10m`.
     #[schemars(length(min = 1, max = 100))]
-    #[x_kube(validation = ("self.matches('^[@A-Za-z0-9*/,?# -]+$')", "no schedule such as 0 */6 * * *, @daily or @every 10m"))]
+    #[x_kube(validation = ("self.matches('^[@A-Za-z0-9*/,?# -]+$')", "invalid schedule: expected a value such \
+                                                                      as 0 */6 * * *, @daily or @every 10m"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
-    /// Zone of all schedules here, such as `Europe/Berlin`; without it UTC.
+    /// Time zone of all schedules in this configuration, such as `Europe/Berlin`. The default is
+    /// UTC.
     #[schemars(length(min = 1, max = 64))]
-    #[x_kube(validation = ("self.matches('^[A-Za-z0-9_+/-]+$')", "no zone such as Europe/Berlin"))]
+    #[x_kube(validation = ("self.matches('^[A-Za-z0-9_+/-]+$')", "invalid time zone: expected a name such \
+                                                                  as Europe/Berlin"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
-    /// Nothing is done by schedule while this is true; capture goes on.
+    /// If true, scheduled jobs do not run. Continuous backup (`capture`) keeps running.
     #[serde(default)]
     pub paused: bool,
-    /// A directory of each control-plane node.
+    /// Stores backups in a directory on each control-plane node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local_storage: Option<LocalStorage>,
-    /// Object stores; each gets its own copy.
+    /// Stores backups in object storage. Each configured provider receives its own copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote_storage: Option<RemoteStorage>,
-    /// Further object stores, such as a bucket of another region.
+    /// Additional object storage locations that receive a copy of the backups, such as a bucket in
+    /// another region.
     #[schemars(length(max = 5))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".to_owned()]))]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_remote_storage: Vec<FurtherStorage>,
-    /// The cluster is followed, revision by revision, into an archive in each storage: any second can be brought back.
+    /// Enables continuous backup: every revision is written to an archive in each storage location,
+    /// which allows point-in-time recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capture: Option<Capture>,
-    /// Who can read archives and remote snapshots.
+    /// Encryption settings for archives and snapshots. Keep a recipient's private key outside the
+    /// cluster, because a restore needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
-    /// Certificates, keys and manifests of each control-plane node, all of `/etc/kubernetes`, are kept in each archive whenever they
-    /// have changed: `rekindle restore-files` brings them back.
+    /// Backs up `/etc/kubernetes` (certificates, keys and manifests) of each control-plane node to
+    /// each archive whenever the files change. Restore them with `rekindle restore-files`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_files: Option<HostFiles>,
-    /// Which backups stay. Without it all snapshots do that no `ttl` takes away, and of archives the log of 7 days, and of 7
-    /// days, 4 weeks and 6 months one restore point each. Rules given here replace those daily, weekly and monthly
-    /// defaults. An encrypted archive is pruned only with `encryption.identitySecretRef`. The last snapshot from before the
-    /// cluster went back is kept in spite of all rules.
+    /// Retention rules that select the backups to keep. By default, snapshots are kept unless
+    /// `localStorage.ttl` expires them, and archives keep 7 days of change log plus 7 daily, 4
+    /// weekly and 6 monthly restore points. Rules set here replace the daily, weekly and monthly
+    /// defaults. An encrypted archive is pruned only if `encryption.identitySecretRef` is set. The
+    /// newest backup is always kept, and so is the last snapshot taken before the cluster was
+    /// rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// Archives are read, and compared with what the cluster said.
+    /// Scheduled verification, which reads each archive and compares it with the hashes that the
+    /// etcd members reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify: Option<Verify>,
-    /// The newest restore point of each archive, and another by chance, are restored for a trial.
+    /// Enables scheduled drills: test restores of each archive's newest restore point and of one
+    /// random restore point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
 }
 
-/// An etcd that is reached by the network.
+/// Connection settings for an external etcd cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Etcd {
-    /// Where its members are, such as `https://10.0.0.1:2379`; one is enough.
+    /// Client URLs of the etcd members, such as `https://10.0.0.1:2379`. One URL is enough; the
+    /// other members are discovered.
     #[schemars(length(min = 1, max = 9), inner(length(max = 250)))]
     #[x_kube(validation = ("self.all(it, it.matches('^https?://[A-Za-z0-9.:_\\\\[\\\\]-]+:[0-9]+$'))",
-        "an endpoint looks like https://10.0.0.1:2379"))]
+        "invalid endpoint: expected a URL such as https://10.0.0.1:2379"))]
     pub endpoints: Vec<String>,
-    /// Secret with `ca.crt`, and where the cluster wants a client certificate `tls.crt` and `tls.key`.
+    /// Secret with etcd's CA certificate in `ca.crt`. If etcd requires a client certificate, the
+    /// Secret must also contain `tls.crt` and `tls.key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_secret_ref: Option<NamedSecret>,
-    /// Secret with `username` and `password`, where the cluster asks for them.
+    /// Secret with the keys `username` and `password`. Required if etcd has authentication enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_secret_ref: Option<NamedSecret>,
 }
 
-/// A Secret of the same namespace.
+/// Reference to a Secret in the same namespace.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NamedSecret {
-    /// Its name.
+    /// Name of the Secret, which must be in the same namespace.
     #[schemars(length(min = 1, max = 253), regex(pattern = r"^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"))]
     pub name: String,
 }
 
-/// A directory of each control-plane node.
+/// A backup directory on each control-plane node.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalStorage {
-    /// Its whole path; it is made where it is missing, and should be for backups alone. Not on etcd's own disk, where there
-    /// is another.
+    /// Absolute path of the backup directory, which is created if it is missing. Use a dedicated
+    /// directory, preferably not on etcd's disk.
     #[schemars(length(min = 2, max = 200))]
     #[x_kube(
         validation = ("self.matches('^(/[A-Za-z0-9._-]+)+$') && !self.matches('/[.][.]?(/|$)')",
-            "write the whole path, such as /var/backups/etcd, of letters, digits, dots and hyphens, without . and .."),
+            "invalid path: expected an absolute path such as /var/backups/etcd, with only \
+             letters, digits, dots, underscores and hyphens, and no . or .. components"),
         validation = ("!self.matches('^/(bin|boot|dev|etc|lib|lib64|proc|root|run|sbin|sys|tmp|usr|var/run|var/lib/(etcd|kubelet|containerd|docker|rekindle))(/|$)') \
             && !(self in ['/home', '/media', '/mnt', '/opt', '/srv', '/var', '/var/lib', '/var/log'])",
-            "that directory is the system's: name one for backups alone, such as /var/backups/etcd")
+            "the path is a system directory: use a dedicated directory such as /var/backups/etcd")
     )]
     pub path: String,
-    /// Snapshots older than this go, in seconds; the newest stays.
+    /// Maximum age of local snapshots, in seconds. Older snapshots are deleted, but the newest
+    /// snapshot is always kept.
     #[schemars(range(min = 60, max = 3_153_600_000_u64))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<i64>,
 }
 
-/// Object stores.
+/// Object storage locations for backups.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[x_kube(validation = ("has(self.s3) || has(self.gcs) || has(self.azure)", "name a store: s3, gcs or azure"))]
+#[x_kube(validation = ("has(self.s3) || has(self.gcs) || has(self.azure)", "set at least one storage provider: s3, \
+                                                                            gcs or azure"))]
 #[serde(rename_all = "camelCase")]
 pub struct RemoteStorage {
-    /// Amazon S3, or what speaks as it does.
+    /// Stores backups in Amazon S3 or S3-compatible storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3>,
-    /// Google Cloud Storage.
+    /// Stores backups in Google Cloud Storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gcs: Option<Gcs>,
-    /// Azure Blob Storage.
+    /// Stores backups in Azure Blob Storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub azure: Option<Azure>,
 }
 
-/// An object store besides those of `remoteStorage`.
+/// An object storage location in addition to those in `remoteStorage`.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = ("(has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) == 1",
-    "name one store: s3, gcs or azure"))]
+    "set exactly one storage provider: s3, gcs or azure"))]
 #[serde(rename_all = "camelCase")]
 pub struct FurtherStorage {
-    /// What its backups are called, as in `snapshot-NAME`.
+    /// Name of this storage location. It appears in job names such as `snapshot-NAME`.
     #[schemars(length(min = 1, max = 20), regex(pattern = r"^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"))]
-    #[x_kube(validation = ("!(self in ['local', 's3', 'gcs', 'azure', 'etcd', 'encryption'])", "these are called so already: give it another name"))]
+    #[x_kube(validation = ("!(self in ['local', 's3', 'gcs', 'azure', 'etcd', 'encryption'])", "the name is reserved: choose a name \
+                                                                                                other than local, s3, gcs, azure, etcd \
+                                                                                                or encryption"))]
     pub name: String,
-    /// Amazon S3, or what speaks as it does.
+    /// Stores backups in Amazon S3 or S3-compatible storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3>,
-    /// Google Cloud Storage.
+    /// Stores backups in Google Cloud Storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gcs: Option<Gcs>,
-    /// Azure Blob Storage.
+    /// Stores backups in Azure Blob Storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub azure: Option<Azure>,
 }
 
-/// A bucket of Amazon S3, or of what speaks as it does.
+/// A bucket in Amazon S3 or S3-compatible storage.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = ("!self.skipTLSVerify || !has(self.caSecretRef)",
-    "with skipTLSVerify nobody looks at the authority of caSecretRef: leave one of them out"))]
+    "skipTLSVerify and caSecretRef cannot be used together: skipTLSVerify would ignore the CA \
+     certificate"))]
 #[serde(rename_all = "camelCase")]
 pub struct S3 {
-    /// Where the store is, if not at Amazon, such as `https://minio.example:9000`.
+    /// URL of an S3-compatible server, such as `https://minio.example:9000`. Omit it for Amazon S3.
     #[schemars(length(max = 250))]
     #[x_kube(
         validation = ("self.matches('^https?://[A-Za-z0-9.:_\\\\[\\\\]-]+/?$')",
-            "an endpoint looks like https://minio.example:9000"),
+            "invalid endpoint: expected a URL such as https://minio.example:9000"),
         validation = ("!self.matches('^https?://(169[.]254[.]|100[.]100[.]100[.]200|metadata|\\\\[fe80:|\\\\[fd00:ec2:)')",
-            "that is where a cloud tells machines their secrets, and no store")
+            "the endpoint must not be a cloud metadata address, because that service exposes \
+             credentials")
     )]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// Its bucket.
+    /// Name of the S3 bucket.
     #[schemars(length(min = 3, max = 63), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]+$"))]
     pub bucket: String,
-    /// What all names in it begin with.
+    /// Prefix (directory) in the bucket under which backups are stored.
     #[schemars(length(max = 200))]
     #[x_kube(validation = ("self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')",
-        "letters, digits, dots, hyphens and single slashes, without . and .."))]
+        "invalid dir: use only letters, digits, dots, underscores, hyphens and single slashes, \
+         and no . or .. components"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// Its region.
+    /// Region of the S3 bucket, such as `eu-central-1`.
     #[schemars(length(max = 64), regex(pattern = r"^[A-Za-z0-9-]+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Secret with `ACCESS_KEY` and `SECRET_KEY`.
+    /// Secret with the S3 credentials in the keys `ACCESS_KEY` and `SECRET_KEY`.
     pub secret_ref: NamedSecret,
-    /// Secret with the authority of the store's certificate in `ca.crt`, where that is no public one.
+    /// Secret with the CA certificate of the S3 server in `ca.crt`. Required if a private CA signed
+    /// the server's certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<NamedSecret>,
-    /// Take any certificate for the store's: whoever is on the way there can then read plain snapshots, and take them away. Give
-    /// `caSecretRef` instead.
+    /// If true, the S3 server's TLS certificate is not verified. An attacker on the network can
+    /// then read unencrypted snapshots and delete backups. Prefer `caSecretRef`.
     #[serde(default, rename = "skipTLSVerify")]
     pub skip_tls_verify: bool,
 }
 
-/// A bucket of Google Cloud Storage.
+/// A bucket in Google Cloud Storage.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Gcs {
-    /// Its name.
+    /// Name of the Google Cloud Storage bucket.
     #[schemars(length(min = 3, max = 63), regex(pattern = r"^[a-z0-9][a-z0-9._-]+$"))]
     pub bucket: String,
-    /// What all names in it begin with.
+    /// Prefix (directory) in the bucket under which backups are stored.
     #[schemars(length(max = 200))]
     #[x_kube(validation = ("self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')",
-        "letters, digits, dots, hyphens and single slashes, without . and .."))]
+        "invalid dir: use only letters, digits, dots, underscores, hyphens and single slashes, \
+         and no . or .. components"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// Secret with a service account's key in `key.json`.
+    /// Secret with a Google Cloud service account key in `key.json`.
     pub secret_ref: NamedSecret,
 }
 
-/// A container of Azure Blob Storage.
+/// A container in Azure Blob Storage.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Azure {
-    /// Its name.
+    /// Name of the Azure Blob Storage container.
     #[schemars(length(min = 3, max = 63), regex(pattern = r"^[a-z0-9][a-z0-9-]+$"))]
     pub container: String,
-    /// What all names in it begin with.
+    /// Prefix (directory) in the container under which backups are stored.
     #[schemars(length(max = 200))]
     #[x_kube(validation = ("self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')",
-        "letters, digits, dots, hyphens and single slashes, without . and .."))]
+        "invalid dir: use only letters, digits, dots, underscores, hyphens and single slashes, \
+         and no . or .. components"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// Secret with `ACCOUNT` and `ACCOUNT_KEY`.
+    /// Secret with the Azure storage account name in `ACCOUNT` and the account key in
+    /// `ACCOUNT_KEY`.
     pub secret_ref: NamedSecret,
 }
 
-/// How the cluster is followed.
+/// Continuous backup settings.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Capture {
-    /// What has come is written so often, such as `5s` (which it is without this): what came since is what a disaster costs.
+    /// How often changes are written to the archive. The default is `5s`. Changes since the last
+    /// write are lost in a disaster (RPO).
     #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(ms|s|m|h))+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flush_interval: Option<String>,
-    /// When bases are made, as a schedule; without it every hour. A restore reads one, and what came since.
+    /// Schedule for base backups. The default is every hour. A restore reads one base backup and
+    /// the changes after it.
     #[schemars(length(max = 100))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bases: Option<String>,
 }
 
-/// Who can read archives and snapshots. Keep the private key of a recipient outside the cluster: a restore needs it.
+/// Encryption settings for archives and snapshots. Keep a recipient's private key outside the
+/// cluster, because a restore needs it.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = ("self.unencrypted != (has(self.recipients) && self.recipients.size() > 0)",
-    "give recipients, or unencrypted: true"))]
+    "set either recipients or unencrypted: true, but not both"))]
 #[serde(rename_all = "camelCase")]
 pub struct Encryption {
-    /// Public keys of age, `age1…`, of those who can: two at least, for one may be lost. Each new snapshot is
-    /// encrypted to this list. An archive takes it when it is created; `rekindle archive rekey` changes it there.
+    /// Public age keys (`age1…`) to which backups are encrypted. List at least two, in case one
+    /// private key is lost. Each new snapshot is encrypted to this list. An archive uses the list
+    /// from the time of its creation; change that with `rekindle archive rekey`.
     #[schemars(length(max = 20), inner(length(max = 120), regex(pattern = r"^age1[a-z0-9]+$")))]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
-    /// Whoever reads the storage can.
+    /// If true, backups are not encrypted, and anyone with access to the storage can read them.
     #[serde(default)]
     pub unencrypted: bool,
-    /// Secret with an owner's identity in `identity`: verifying, pruning and drills of encrypted archives need one. Whoever
-    /// reads the Secret can read the archives, too.
+    /// Secret with a recipient's private key (age identity) in the key `identity`. Verification,
+    /// pruning and drills of encrypted archives require it. Anyone who can read this Secret can
+    /// decrypt the archives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity_secret_ref: Option<NamedSecret>,
-    /// Which snapshots are encrypted.
+    /// Which snapshots are encrypted to `recipients`: `Remote` (the default) for those in object
+    /// storage, `All` for those in `localStorage` too, or `None`. An unencrypted snapshot exposes
+    /// every Secret of the cluster, including the one that `identitySecretRef` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<EncryptedSnapshots>,
 }
@@ -292,26 +327,26 @@ pub struct Encryption {
 /// `identitySecretRef` names.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EncryptedSnapshots {
-    /// Those in object storage.
+    /// Snapshots in object storage are encrypted.
     #[default]
     Remote,
-    /// Those in object storage and in `localStorage`.
+    /// Snapshots in object storage and in `localStorage` are encrypted.
     All,
     /// No snapshot is encrypted.
     None,
 }
 
-/// Files of control-plane nodes.
+/// Settings for backing up the files of control-plane nodes.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HostFiles {
-    /// When is looked whether they have changed; without it every quarter of an hour.
+    /// Schedule for checking the node's files for changes. The default is every 15 minutes.
     #[schemars(length(max = 100))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
 }
 
-/// Which backups stay: those that any rule keeps. The newest always does.
+/// Retention rules. A backup is kept if any rule selects it, and the newest backup is always kept.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
@@ -319,47 +354,47 @@ pub struct Retention {
     #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
-    /// All that are so young, such as `36h`.
+    /// Keep all backups that are newer than this duration, such as `36h`.
     #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<String>,
-    /// The newest of each of so many hours.
+    /// Number of hourly backups to keep: the newest backup of each hour.
     #[schemars(range(min = 0, max = 100_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hourly: Option<i32>,
-    /// Of so many days, in UTC.
+    /// Number of daily backups to keep: the newest backup of each day (UTC).
     #[schemars(range(min = 0, max = 100_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub daily: Option<i32>,
-    /// Of so many weeks.
+    /// Number of weekly backups to keep: the newest backup of each week.
     #[schemars(range(min = 0, max = 100_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weekly: Option<i32>,
-    /// Of so many months.
+    /// Number of monthly backups to keep: the newest backup of each month.
     #[schemars(range(min = 0, max = 100_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monthly: Option<i32>,
-    /// So many of the newest.
+    /// Number of most recent backups to keep.
     #[schemars(range(min = 0, max = 100_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<i32>,
 }
 
-/// Verifying archives.
+/// Archive verification settings.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verify {
-    /// When; without it once a week.
+    /// Schedule for verifying the archives. The default is once a week.
     #[schemars(length(max = 100))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
 }
 
-/// Drills.
+/// Settings for drills (test restores).
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Drill {
-    /// When; without it once a day.
+    /// Schedule for drills (test restores). The default is once a day.
     #[schemars(length(max = 100))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,

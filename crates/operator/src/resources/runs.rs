@@ -6,7 +6,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A backup that is wanted now.
+/// Specification of an on-demand backup.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "rekindle.dev",
@@ -17,25 +17,27 @@ use serde::{Deserialize, Serialize};
     category = "rekindle",
     status = "RunStatus",
     derive = "PartialEq",
-    doc = "A backup that is wanted now. It is made once; deleting this deletes no backup.",
+    doc = "Requests one on-demand backup. Deleting this resource does not delete the backup.",
     printcolumn(name = "Configuration", type_ = "string", json_path = ".spec.configuration"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
-    printcolumn(name = "What", type_ = "string", json_path = ".status.message"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[x_kube(validation = ("self == oldSelf", "it is done once: make another one"))]
+#[x_kube(validation = ("self == oldSelf", "the spec is immutable: create a new EtcdBackup to take \
+                                           another backup"))]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdBackupSpec {
-    /// The EtcdBackupConfiguration of which it is wanted.
+    /// Name of the EtcdBackupConfiguration to take a backup for.
     #[schemars(length(min = 1, max = 63))]
     pub configuration: String,
-    /// So many seconds after it has ended this resource goes, as a Job does; what it has made stays. Without it it stays, too.
+    /// Seconds after completion until this EtcdBackup is deleted, as for a Job. The backup itself
+    /// is kept. If omitted, the resource is never deleted automatically.
     #[schemars(range(min = 0, max = 2_147_483_647))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds_after_finished: Option<i64>,
 }
 
-/// A drill that is wanted now.
+/// Specification of an on-demand drill (test restore).
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "rekindle.dev",
@@ -46,54 +48,58 @@ pub struct EtcdBackupSpec {
     category = "rekindle",
     status = "RunStatus",
     derive = "PartialEq",
-    doc = "A drill that is wanted now: archives are restored for a trial. The cluster is not touched.",
+    doc = "Requests one on-demand drill: a test restore from each archive. The running cluster is \
+           not affected.",
     printcolumn(name = "Configuration", type_ = "string", json_path = ".spec.configuration"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
-    printcolumn(name = "What", type_ = "string", json_path = ".status.message"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[x_kube(validation = ("self == oldSelf", "it is done once: make another one"))]
+#[x_kube(validation = ("self == oldSelf", "the spec is immutable: create a new EtcdDrill to run \
+                                           another drill"))]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdDrillSpec {
-    /// The EtcdBackupConfiguration whose archives are meant; it has a `drill`.
+    /// Name of the EtcdBackupConfiguration whose archives are tested. That configuration must have
+    /// `drill` set.
     #[schemars(length(min = 1, max = 63))]
     pub configuration: String,
-    /// So many seconds after it has ended this resource goes, as a Job does; what it has made stays. Without it it stays, too.
+    /// Seconds after completion until this EtcdDrill is deleted, as for a Job. If omitted, the
+    /// resource is never deleted automatically.
     #[schemars(range(min = 0, max = 2_147_483_647))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds_after_finished: Option<i64>,
 }
 
-/// How far it is.
+/// Progress and result of an on-demand backup or drill.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunStatus {
-    /// How far it is.
+    /// Current phase of the request: `Waiting`, `Running`, `Done` or `Failed`.
     #[serde(default)]
     pub phase: Phase,
-    /// What came of it, or what it waits for.
+    /// Result of the request, or the reason why it is still waiting.
     #[serde(default)]
     pub message: String,
-    /// When the last of it ended.
+    /// Time at which the last job of the request finished.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_time: Option<Timestamp>,
-    /// What was done, by each agent and for each storage.
+    /// Job runs for this request, one for each agent and storage location.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<Run>,
 }
 
-/// How far something is that is done once.
+/// Phase of an on-demand backup or drill.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Nobody does it yet.
+    /// No agent has started a job yet.
     #[default]
     Waiting,
-    /// It is being done.
+    /// At least one job has not finished.
     Running,
-    /// It is done, everywhere.
+    /// All jobs succeeded.
     Done,
-    /// Some of it failed.
+    /// At least one job failed.
     Failed,
 }
 

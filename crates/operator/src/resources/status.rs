@@ -5,94 +5,98 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What is known of a configuration. The operator writes it; backups need none of it.
+/// Observed state of the configuration, written by the operator. Backups do not depend on this
+/// status.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigurationStatus {
-    /// The generation that the rest is of.
+    /// The `metadata.generation` of the configuration that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The workload whose agents do what is wanted.
+    /// Name of the DaemonSet or Deployment whose agents run this configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agents: Option<String>,
-    /// `Ready`, `RemoteReachable`, `Capturing`, `Proven` and `Drilled`, each with what to do where it is False.
+    /// Conditions of the configuration: `Ready`, `RemoteReachable`, `Capturing` (continuous backup
+    /// is running), `Proven` (the archives were verified) and `Drilled` (a test restore succeeded).
+    /// If a condition is False, its message explains what to do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".to_owned()]))]
     pub conditions: Vec<Condition>,
-    /// When a backup was last made, anywhere.
+    /// Time of the last successful backup to any storage location.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_success: Option<Timestamp>,
-    /// What can be brought back.
+    /// Time range of the available restore points.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_points: Option<RestorePoints>,
-    /// How long the last drill took to restore it.
+    /// Estimated restore time in seconds, as measured by the last drill.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub estimated_restore_seconds: Option<i64>,
-    /// What was done, the newest first; `rekindle records` has all.
+    /// Recent job runs, newest first. `rekindle records` shows the full history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<Run>,
 }
 
-/// What can be brought back.
+/// Time range of the available restore points.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePoints {
-    /// The oldest one of archives.
+    /// Time of the oldest restore point in any archive.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest: Option<Timestamp>,
-    /// The newest one, wherever it is. It is told every other minute.
+    /// Time of the newest restore point in any storage location. Updated every 2 minutes.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newest: Option<Timestamp>,
 }
 
-/// A state that something is in, or is not.
+/// One aspect of the configuration's current state.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// What is said of it.
+    /// Type of the condition, such as `Ready`.
     #[serde(rename = "type")]
     pub type_: String,
-    /// `True`, `False` or `Unknown`.
+    /// Status of the condition: `True`, `False` or `Unknown`.
     pub status: String,
-    /// Why, in a word.
+    /// Machine-readable reason for the condition's status, in CamelCase.
     pub reason: String,
-    /// Why, and what to do.
+    /// Human-readable explanation of the condition's status, with advice on failure.
     #[serde(default)]
     pub message: String,
-    /// Since when it is so.
+    /// Time at which the condition's status last changed.
     #[schemars(with = "String", extend("format" = "date-time"))]
     pub last_transition_time: Timestamp,
-    /// The generation that it is of.
+    /// The `metadata.generation` of the configuration that this condition describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 }
 
-/// A run of a job.
+/// One run of a job on one agent.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {
-    /// When it began.
+    /// Time at which the job started.
     #[schemars(with = "String", extend("format" = "date-time"))]
     pub backup_timestamp: Timestamp,
-    /// What was done, such as `snapshot-local`, `base` or `drill-s3`.
+    /// Name of the job, such as `snapshot-local`, `base` or `drill-s3`.
     pub job: String,
-    /// `Done`, `Failed`, `Refused`, `Away` or `Interrupted`.
+    /// Result of the job: `Done`, `Failed`, `Refused` (by a safety check), `Away` (etcd or the
+    /// storage was unreachable) or `Interrupted`.
     pub result: String,
-    /// Why it was not done, and what to do.
+    /// Reason why the job did not succeed, with advice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The file of a snapshot.
+    /// File name of the snapshot that the job saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_name: Option<String>,
-    /// The revision of what was saved or restored.
+    /// The etcd revision that the job saved or restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// Bytes that were written.
+    /// Number of bytes that the job wrote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<i64>,
-    /// The node, or the pod, that did it.
+    /// Name of the node or pod on which the job ran.
     pub node: String,
 }

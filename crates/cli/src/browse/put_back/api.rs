@@ -49,8 +49,8 @@ impl Api {
     ) -> Result<Self, Failure> {
         let calls = Calls::new(stop_flag()?)?;
         let unusable = |error: &dyn std::fmt::Display| {
-            Failure::usage(format!("no way to the Kubernetes API: {error}"))
-                .remedy("name a kubeconfig: --kubeconfig FILE")
+            Failure::usage(format!("cannot configure the Kubernetes API client: {error}"))
+                .remedy("pass a valid kubeconfig with --kubeconfig FILE")
         };
         let (server, client) = calls.wait(async {
             let config = config(kubeconfig, context).await;
@@ -175,7 +175,7 @@ impl Refusal {
             Self::Failed(failure) => failure,
             Self::Status(401 | 403, message) => {
                 Failure::new(Code::Failed, format!("{server}: {message}"))
-                    .remedy("use the kubeconfig of an administrator: --kubeconfig FILE")
+                    .remedy("pass an administrator's kubeconfig with --kubeconfig FILE")
             }
             Self::Status(code, message) => {
                 let transient = code == 429 || code >= 500;
@@ -184,9 +184,10 @@ impl Refusal {
                     format!("{server}: {message}"),
                 )
             }
-            Self::Silent(error) => {
-                Failure::new(Code::Transient, format!("{server} does not answer: {error}"))
-            }
+            Self::Silent(error) => Failure::new(
+                Code::Transient,
+                format!("cannot reach the Kubernetes API server {server}: {error}"),
+            ),
         }
     }
 }
@@ -195,7 +196,7 @@ impl Refusal {
 fn without_text(error: &KubeconfigError) -> String {
     match error {
         KubeconfigError::Parse(_) => {
-            "the kubeconfig is no YAML, or has something else in it".to_owned()
+            "the kubeconfig is not valid YAML, or has an unexpected structure".to_owned()
         }
         error => error.to_string(),
     }
@@ -205,7 +206,9 @@ fn without_text(error: &KubeconfigError) -> String {
 fn of_client(error: &Error) -> String {
     match error {
         Error::Auth(AuthError::AuthExecParse(_) | AuthError::AuthExecRun { .. }) => {
-            "the program that the kubeconfig names gives no credentials: run it by hand".to_owned()
+            "the kubeconfig's credential plugin returned no credentials; run the plugin manually \
+             to see why"
+                .to_owned()
         }
         error => with_causes(error),
     }

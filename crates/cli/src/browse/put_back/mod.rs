@@ -27,33 +27,39 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Bring objects of Kubernetes, or keys, back into a running cluster as a backup has them.
+/// Restore Kubernetes objects or keys from a backup into a running cluster.
 ///
-/// Objects are named as kubectl has it: deploy/web -n shop, secrets -n shop; with -n alone, all of a namespace but what
-/// controllers make anew, what has ended, and events and leases. A plan says what is missing and what differs, and one
-/// yes does it. Nothing is deleted, and what somebody changes after the plan is left alone.
+/// Select objects as in kubectl: `deploy/web -n shop` or `secrets -n shop`. With only -n, the whole
+/// namespace is restored, except events, leases, finished pods and jobs, and objects that
+/// controllers recreate. The command prints a plan of the missing and changed objects, then asks
+/// for confirmation. It never deletes an object, and skips any object that changes after the plan
+/// was printed.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PutBackArgs {
-    /// Snapshot file or URL, db file, data directory of a stopped member, or ARCHIVE[@POINT]
+    /// Backup to restore from: a snapshot file or URL, a db file, a stopped member's data
+    /// directory, or ARCHIVE[@POINT]
     pub source: PathBuf,
-    /// Objects: RESOURCE/NAME..., RESOURCE NAME..., RESOURCE[,RESOURCE...]; with --as raw also keys
+    /// Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]; with
+    /// --as raw, etcd keys are also accepted
+    #[arg(value_name = "OBJECT")]
     pub what: Vec<OsString>,
-    /// How they are written.
-    #[arg(long = "as", value_enum, value_name = "WAY", default_value = "api")]
+    /// Method used to restore the objects.
+    #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
     pub way: Way,
-    /// Print the plan and stop.
+    /// Print the plan without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
-    /// How the Kubernetes API is reached [default: KUBECONFIG, ~/.kube/config, else /etc/kubernetes/admin.conf]
+    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, ~/.kube/config, or
+    /// /etc/kubernetes/admin.conf]
     #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
     pub kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig [default: its current one]
+    /// Kubeconfig context to use [default: the current context]
     #[arg(long, value_name = "NAME", help_heading = "Kubernetes")]
     pub context: Option<String>,
-    /// With --as raw: all keys that begin as those that are named.
+    /// With --as raw, treat each given key as a prefix.
     #[arg(long)]
     pub prefix: bool,
     #[command(flatten)]
@@ -66,29 +72,32 @@ pub(crate) struct PutBackArgs {
     pub reach: Reach,
 }
 
-/// How objects are written.
+/// Method used to restore the objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Way {
-    /// Through the Kubernetes API.
+    /// Write the objects through the Kubernetes API.
     #[value(alias = "apply")]
     Api,
-    /// As manifests, to standard output.
+    /// Print the objects as manifests to standard output.
     Manifest,
-    /// Straight into etcd, past all that Kubernetes checks.
+    /// Write directly to etcd, bypassing all Kubernetes validation.
     Raw,
 }
 
 pub(crate) fn run(args: &PutBackArgs) -> Result<(), Failure> {
     if args.what.is_empty() && !args.choice.is_made() {
-        return Err(Failure::usage("nothing is named that is to be put back")
-            .remedy("name objects: deploy/web -n shop, or -n shop for all of a namespace"));
+        return Err(Failure::usage("no objects to restore were specified").remedy(
+            "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
+        ));
     }
     if args.way != Way::Raw {
         args.reach.check(&[])?;
     }
     let source = args.reach.open(&args.source, &args.store)?;
     if source.is_live() {
-        return Err(Failure::usage("a running cluster is what things are put back into, not from"));
+        return Err(Failure::usage(
+            "the source of put-back must be a backup, not a running cluster",
+        ));
     }
     if args.way == Way::Raw {
         return raw::run(args, &source);
@@ -131,15 +140,23 @@ pub(super) fn selection(args: &PutBackArgs, source: &Opened) -> Result<Option<Se
 impl Then {
     fn read(args: &PutBackArgs, source: &Opened) -> Result<Self, Failure> {
         let Some(selection) = selection(args, source)? else {
-            return Err(Failure::new(Code::NotFound, "that names no objects of Kubernetes")
-                .remedy("name them as kubectl does: deploy/web -n shop; keys want --as raw"));
+            return Err(Failure::new(
+                Code::NotFound,
+                "the arguments do not match any Kubernetes resource type",
+            )
+            .remedy(
+                "select objects as in kubectl, such as `deploy/web -n shop`; to restore etcd \
+                     keys, add --as raw",
+            ));
         };
         let mut objects = read(source, &selection, &selection.wanted())?;
         objects.retain(|_, object| selection.has(Some(object)));
         check_all_are_there(&selection, objects.keys())?;
         if objects.is_empty() {
-            return Err(Failure::new(Code::NotFound, "there are no such objects in the backup")
-                .remedy("rekindle get lists what there is; -n names another namespace"));
+            return Err(Failure::new(Code::NotFound, "no matching objects found in the backup")
+                .remedy(
+                    "list the objects with `rekindle get`, or select another namespace with -n",
+                ));
         }
         let mut resources: Vec<Resource> = Resource::built_in().collect();
         resources.extend(objects::defined(source, &selection.decoder)?);
@@ -167,8 +184,9 @@ impl Then {
             let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
             if let Some(began) = began.filter(|_| object.kind == "Namespace") {
                 eprintln!(
-                    "warning: {} was being deleted at this point, since {}: what was gone by then is not here; an \
-                     earlier point has it",
+                    "warning: at this restore point, {} was already being deleted (since {}), so \
+                     some of its objects may be missing; use an earlier restore point to restore \
+                     them",
                     shown(key),
                     printable(began.as_bytes())
                 );
@@ -188,7 +206,10 @@ impl Then {
                 return Ok(());
             }
             if step.object.kind == "Secret" && !show_secrets {
-                eprintln!("warning: {} is left out: --show-secrets prints it", shown(&step.key));
+                eprintln!(
+                    "warning: skipped {}; add --show-secrets to print Secrets",
+                    shown(&step.key)
+                );
                 return Ok(());
             }
             let mut value = step.object.value;
@@ -215,7 +236,10 @@ impl Then {
                         Code::Transient,
                         format!("{} is still being deleted", shown(&key)),
                     )
-                    .remedy("wait until it is gone; what has finalizers waits for who set them"));
+                    .remedy(
+                        "wait until the deletion has finished, then run the command again; \
+                         finalizers can delay a deletion",
+                    ));
                 }
                 Some(_) => {}
             }
@@ -227,14 +251,14 @@ impl Then {
         }
         let steps = request.plan(&now);
         let (todo, plan) = plan_text(&steps, &now);
-        let plan = format!("into {}:\n{plan}", api.server);
+        let plan = format!("Plan for {}:\n{plan}", api.server);
         if args.dry_run {
             return output::print(&plan);
         }
         eprint!("{plan}");
         if todo > 0 {
             if !args.yes {
-                confirm(&format!("{todo} objects will be written."))?;
+                confirm(&format!("Objects that will be written: {todo}."))?;
             }
             Work { api, request, now, done: 0, left: Vec::new() }.carry_out(&steps, todo)?;
         }
@@ -310,23 +334,28 @@ fn check_none_is_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
         return Ok(());
     }
     let missing: Vec<String> = missing.into_iter().collect();
-    let what = format!("the backup has no {}, and nothing was put back", missing.join(", "));
-    Err(Failure::new(Code::NotFound, what).remedy("rekindle get lists what there is"))
+    let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
+    Err(Failure::new(Code::NotFound, what)
+        .remedy("list the contents of the backup with `rekindle get` or `rekindle keys`"))
 }
 
 /// Whoever wants a namespace back is not told that it is, where some of it could not be read, or is still going.
 fn check_all_were_read(steps: &[Step]) -> Result<(), Failure> {
     if steps.iter().any(|step| step.act == Act::Leave(Reason::IsGoing)) {
-        return Err(Failure::new(Code::Transient, "some of the objects are still being deleted")
-            .remedy("run this again when they are gone"));
+        return Err(Failure::new(
+            Code::Transient,
+            "some objects were not restored, because they are still being deleted",
+        )
+        .remedy("run the command again after the deletion has finished"));
     }
     let unread = steps.iter().filter(|step| step.act == Act::Leave(Reason::Unreadable));
     match unread.count() {
         0 => Ok(()),
         count => {
-            let what = format!("{count} of the objects cannot be read, and are not put back");
+            let what = format!("{count} of the objects cannot be decoded and were not restored");
             Err(Failure::new(Code::BadData, what).remedy(
-                "--encryption-config opens what is encrypted at rest; --as raw writes bytes as they were",
+                "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
+                 to write their original bytes",
             ))
         }
     }
@@ -339,14 +368,14 @@ fn plan_text(steps: &[Step], now: &BTreeMap<ObjectKey, Object>) -> (usize, Strin
     for Step { key, act, .. } in steps {
         let name = shown(key);
         match act {
-            Act::Make => text += &format!("  make    {name}\n"),
-            Act::Managers => text += &format!("  finish  {name}\n"),
+            Act::Make => text += &format!("  create  {name}\n"),
+            Act::Managers => text += &format!("  update  {name}  (field managers only)\n"),
             Act::Change(fields) => {
-                text += &format!("  change  {name}\n");
+                text += &format!("  update  {name}\n");
                 for field in fields {
                     let by = now.get(key).map(|live| written_by(live, &field.path));
                     let by = by.into_iter().flatten().collect::<Vec<_>>().join(", ");
-                    let by = if by.is_empty() { by } else { format!("  (written by {by})") };
+                    let by = if by.is_empty() { by } else { format!("  (set by {by})") };
                     text += &format!("            {}{}\n", change(field), printable(by.as_bytes()));
                 }
             }
@@ -356,30 +385,32 @@ fn plan_text(steps: &[Step], now: &BTreeMap<ObjectKey, Object>) -> (usize, Strin
         todo += usize::from(matches!(act, Act::Make | Act::Managers | Act::Change(_)));
     }
     if same > 0 {
-        text += &format!("  {same} are as they were\n");
+        text += &format!("  objects that already match the backup: {same}\n");
     }
     text += &left_text(&left);
     if todo == 0 {
-        text += "nothing is to be done\n";
+        text += "nothing to restore\n";
     }
     (todo, text)
 }
 
 fn left_text(left: &BTreeMap<Reason, Vec<String>>) -> String {
     let line = |(reason, names): (&Reason, &Vec<String>)| {
-        format!("  left out, as {}: {}\n", because(*reason), names.join(", "))
+        format!("  skipped ({}): {}\n", because(*reason), names.join(", "))
     };
     left.iter().map(line).collect()
 }
 
 fn because(reason: Reason) -> &'static str {
     match reason {
-        Reason::MadeAnew => "controllers make them anew (name them to have them)",
-        Reason::Ended => "they have done their work (name them to have them)",
-        Reason::Passing => "they tell of a moment that is over (name them to have them)",
-        Reason::WasGoing => "they were being deleted then",
-        Reason::IsGoing => "they are being deleted now (run this again when they are gone)",
-        Reason::Unreadable => "not all of them can be read",
+        Reason::MadeAnew => {
+            "controllers recreate these objects; select them by name to restore them"
+        }
+        Reason::Ended => "these pods or jobs had finished; select them by name to restore them",
+        Reason::Passing => "events and leases are short-lived; select them by name to restore them",
+        Reason::WasGoing => "these objects were being deleted at the restore point",
+        Reason::IsGoing => "these objects are being deleted now; run the command again afterwards",
+        Reason::Unreadable => "these objects cannot be fully decoded",
     }
 }
 
@@ -397,8 +428,10 @@ impl Work<'_> {
     fn carry_out(mut self, steps: &[Step], todo: usize) -> Result<(), Failure> {
         for step in steps {
             let written = self.write(step).map_err(|failure| {
-                let so_far =
-                    format!("{} of {todo} are back; run this again for the rest", self.done);
+                let so_far = format!(
+                    "restored {} of {todo} objects; run the command again to restore the rest",
+                    self.done
+                );
                 match failure.code {
                     Code::Interrupted => {
                         Failure::new(Code::Interrupted, format!("interrupted: {so_far}"))
@@ -415,18 +448,20 @@ impl Work<'_> {
                     self.now.insert(step.key.clone(), object);
                 }
                 Some(Written::Changed) => {
-                    self.left.push(format!("{name}: changed since the plan was made"));
+                    self.left.push(format!(
+                        "{name}: modified in the cluster after the plan was created"
+                    ));
                 }
                 Some(Written::Refused(message)) => self.left.push(format!("{name}: {message}")),
             }
         }
-        eprintln!("{} of {todo} are back", self.done);
+        eprintln!("restored {} of {todo} objects", self.done);
         if self.left.is_empty() {
             return Ok(());
         }
-        let what = format!("not put back:\n  {}", self.left.join("\n  "));
+        let what = format!("these objects were not restored:\n  {}", self.left.join("\n  "));
         Err(Failure::new(Code::Failed, what)
-            .remedy("run this again: it makes a new plan for what is left"))
+            .remedy("run the command again to create a new plan for the remaining objects"))
     }
 
     fn write(&self, step: &Step) -> Result<Option<Written>, Failure> {

@@ -29,24 +29,28 @@ struct Step {
 pub(super) fn run(args: &PutBackArgs, source: &Opened) -> Result<(), Failure> {
     let (then, now) = read(args, source)?;
     if then.is_empty() {
-        return Err(Failure::new(Code::NotFound, "the backup has no such keys")
-            .remedy("rekindle keys lists what there is; --prefix takes all that begin so"));
+        return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
+            "list the keys with `rekindle keys`, or add --prefix to match keys by prefix",
+        ));
     }
     let steps = plan(then, &now);
     let client = crate::discovery::one_cluster(connect(&args.reach.connect)?.client);
     let client = Calls::new(stop_flag()?)?.wait(client)?.disconnected();
     let mut plan = match client.members().first() {
-        Some(member) => format!("into {}:\n", member.endpoint()),
+        Some(member) => format!("Plan for {}:\n", member.endpoint()),
         None => String::new(),
     };
     for step in &steps {
-        let (what, name) = (if step.seen == 0 { "make  " } else { "change" }, printable(&step.key));
-        let lease =
-            if step.then.lease == 0 { "" } else { " (without the lease that it had: it stays)" };
+        let (what, name) = (if step.seen == 0 { "create" } else { "update" }, printable(&step.key));
+        let lease = if step.then.lease == 0 {
+            ""
+        } else {
+            " (without its original lease, so the key will not expire)"
+        };
         plan += &format!("  {what}  {name}{lease}\n");
     }
     if steps.is_empty() {
-        plan += "nothing is to be done\n";
+        plan += "nothing to restore\n";
     }
     if args.dry_run {
         output::print(&plan)?;
@@ -59,14 +63,15 @@ pub(super) fn run(args: &PutBackArgs, source: &Opened) -> Result<(), Failure> {
     let decoder = args.kubernetes.decoder()?;
     if steps.iter().any(|step| decoder.key(&step.key).is_some()) {
         eprintln!(
-            "warning: this goes past the Kubernetes API: nothing is checked, and owners are known by the ids that they had"
+            "warning: --as raw bypasses the Kubernetes API: the objects are not validated, \
+                   and their owner references keep the old UIDs"
         );
     }
     if args.dry_run {
         return Ok(());
     }
     if !args.yes {
-        confirm(&format!("{} keys will be written.", steps.len()))?;
+        confirm(&format!("Keys that will be written: {}.", steps.len()))?;
     }
     write(&client, &steps)
 }
@@ -76,12 +81,14 @@ fn read(args: &PutBackArgs, source: &Opened) -> Result<(Entries, Entries), Failu
     let typed: BTreeSet<Vec<u8>> = args.what.iter().map(|key| key_bytes(key).to_vec()).collect();
     let are_keys = args.prefix || typed.iter().any(|key| key.starts_with(b"/"));
     if are_keys && args.choice.is_made() {
-        return Err(Failure::usage("keys are named, and flags that choose objects of Kubernetes")
-            .remedy("leave -n, -A, -l and --kind out, or name objects: deploy/web -n shop"));
+        return Err(Failure::usage(
+            "etcd keys cannot be combined with flags that select Kubernetes objects",
+        )
+        .remedy("remove -n, -A, -l and --kind, or select objects such as `deploy/web -n shop`"));
     }
     if args.prefix && typed.contains(&Vec::new()) {
-        return Err(Failure::usage("an empty prefix means every key")
-            .remedy("to bring all of a cluster back: rekindle recover, or rekindle restore"));
+        return Err(Failure::usage("an empty prefix is not allowed, because it matches every key")
+            .remedy("use `rekindle recover` or `rekindle restore` to restore a whole cluster"));
     }
     if !are_keys && let Some(selection) = selection(args, source)? {
         let objects = of_objects(args, source, &selection)?;
@@ -185,7 +192,10 @@ fn write(client: &Client, steps: &[Step]) -> Result<(), Failure> {
         let unchanged = Compare::mod_revision(key.to_vec(), CompareIs::Equal, *seen);
         let txn = Txn::new().when(unchanged).then(Op::Put(Put::new(key.to_vec(), value)));
         let written = calls.wait(async { client.txn(txn).await.map_err(explain) });
-        let so_far = format!("{done} of {} are back; run this again for the rest", steps.len());
+        let so_far = format!(
+            "restored {done} of {} keys; run the command again to restore the rest",
+            steps.len()
+        );
         let written = written.map_err(|failure| match failure.code {
             Code::Interrupted => Failure::new(Code::Interrupted, format!("interrupted: {so_far}")),
             _ => failure.and(&so_far),
@@ -197,16 +207,17 @@ fn write(client: &Client, steps: &[Step]) -> Result<(), Failure> {
             changed.push(printable(key));
         }
     }
-    eprintln!("{done} of {} are back", steps.len());
+    eprintln!("restored {done} of {} keys", steps.len());
     if changed.is_empty() {
         return Ok(());
     }
     let what = format!(
-        "left alone, as they were changed since the plan was made:\n  {}",
+        "these keys were not restored, because they were modified after the plan was created:\n  \
+         {}",
         changed.join("\n  ")
     );
     Err(Failure::new(Code::Failed, what)
-        .remedy("run this again: it makes a new plan for what is left"))
+        .remedy("run the command again to create a new plan for the remaining keys"))
 }
 
 #[cfg(test)]
