@@ -1,4 +1,4 @@
-//! `rekindle doctor`: what is wrong with a cluster, its member on this host and its backups, with the evidence.
+//! `rekindle doctor`: diagnoses the cluster, this host's member and the backups.
 
 use crate::archive::{ReadKeys, open_configured, unlock};
 use crate::args::{ConnectArgs, OutputArgs};
@@ -30,11 +30,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Times that a few bytes are made durable.
+/// Number of fsync calls in the disk latency test.
 const SYNCS: usize = 30;
-/// So many of what members have said last are compared.
+/// Number of most recent member hashes to compare.
 const WITNESSES: usize = 50;
-/// As much as etcd's log writes at a time, about.
+/// Bytes written before each fsync, about the size of one write to etcd's WAL.
 const SYNC_BYTES: usize = 2048;
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups
@@ -111,7 +111,7 @@ fn manifest(args: &DoctorArgs) -> Result<Option<Manifest>, Failure> {
     path.as_deref().map(Manifest::read).transpose()
 }
 
-/// What it finds on a member's host.
+/// Checks the data directory, flags and disk of this host's member.
 fn of_host(
     here: &Here,
     observed: &Observed,
@@ -122,14 +122,15 @@ fn of_host(
     let dir = look(here, manifest)?;
     let mut found = data_dir(&dir, listed, observed.revision());
     found.extend(claims(&said(here, observed, manifest, dir.whose)));
-    // Where nobody may write nothing is measured.
+    // The latency test is skipped if the directory is not writable.
     if let Ok(took) = syncs(&disk_of(here)) {
         found.extend(disk(&here.place.data_dir.display().to_string(), took));
     }
     Ok(found)
 }
 
-/// A directory on the file system of its data: beside them, or where that is a mount point, in it.
+/// A directory on the data directory's file system: its parent, or the data directory itself if
+/// that is a mount point.
 fn disk_of(here: &Here) -> PathBuf {
     let data_dir = &here.place.data_dir;
     let is_mount_point = here.place.exchanged() != data_dir;
@@ -137,7 +138,8 @@ fn disk_of(here: &Here) -> PathBuf {
     beside.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/")).to_owned()
 }
 
-/// Why nothing can be written there; not that this user may not.
+/// The error of a test write in `directory`. A permission error is ignored, because it only
+/// concerns the current user.
 fn unwritable(directory: &Path) -> Option<String> {
     let write = || tempfile::tempfile_in(directory)?.write_all(&[0x5a; SYNC_BYTES]);
     let error = write().err().filter(|error| error.kind() != ErrorKind::PermissionDenied)?;
@@ -188,12 +190,12 @@ fn look(here: &Here, manifest: Option<&Manifest>) -> Result<DataDir, Failure> {
     })
 }
 
-/// An etcd that was started on the data directory.
+/// The process ID of an etcd that was started with this data directory.
 fn orphan(here: &Here) -> Option<u32> {
     process(&here.place.data_dir, &Claim::default()).map(|process| process.pid)
 }
 
-/// The etcd of this host, where its data are of a newer one.
+/// Describes this host's etcd binary or image if it is too old for the data.
 fn refused_by(here: &Here, manifest: Option<&Manifest>) -> Option<String> {
     let (name, version) = match manifest.and_then(Manifest::image) {
         Some(image) => (image.to_owned(), image.rsplit_once(':')?.1.to_owned()),
@@ -212,7 +214,8 @@ fn refused_by(here: &Here, manifest: Option<&Manifest>) -> Option<String> {
     (marks.boots_on(line) != Boots::Yes).then(|| format!("{name} ({version})"))
 }
 
-/// Who says what of the flags: the manifest or the configuration, the process, the cluster.
+/// Collects the member's flags from each source: the manifest or configuration, the running process
+/// and the member list.
 fn said(
     here: &Here,
     observed: &Observed,
@@ -263,7 +266,7 @@ fn said(
     claims
 }
 
-/// The etcd that runs with this data directory.
+/// Finds the etcd process that uses this data directory.
 fn process(data_dir: &Path, own: &Claim) -> Option<Process> {
     let named = own.flags.get("data-dir").cloned().unwrap_or_default();
     let is_it = |it: &Process| {
@@ -273,7 +276,7 @@ fn process(data_dir: &Path, own: &Claim) -> Option<Process> {
     etcds().into_iter().find(is_it)
 }
 
-/// The certificates that the member serves with, for clients and for peers.
+/// The member's client-facing and peer certificates.
 fn pairs(manifest: Option<&Manifest>, here: Option<&Here>) -> Vec<KeyPair> {
     let own = Claim::default();
     let process = here.and_then(|here| process(&here.place.data_dir, &own));
@@ -309,7 +312,7 @@ fn pairs(manifest: Option<&Manifest>, here: Option<&Here>) -> Vec<KeyPair> {
     roles.into_iter().filter_map(pair).collect()
 }
 
-/// The host of a URL.
+/// Extracts the host name or address from a URL.
 fn host_of(url: &str) -> Option<String> {
     let (_, rest) = url.trim().split_once("://")?;
     let rest = rest.split('/').next()?;
@@ -320,7 +323,7 @@ fn host_of(url: &str) -> Option<String> {
     Some(host.to_owned())
 }
 
-/// How long it takes to make a few bytes durable there.
+/// Measures the duration of `SYNCS` small writes with fsync in `directory`.
 fn syncs(directory: &Path) -> std::io::Result<Vec<Duration>> {
     let mut file = tempfile::tempfile_in(directory)?;
     let bytes = [0x5a; SYNC_BYTES];
@@ -334,7 +337,7 @@ fn syncs(directory: &Path) -> std::io::Result<Vec<Duration>> {
     Ok(took)
 }
 
-/// What a configuration names.
+/// Checks the configured archives and the risks in the backup configuration.
 fn of_backups(revision: Option<i64>, now: Timestamp, keys: &ReadKeys) -> Vec<Finding> {
     let Some(cluster) = configured::cluster() else { return Vec::new() };
     let mut found = Vec::new();
@@ -389,7 +392,7 @@ fn newest(
         return Ok(seen);
     }
     let store = crate::args::StoreArgs::default();
-    // What is the newest is told, and not restored.
+    // The point is only reported, not restored, so revoked access does not matter.
     let users = Users::OfPoint;
     let access = Access { store: &store, spool: None, keys, point: None, users };
     if let Kind::Base(base) = Source::open_any(Path::new(&archive.place), None, &access)?.kind {
@@ -408,7 +411,7 @@ fn newest(
     Ok(seen)
 }
 
-/// The highest revision of any history.
+/// The highest revision in any timeline of the archive.
 fn farthest(archive: &Archive, listing: &Listing) -> Result<Option<i64>, Failure> {
     let mut newest: BTreeMap<_, &BaseEntry> = BTreeMap::new();
     for base in &listing.bases {
@@ -424,14 +427,15 @@ fn farthest(archive: &Archive, listing: &Listing) -> Result<Option<i64>, Failure
     Ok(farthest)
 }
 
-/// Whether the newest of what members have said of one revision differs.
+/// Finds two members whose recent hashes of one revision differ. Returns their IDs and the
+/// revision.
 fn differing(archive: &Archive) -> Result<Option<(String, String, i64)>, Failure> {
     let mut said = BTreeMap::new();
     let mut witnesses = archive.witnesses()?;
     let older = witnesses.len().saturating_sub(WITNESSES);
     for entry in witnesses.split_off(older) {
         let facts = &entry.facts;
-        // What cannot be read of it a verification names.
+        // `archive verify` reports unreadable member hashes.
         let Ok(testimony) = archive.testimony(&entry) else { continue };
         let of = (facts.timeline, facts.last, facts.compact);
         let (other, hash) =

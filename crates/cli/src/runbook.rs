@@ -1,4 +1,4 @@
-//! `rekindle runbook`: how this cluster is brought back, for paper.
+//! `rekindle runbook`: prints recovery instructions for the configured cluster.
 
 mod recovery;
 
@@ -21,13 +21,13 @@ use std::fmt::Write;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// What is to be filled in by hand.
+/// A blank for the reader to fill in.
 const BLANK: &str = "______________________________";
-/// What stands for something that is chosen on the day, or is another on each host.
+/// Placeholders for values that are chosen during the recovery or differ between hosts.
 const DATA_DIR: &str = "DATA-DIR";
 const POINT: &str = "POINT";
 const IDENTITY: &str = "IDENTITY-FILE";
-/// Where manifests go while nothing is to run.
+/// Directory that holds static pod manifests while their pods must not run.
 const STOPPED: &str = "/etc/kubernetes/stopped";
 
 /// Print a disaster recovery runbook for the configured cluster, to keep on paper
@@ -71,7 +71,7 @@ const AFTERWARDS: &str = "
 - Keep the old data (`<data-dir>.before-...`) until you are sure that the recovery is complete.
 ";
 
-/// An archive, as far as it can be reached now.
+/// A configured archive, with the result of opening it.
 struct Source<'a> {
     archive: &'a config::Archive,
     opened: Result<Archive, Failure>,
@@ -82,7 +82,7 @@ impl<'a> Source<'a> {
         Self { archive, opened: open_configured(archive) }
     }
 
-    /// How a command names its store, behind the place.
+    /// The storage flags that follow the archive's location in a command.
     fn store(&self) -> String {
         let store = &self.archive.store;
         let mut flags = String::new();
@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
         flags
     }
 
-    /// And the key to what is in it, where it needs one, or may.
+    /// The `--identity` flag, if the archive is encrypted or could not be opened.
     fn identity(&self) -> String {
         match (&self.opened, self.archive.identities.first()) {
             (Ok(opened), _) if !opened.is_sealed() => String::new(),
@@ -174,7 +174,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What the cluster says of itself, or what has to be filled in.
+/// The facts for the runbook. Missing facts are printed as blanks.
 struct Known<'a> {
     cluster: &'a Cluster,
     sources: Vec<Source<'a>>,
@@ -214,7 +214,7 @@ impl<'a> Known<'a> {
         Ok(this)
     }
 
-    /// What has to be filled in, because it could not be asked.
+    /// The facts that could not be queried, which the reader must fill in.
     fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
         if self.members.is_empty() {
@@ -309,7 +309,8 @@ impl<'a> Known<'a> {
         named.map_or_else(|| DATA_DIR.to_owned(), |path| path.display().to_string())
     }
 
-    /// The same commands on each host but for its name, so that the members know each other.
+    /// The section on recovering all members. The commands differ only in the member name, so that
+    /// all hosts restore the same cluster.
     fn all_members(&self) -> String {
         let mut text = "\n## The quorum is lost, or the data is wrong\n\n".to_owned();
         text += &self.all_at_once();
@@ -383,7 +384,7 @@ impl<'a> Known<'a> {
         let _ = write!(text, "\n5. Start etcd on every host:\n\n       {start}\n");
     }
 
-    /// The commands, for each archive: any of them may be the one that is left.
+    /// Writes the restore commands for every archive, because any of them may be the only one left.
     fn restores(&self, text: &mut String, flags: &[String]) {
         let mut all: Vec<_> = self
             .sources
@@ -432,7 +433,7 @@ impl<'a> Known<'a> {
     }
 }
 
-/// This program, and the digest of its file.
+/// The path and SHA-256 of the running executable.
 fn program() -> Result<(String, String), Failure> {
     let path = std::env::current_exe()
         .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;

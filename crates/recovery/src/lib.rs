@@ -1,14 +1,14 @@
-//! Finding out how a cluster is, and what is to be done.
+//! Health checks, diagnosis and recovery decisions for an etcd cluster.
 //!
-//! - [`health`] asks every member ([`health::observe`]), judges what they say ([`health::judge`], pure), and counts what goes
-//!   on ([`health::History`], pure).
-//! - [`mod@decide`]: what is to be done, pure.
-//! - [`doctor`]: what is wrong on a member's host, pure.
-//! - [`replace`]: a member by a new one, step by step, pure.
-//! - [`recover`]: from what a whole cluster is brought back, pure.
-//! - [`reconfigure`]: what an etcd is to be before it starts, pure.
-//! - [`unattended`]: bringing a cluster back while nobody is awake, pure. No agent does it yet.
-//! - [`host`]: what starts and stops the etcd of this host.
+//! - [`health`] queries every member ([`health::observe`]), evaluates the responses
+//!   ([`health::judge`], pure), and tracks results over time ([`health::History`], pure).
+//! - [`mod@decide`] chooses the next repair step (pure).
+//! - [`doctor`] diagnoses problems on a member's host (pure).
+//! - [`replace`] plans the replacement of one member (pure).
+//! - [`recover`] chooses the source for recovering a whole cluster (pure).
+//! - [`reconfigure`] decides how etcd must start (pure).
+//! - [`unattended`] is the protocol for automatic recovery (pure).
+//! - [`host`] starts and stops this host's etcd.
 
 pub mod decide;
 pub mod doctor;

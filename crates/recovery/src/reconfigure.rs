@@ -1,90 +1,91 @@
-//! What an etcd is to be before it starts: fresh, as it was, a new member, or restored. Pure.
+//! Decides how etcd must start: as a new cluster, unchanged, as a new member, or restored. Pure.
 //!
-//! What may never happen here: an etcd that starts with nothing where there was a cluster. With the same flags it would be a
-//! healthy and empty cluster with the same ids.
+//! Invariant: etcd never bootstraps from an empty directory if a cluster existed before. With the
+//! same flags, it would form a healthy, empty cluster with the same IDs.
 
 use crate::replace::Listed;
 
-/// What lies in the data directory.
+/// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Local {
-    /// Nothing.
+    /// No member data.
     Nothing,
-    /// A member.
+    /// A member's data.
     Member {
-        /// Of this cluster.
+        /// The cluster ID in the WAL.
         cluster: u64,
-        /// With this id.
+        /// The member ID in the WAL.
         id: u64,
-        /// Its database is at this revision; none where it does not say.
+        /// Revision of the database. `None` if it cannot be read.
         revision: Option<i64>,
     },
-    /// Something that does not say what it is.
+    /// Data whose identity cannot be read.
     Unreadable,
-    /// This fence stands there.
+    /// A fence with this ID.
     Fenced(String),
 }
 
-/// What the cluster says.
+/// The result of querying the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Nobody does.
+    /// No member is available.
     Nobody,
-    /// It serves, and lists these.
+    /// The cluster is available.
     Serves {
-        /// Its id.
+        /// The cluster ID.
         cluster: u64,
-        /// It is at this revision; none where nobody may be asked for it.
+        /// The current revision. `None` if the user may not query it.
         revision: Option<i64>,
-        /// All that it lists.
+        /// The member list.
         members: Vec<Listed>,
     },
 }
 
-/// What the archives know of it.
+/// The archives' knowledge of an earlier cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// None is configured.
+    /// No archive is configured.
     NoArchive,
-    /// One of them cannot be asked.
+    /// An archive is unreachable or unreadable, for this reason.
     Away(String),
-    /// They have nothing: nobody was here before.
+    /// The archives are empty, so no cluster existed before.
     Nothing,
-    /// They have it; and so many of its hosts, of so many, say that their data are gone.
+    /// An archive holds the cluster.
     Cluster {
-        /// With nothing.
+        /// Number of hosts that have reported their data as lost.
         gone: usize,
-        /// All that are to be.
+        /// Total number of hosts in the cluster.
         all: usize,
     },
 }
 
-/// What it is to be.
+/// The decision on how etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// A member of a new cluster, with nothing.
+    /// Bootstrap a new, empty cluster.
     Fresh,
-    /// What it was.
+    /// Start with the existing data.
     Restart,
-    /// A new member of a cluster that serves.
+    /// Join the running cluster as a new member.
     Join,
-    /// As it is in the archive; so are all others.
+    /// Restore from the archive, as all other members do.
     Restore,
-    /// Not yet, and why.
+    /// Do not start yet, for the given reason.
     Wait(String),
-    /// Nothing that could be decided here: why, and what to do.
+    /// Do not start. Holds the reason and the remedy.
     Refuse(String, &'static str),
 }
 
 const REPLACE: &str = "run `rekindle replace` on this host";
 const RECOVER: &str = "run `rekindle recover` to recover the cluster";
-/// Where data know more than the cluster that serves: they may be all that is left.
+/// Remedy for data that is ahead of the running cluster, and so may be the only copy left.
 pub(crate) const KEEP: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
      `rekindle recover COPY --allow-healthy-cluster` with all hosts to restore the cluster from \
      that copy";
 
-/// Where data of a cluster are at a higher revision than it serves: it has lost what they have, and was started with nothing
-/// or with something older. Each that joins it would differ from the others for ever.
+/// Describes the problem if a member's data has a higher revision than the running cluster. The
+/// cluster was then started empty or from older data, and the member would stay inconsistent with
+/// it forever.
 #[must_use]
 pub fn ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
@@ -94,8 +95,8 @@ pub fn ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     ))
 }
 
-/// Decides it for a member with these peer URLs. `allow_fresh` where no archive could know of an earlier cluster, and
-/// somebody says that there was none.
+/// Decides how the member with these peer URLs starts. `allow_fresh` is the user's assurance that
+/// no cluster existed, and applies only without an archive.
 #[must_use]
 pub fn reconfigure(
     local: &Local,
@@ -190,42 +191,44 @@ fn alone(known: &Known, allow_fresh: bool) -> Start {
     }
 }
 
-/// What a host has said in the store where all meet, before its etcd starts.
+/// A note that a host writes to the shared storage before its etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Its member's name.
+    /// Name of the host's member.
     pub member: String,
-    /// When, in milliseconds since 1970 by its clock.
+    /// Time of the note by the host's clock, in milliseconds since the Unix epoch.
     pub at: i64,
-    /// What.
+    /// The reported state.
     pub said: Said,
 }
 
-/// See [`Note`].
+/// The state of a host's data, as reported in a [`Note`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// Its data are gone.
+    /// The host's data is lost.
     Gone,
-    /// It has data of this cluster; if it has said something else, a disk was mounted late, say.
+    /// The host has data of this cluster. This overrides an earlier `Gone`, for example after a
+    /// disk was mounted late.
     Here(u64),
-    /// It is being restored from the archive's point of this revision.
+    /// The host is restoring the archive's point at this revision.
     Restoring(i64),
-    /// It was restored from the archive's point of this revision, or has joined others that were.
+    /// The host was restored from the archive, or joined members that were.
     Restored {
-        /// Of the point.
+        /// Revision of the restore point.
         revision: i64,
-        /// The cluster that began with that.
+        /// ID of the cluster that the restore created.
         cluster: u64,
     },
 }
 
-/// What was said longer ago does not count.
+/// Age, in milliseconds, after which a note no longer counts.
 const COUNTS_FOR_MS: i64 = 15 * 60 * 1000;
-/// After that it is said anew; not at each start, for one that waits is started every few seconds.
+/// Age, in milliseconds, after which a note is written again. A waiting etcd restarts every few
+/// seconds, which is too often for a new note.
 const ANEW_AFTER_MS: i64 = COUNTS_FOR_MS / 3;
 
 impl Note {
-    /// The name of its object, below where notes are.
+    /// The note's object name, relative to the notes directory. The name encodes the whole note.
     #[must_use]
     pub fn name(&self) -> String {
         let Self { member, at, said } = self;
@@ -239,7 +242,7 @@ impl Note {
         }
     }
 
-    /// What a name says, if it is one.
+    /// Parses an object name. `None` if it is not a valid note.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (member, rest) = name.rsplit_once('/')?;
@@ -258,20 +261,21 @@ impl Note {
     }
 }
 
-/// What a host that has data of a cluster has to say, after what it has said last: others may be about to count on it that it
-/// has none, and once all are gone nobody else knows which cluster it was.
+/// The note that a host with data of `cluster` must write, unless its last note already says so.
+/// Otherwise other hosts could count its data as lost, and after a total loss the cluster ID would
+/// be unknown.
 #[must_use]
 pub fn amends(notes: &[Note], own: &str, cluster: u64) -> Option<Said> {
     let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at);
     match last.map(|note| note.said) {
-        // It was interrupted before it could say so.
+        // The restore succeeded, but was interrupted before it wrote its note.
         Some(Said::Restoring(revision)) => Some(Said::Restored { revision, cluster }),
         Some(Said::Here(said) | Said::Restored { cluster: said, .. }) if said == cluster => None,
         _ => Some(Said::Here(cluster)),
     }
 }
 
-/// The last that a member has said is this, and not long ago.
+/// Whether the member's last note equals `said` and is recent enough not to need repeating.
 #[must_use]
 pub fn is_said(notes: &[Note], own: &str, said: Said, now: i64) -> bool {
     let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at);
@@ -280,8 +284,8 @@ pub fn is_said(notes: &[Note], own: &str, said: Said, now: i64) -> bool {
     })
 }
 
-/// The cluster that these hosts were in last, as far as they have said so. Each that is restored is a new one, and an archive may
-/// have several.
+/// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
+/// archive may hold several.
 #[must_use]
 pub fn last_cluster(notes: &[Note], all: &[String]) -> Option<u64> {
     let of = |note: &Note| match note.said {
@@ -292,8 +296,9 @@ pub fn last_cluster(notes: &[Note], all: &[String]) -> Option<u64> {
     notes.filter_map(of).max().map(|(_, cluster)| cluster)
 }
 
-/// How many of the hosts say that their data are gone, this one among them; none where this one was restored from the same
-/// point before: what the others have acknowledged to it since it must not forget.
+/// Counts the hosts, including this one, that report lost data or a restore from `revision`.
+/// Returns 0 if this host was already restored from that point, because a second restore would
+/// discard writes that it has acknowledged since.
 #[must_use]
 pub fn count_gone(notes: &[Note], own: &str, all: &[String], revision: i64, now: i64) -> usize {
     let is_restored =
@@ -322,7 +327,7 @@ mod tests {
         Answer::Serves { cluster: 7, revision: Some(11), members: vec![listed] }
     }
 
-    /// In a letter: what it comes to.
+    /// The decision as one letter.
     fn letter(local: &Local, answer: &Answer, known: &Known, allow_fresh: bool) -> char {
         match reconfigure(local, answer, known, &[URL.to_owned()], allow_fresh) {
             Start::Fresh => 'F',
@@ -334,7 +339,7 @@ mod tests {
         }
     }
 
-    /// Each case of what lies there, who answers and what is known.
+    /// Covers every combination of local data, cluster response and archive state.
     #[test]
     fn nothing_is_begun_where_there_was_something() {
         let locals = [
@@ -359,7 +364,7 @@ mod tests {
             Known::Cluster { gone: 3, all: 3 },
         ];
         let want = [
-            // Nothing there: nobody answers, it is listed, it was added, it is not listed.
+            // Without local data: no cluster, already started, newly added, not listed.
             ["-wFwR", "-----", "JJJJJ", "-----"],
             ["SSSSS", "SSSSS", "SSSSS", "SSSSS"],
             ["SSSSS", "-----", "-----", "-----"],
@@ -374,7 +379,7 @@ mod tests {
                 assert_eq!(got, want, "{local:?} {answer:?}");
             }
         }
-        // Somebody says that there was none: that counts where nothing else could know.
+        // `allow_fresh` matters only if no archive is configured.
         let got: String = known
             .iter()
             .map(|known| letter(&Local::Nothing, &Answer::Nobody, known, true))
@@ -382,8 +387,8 @@ mod tests {
         assert_eq!(got, "FwFwR");
     }
 
-    /// The others were emptied and started with their first flags: the same cluster by its id, and without its history. Whether
-    /// that lists this one or not, its data may be all that is left.
+    /// The other members were emptied and bootstrapped again, so the cluster has the same ID but no
+    /// history. This member's data may be the only copy, whether or not it is listed.
     #[test]
     fn data_that_know_more_than_the_cluster_are_kept() {
         for id in [1, 2] {
@@ -416,17 +421,17 @@ mod tests {
         assert_eq!(count(&[]), 0);
         assert_eq!(count(&[gone("a", 0), gone("b", 60_000), gone("x", 0)]), 2);
         assert_eq!(count(&[gone("a", 0), gone("b", 0), gone("c", COUNTS_FOR_MS + 1)]), 2);
-        // One was faster, and is restored from the same point already.
+        // A faster host has already restored the same point.
         assert_eq!(count(&[gone("a", 0), gone("b", 9), gone("c", 9), restored("c", 5, 50)]), 3);
-        // That was another time.
+        // A restore from another point does not count.
         assert_eq!(count(&[gone("a", 0), gone("b", 9), gone("c", 9), restored("c", 5, 40)]), 2);
-        // This one was restored from it itself, and its data are gone once more.
+        // This host was already restored from that point, and has lost its data again.
         let once_more = [restored("a", 9, 50), gone("a", 0), gone("b", 0), gone("c", 0)];
         assert_eq!(count(&once_more), 0);
-        // Its disk was mounted late: it has data after all.
+        // One host's disk was mounted late, so it has data after all.
         let late = [gone("a", 9), gone("b", 9), gone("c", 9), note("c", now, Said::Here(7))];
         assert_eq!(count(&late), 2);
-        // A restore that has failed, here and elsewhere, is tried again.
+        // A failed restore is retried, on this host and on others.
         let failed = |member| note(member, now - 5, Said::Restoring(50));
         assert_eq!(count(&[gone("a", 9), failed("a"), gone("a", 0), gone("b", 9), failed("c")]), 3);
         for note in once_more.into_iter().chain(late).chain([failed("a")]) {
@@ -449,7 +454,7 @@ mod tests {
         assert_eq!(amended(&[Said::Gone, Said::Here(7)]), None);
         assert_eq!(amended(&[Said::Gone, Said::Restoring(5)]), Some(restored(7)));
         assert_eq!(amended(&[Said::Gone, Said::Restoring(5), restored(7)]), None);
-        // Somebody has brought the cluster back by hand since.
+        // The cluster was recovered manually in the meantime.
         assert_eq!(amended(&[restored(6)]), Some(Said::Here(7)));
         assert_eq!(amended(&[Said::Here(6)]), Some(Said::Here(7)));
     }

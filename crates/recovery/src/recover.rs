@@ -1,30 +1,31 @@
-//! Bringing a whole cluster back: from what, pure.
+//! Chooses the source for recovering a whole cluster. Pure.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A host that is to have a member.
+/// The facts about one host of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostFacts {
-    /// Its member's name.
+    /// Name of the host's member.
     pub name: String,
-    /// Its data, where there are any that can be read.
+    /// The member's data, if any is readable.
     pub data: Option<Data>,
-    /// Its etcd runs.
+    /// Whether etcd is running on the host.
     pub runs: bool,
-    /// Where peers reach it.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
 }
 
-/// A voter of the last configuration that anybody knows of.
+/// A voting member in the last known cluster configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Voter {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty if it has never started, or if etcd did not record it (3.5.1 to 3.5.19).
+    /// The member's name. Empty if it has never started, or if etcd did not record it (3.5.1 to
+    /// 3.5.19).
     pub name: String,
-    /// Where peers reach it.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
 }
 
@@ -50,49 +51,50 @@ impl Voter {
     }
 }
 
-/// Those that none of these hosts has: nobody stops their etcds.
+/// The voters that are on none of `hosts`, and that a recovery therefore cannot stop.
 #[must_use]
 pub fn left_out<'a>(hosts: &[HostFacts], voters: &'a [Voter]) -> Vec<&'a Voter> {
     voters.iter().filter(|voter| !hosts.iter().any(|host| voter.is_on(host))).collect()
 }
 
-/// So many of them, of so many, may be a quorum and write on by themselves, beside whatever is restored.
+/// Whether `left_out` of `voters` members form a quorum, and so could keep accepting writes next to
+/// a restored cluster.
 #[must_use]
 pub fn may_write_on(left_out: usize, voters: usize) -> bool {
     left_out > voters / 2
 }
 
-/// What is in a stopped member's data directory.
+/// The facts about a stopped member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
-    /// The cluster's id.
+    /// The cluster ID in the WAL.
     pub cluster: u64,
-    /// Whose they are.
+    /// The member ID in the WAL.
     pub member: u64,
     /// The voters, including the committed membership changes in its WAL.
     pub voters: Vec<u64>,
     /// Number of membership changes in its WAL that `voters` does not include.
     pub changes: usize,
-    /// Term and index of the last entry of its log.
+    /// Term and index of the last WAL entry.
     pub last: (u64, u64),
-    /// Index of the last entry that its database has.
+    /// Index of the last entry applied to the database.
     pub applied: u64,
-    /// Entries that are in the log, and not in the database: writes that were acknowledged may be among them.
+    /// Number of WAL entries that the database lacks. They may include acknowledged writes.
     pub beyond: u64,
     /// Revision of the database.
     pub revision: i64,
-    /// Database and log pass their checks.
+    /// Whether the database and the WAL pass their integrity checks.
     pub sound: bool,
-    /// Prints of entries that its log has, by their indexes: where two have one of the same index, they are equal, or the two
-    /// are of different histories.
+    /// Fingerprints of WAL entries by index. Two members with different fingerprints at one index
+    /// have different histories.
     pub prints: BTreeMap<u64, u32>,
-    /// Index of the first entry of its log.
+    /// Index of the first WAL entry.
     pub first: u64,
 }
 
 impl Data {
-    /// Both know the same history, one of them perhaps less of it. Ids do not tell: an emptied member that is started anew
-    /// has those that it had.
+    /// Whether both members have the same history, possibly of different lengths. IDs cannot show
+    /// this, because a member that restarts empty keeps its IDs.
     fn is_of_one_history(&self, other: &Self) -> bool {
         if self.cluster != other.cluster {
             return false;
@@ -101,7 +103,8 @@ impl Data {
             self.prints.iter().filter_map(|(at, print)| Some((print, other.prints.get(at)?)));
         match shared.next_back() {
             Some((one, other)) => one == other,
-            // So it is where neither has written anything yet, or both have joined late; one that began anew has done neither.
+            // No shared entry is normal if neither has written yet, or if neither WAL starts at
+            // index 1. A member that restarted empty fits neither case.
             None => {
                 let is_new = self.prints.is_empty() && other.prints.is_empty();
                 is_new || (self.first > 1 && other.first > 1)
@@ -109,63 +112,66 @@ impl Data {
         }
     }
 
-    /// Whether the one with this id votes, as far as these know.
+    /// Whether `member` may be a voter according to this data.
     fn counts(&self, member: u64) -> bool {
         self.voters.is_empty() || self.changes > 0 || self.voters.contains(&member)
     }
 
-    /// The highest revision that it may have with what its log has: an entry makes one at most.
+    /// Upper bound of the revision after the WAL is applied. Each entry creates at most one
+    /// revision.
     fn revision_max(&self) -> i64 {
         let beyond = self.last.1.saturating_sub(self.applied);
         self.revision.saturating_add(i64::try_from(beyond).unwrap_or(i64::MAX))
     }
 }
 
-/// A backup.
+/// The facts about a backup that the choice needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Its revision.
+    /// Revision of the restore point.
     pub revision: i64,
-    /// Somebody has named this very point.
+    /// Whether the user selected this exact point.
     pub is_named: bool,
 }
 
-/// What a cluster is brought back from.
+/// The source of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum From {
-    /// Nothing is restored: those with good data are started, and are a quorum.
+    /// No restore: the members with intact data form a quorum, and are started.
     Start,
-    /// The data of this host.
+    /// Restore from the data of the host at this index.
     Host(usize),
-    /// The backup.
+    /// Restore from the backup.
     Backup,
 }
 
-/// Why nothing can be chosen.
+/// The reason why no source can be chosen automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hopeless {
-    /// Members' data are of more than one cluster, and that which got furthest has no quorum.
+    /// The members' data belongs to several clusters, and the most advanced one has no quorum.
     SeveralClusters,
-    /// There are neither good data nor a backup.
+    /// There is no intact data and no backup.
     NothingLeft,
-    /// The backup is newer than the database of this host, and its log, which no etcd has applied yet, may know more than both.
+    /// The backup is newer than the database of the host at this index, but that host's unapplied
+    /// WAL may be newer still.
     LogMayKnowMore(usize),
 }
 
-/// The best of what is left: that which loses least, where nobody has named a point to go back to.
+/// Chooses the source that loses the least data, unless the user selected a restore point.
 ///
-/// An etcd that was started on an emptied directory has good data, and next to nothing in them: what has not got as far as the
-/// backup is no quorum of what the backup is of, and what is of another history none of the others'.
+/// A member that was started on an empty directory has intact but almost empty data. Members
+/// therefore do not count as a quorum if they are behind the backup, or if their history differs
+/// from the most advanced member's.
 ///
 /// # Errors
-/// [`Hopeless`].
+/// Returns [`Hopeless`] if there is no source, or if the best one is ambiguous.
 pub fn choose(hosts: &[HostFacts], backup: Option<Backup>) -> Result<From, Hopeless> {
     if backup.is_some_and(|backup| backup.is_named) {
         return Ok(From::Backup);
     }
     let fit = fit(hosts);
     let good = || fit.iter().filter_map(|at| Some((*at, sound(hosts.get(*at)?)?)));
-    // Whoever knew of most has the last word on how many there were.
+    // The most advanced member decides how many voters there were.
     let best = good().max_by_key(|(_, data)| (data.last, data.revision));
     let is_quorum = best.is_some_and(|(_, best)| {
         let voters = (best.voters.len() + best.changes).max(hosts.len());
@@ -174,7 +180,8 @@ pub fn choose(hosts: &[HostFacts], backup: Option<Backup>) -> Result<From, Hopel
     if is_quorum && !went_back(hosts, backup) {
         return Ok(From::Start);
     }
-    // Which of them is meant nobody knows, where none is whole: the others may have begun anew, or gone on.
+    // Without a quorum, the correct cluster is unknown. The other one may have restarted empty, or
+    // may be a successor.
     let clusters: BTreeSet<_> = hosts.iter().filter_map(sound).map(|data| data.cluster).collect();
     if clusters.len() > 1 {
         return Err(Hopeless::SeveralClusters);
@@ -197,10 +204,11 @@ fn sound(host: &HostFacts) -> Option<&Data> {
     host.data.as_ref().filter(|data| data.sound)
 }
 
-/// Hosts with good data of one history: of several that which has got furthest. Only these may be started with what they have.
+/// Indexes of the hosts whose data is intact and shares the most advanced history. Only these may
+/// start with their existing data.
 #[must_use]
 pub fn fit(hosts: &[HostFacts]) -> Vec<usize> {
-    // A term says little: whoever is alone counts it up.
+    // Compare revisions first, because an isolated member keeps raising its term.
     let furthest =
         hosts.iter().filter_map(sound).max_by_key(|data| (data.revision_max(), data.last));
     let is_fit = |host: &HostFacts| {
@@ -210,7 +218,8 @@ pub fn fit(hosts: &[HostFacts]) -> Vec<usize> {
     all.filter(|(_, host)| is_fit(host)).map(|(at, _)| at).collect()
 }
 
-/// No host can have what the backup has: they were started empty, or restored from something older.
+/// Whether all intact data is older than the backup, which means that the members were started
+/// empty or restored from older data.
 #[must_use]
 pub fn went_back(hosts: &[HostFacts], backup: Option<Backup>) -> bool {
     let most = hosts.iter().filter_map(sound).map(Data::revision_max).max();
@@ -221,7 +230,7 @@ pub fn went_back(hosts: &[HostFacts], backup: Option<Backup>) -> bool {
 mod tests {
     use super::*;
 
-    /// Of three voters, 0 to 2.
+    /// Data of a cluster with the voters 0 to 2.
     fn data() -> Data {
         Data {
             cluster: 1,
@@ -265,7 +274,7 @@ mod tests {
         let voters: Vec<_> = (0..5).map(voter).collect();
         let left = |hosts: &[HostFacts]| left_out(hosts, &voters).len();
         assert_eq!(left(&[host(0), host(3)]), 3);
-        // It has another name now, or other URLs, and is the same.
+        // A host with a new name or new URLs still matches its voter.
         let renamed = HostFacts { name: "other".to_owned(), ..host(1) };
         let moved = HostFacts { peer_urls: vec!["http://h9:2380".to_owned()], ..host(2) };
         assert_eq!(left(&[host(0), renamed, moved]), 2);
@@ -292,17 +301,17 @@ mod tests {
         assert_eq!(choose(&hosts([some(), bad(), bad()]), backup(90)), Ok(From::Backup));
         assert_eq!(choose(&hosts([some(), bad(), None]), backup(40)), Ok(From::Host(0)));
         assert_eq!(choose(&hosts([some(), None, None]), None), Ok(From::Host(0)));
-        // Two of what were five.
+        // Two of five voters are not a quorum.
         let of_five = || Some(Data { voters: (0..5).collect(), ..data() });
         assert_eq!(choose(&hosts([of_five(), of_five(), None]), backup(90)), Ok(From::Backup));
         assert_eq!(choose(&hosts([None, None, None]), backup(1)), Ok(From::Backup));
-        // Its database does not know yet who was in the cluster.
+        // The database has no member list yet.
         let of_nobody = Some(Data { voters: Vec::new(), ..data() });
         assert_eq!(choose(&hosts([of_nobody, None, None]), None), Ok(From::Host(0)));
         assert_eq!(choose(&hosts([None, None, bad()]), None), Err(Hopeless::NothingLeft));
     }
 
-    /// Empty ones that formed a cluster of the same ids would else be started once more.
+    /// Otherwise, emptied members that formed a cluster with the same IDs would just be restarted.
     #[test]
     fn what_has_not_got_as_far_as_the_backup_is_not_what_it_is_of() {
         let all = |data: Data| hosts([Some(data.clone()), Some(data.clone()), Some(data)]);
@@ -310,13 +319,13 @@ mod tests {
         assert_eq!(choose(&empty(), backup(423)), Ok(From::Backup));
         assert_eq!(choose(&empty(), backup(8)), Ok(From::Start));
         assert_eq!(choose(&empty(), None), Ok(From::Start));
-        // Databases lag behind their logs.
+        // A database lags behind its WAL.
         assert_eq!(choose(&all(data()), backup(90)), Ok(From::Start));
         assert_eq!(choose(&all(data()), backup(91)), Ok(From::Backup));
     }
 
-    /// Two that were emptied and started anew have the same ids as before, and were "a quorum, nothing is lost": it came up
-    /// with no key. Alone they had counted up their term, too.
+    /// Two members that restarted empty keep their IDs and may have a higher term. Counting them as
+    /// a quorum would start a cluster without keys.
     #[test]
     fn who_began_anew_is_no_quorum_with_who_did_not() {
         let emptied = || {
@@ -330,16 +339,17 @@ mod tests {
         assert_eq!(choose(&mixed(), backup(60)), Ok(From::Backup));
         let one = hosts([emptied(), Some(data()), Some(data())]);
         assert_eq!((fit(&one), choose(&one, None)), (vec![1, 2], Ok(From::Start)));
-        // The other's log has forgotten its beginning.
+        // The intact member's WAL no longer has its first entries.
         let old = Data { first: 70_000, prints: BTreeMap::from([(70_016, 1)]), ..data() };
         let old = || Some(Data { last: (2, 80_000), applied: 80_000, ..old.clone() });
         assert_eq!(fit(&hosts([emptied(), old(), emptied()])), [1]);
-        // Who was added late has few entries, and none of the old ones.
+        // A member that was added late has only recent entries.
         let late = Data { first: 79_990, prints: BTreeMap::from([(79_991, 1)]), ..data() };
         assert_eq!(fit(&hosts([Some(late), old(), emptied()])), [0, 1]);
     }
 
-    /// An entry makes one revision at most, and some make none: which of the two is newer only an etcd finds out.
+    /// An entry creates at most one revision, and some create none. Only applying the WAL shows
+    /// which source is newer.
     #[test]
     fn a_log_that_may_know_more_than_the_backup_is_not_passed_over() {
         let one = |beyond| hosts([Some(Data { beyond, ..data() }), None, None]);
@@ -353,7 +363,7 @@ mod tests {
         let of_others = || Some(Data { voters: vec![1, 7, 8], ..data() });
         let found = choose(&hosts([of_others(), of_others(), None]), None);
         assert_eq!(found, Ok(From::Host(1)));
-        // Its log may know better.
+        // A pending membership change in the WAL may add the voter.
         let changing = || Some(Data { voters: vec![1, 7], changes: 1, ..data() });
         assert_eq!(choose(&hosts([changing(), changing(), None]), None), Ok(From::Start));
     }
@@ -376,19 +386,20 @@ mod tests {
         assert_eq!(found, Err(Hopeless::SeveralClusters));
     }
 
-    /// A cluster that was brought back has another id than it had: one that was emptied, and is told what it was told at the
-    /// beginning, has that of before.
+    /// A recovered cluster has a new ID. A member that restarts empty with its original flags gets
+    /// the old ID again.
     #[test]
     fn whoever_is_of_another_cluster_is_no_part_of_this_one() {
         let own = || Some(data());
         let other = |revision| Some(Data { cluster: 2, revision, applied: 100, ..data() });
         let one = hosts([own(), own(), other(1)]);
         assert_eq!((fit(&one), choose(&one, None)), (vec![0, 1], Ok(From::Start)));
-        // A quorum of emptied ones is none of what there was.
+        // A quorum of emptied members does not represent the original cluster.
         let most = hosts([other(1), own(), other(1)]);
         assert_eq!(choose(&most, None), Err(Hopeless::SeveralClusters));
         assert_eq!(choose(&most, backup(60)), Err(Hopeless::SeveralClusters));
-        // Or the quorum was brought back to something older, and the other one knows more.
+        // The quorum may have been restored to an older point, while the other member has newer
+        // data.
         let older = hosts([own(), own(), other(500)]);
         assert_eq!(choose(&older, None), Err(Hopeless::SeveralClusters));
     }

@@ -1,97 +1,100 @@
-//! Replacing a member: what to do next, pure.
+//! Plans the replacement of one member. Pure.
 //!
-//! Each step is told from what the cluster lists and what lies on the member's host, so whoever was interrupted, or has
-//! found what somebody else has begun, goes on by asking again. What may never happen here: a member taken out where the
-//! others are no quorum; a member with an id that it has had before on a directory that does not know of that.
+//! Each step is derived from the member list and the local data directory, so an interrupted
+//! replacement resumes by computing the next step again.
+//!
+//! Invariants: a member is removed only if the other members have a quorum. A member ID that has
+//! already started is never started again on an empty directory.
 
 use std::collections::BTreeSet;
 
-/// A member, as the cluster lists it.
+/// An entry of the cluster's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty where it was added and has not started.
+    /// The member's name. Empty if it was added and has not started.
     pub name: String,
-    /// It has started: it says where clients reach it. Its name says less, for those that begin a cluster have one at once.
+    /// Whether the member has started, judged by its client URLs. The name cannot show this,
+    /// because founding members have one from the beginning.
     pub started: bool,
-    /// Where its peers reach it.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
-    /// Whether it votes.
+    /// Whether the member is a voter, and not a learner.
     pub votes: bool,
 }
 
-/// What lies in the data directory.
+/// The contents of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {
-    /// Nothing.
+    /// No member data.
     Nothing,
-    /// A member with this id.
+    /// The data of the member with this ID.
     Member(u64),
-    /// Something that does not say what it is.
+    /// Data whose identity cannot be read.
     Unreadable,
-    /// A fence stands there.
+    /// The directory is fenced.
     Fenced,
 }
 
-/// All that is known.
+/// The inputs for planning a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Situation {
-    /// All members that the cluster lists.
+    /// The cluster's member list.
     pub members: Vec<Listed>,
-    /// Those that serve.
+    /// IDs of the available members.
     pub serving: BTreeSet<u64>,
-    /// Where peers reach the member that is to be replaced.
+    /// Peer URLs of the member to replace.
     pub peer_urls: Vec<String>,
-    /// What lies on its host.
+    /// The contents of that member's data directory.
     pub local: Local,
-    /// Its etcd runs.
+    /// Whether etcd is running on that member's host.
     pub runs: bool,
 }
 
-/// What is to be done next.
+/// One step of a replacement. The number is a member ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Stop it, and fence its data directory: what was there is set aside.
+    /// Stop etcd, move its data aside, and fence the data directory.
     SetAside,
-    /// Take it out of the cluster.
+    /// Remove the member from the cluster.
     Remove(u64),
-    /// Add it as a learner.
+    /// Add the member as a learner.
     Add,
-    /// Start it with nothing.
+    /// Start the learner with an empty data directory.
     Start(u64),
-    /// Start it with what it has by now.
+    /// Restart the learner with the data that it has received so far.
     StartAgain(u64),
-    /// Make it vote, as soon as it has caught up.
+    /// Promote the learner when it has caught up.
     Promote(u64),
 }
 
-/// Why nothing is to be done.
+/// The reason why a member is not replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It serves.
+    /// The member is healthy.
     Serves,
-    /// The others are no quorum.
+    /// The other members have no quorum.
     NoQuorum {
-        /// Voting members that serve, without it.
+        /// Number of other voting members that are available.
         serving: usize,
-        /// As many have to.
+        /// Number of voting members that form a quorum.
         quorum: usize,
     },
 }
 
 impl Situation {
-    /// The member, as the cluster lists it: whoever has a peer URL of it.
+    /// The listed member that shares a peer URL with the member to replace.
     #[must_use]
     pub fn listed(&self) -> Option<&Listed> {
         let is_it = |it: &&Listed| it.peer_urls.iter().any(|url| self.peer_urls.contains(url));
         self.members.iter().find(is_it)
     }
 
-    /// What is to be done next.
+    /// The next step of the replacement.
     ///
     /// # Errors
-    /// [`Refusal`].
+    /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
     pub fn next(&self) -> Result<Step, Refusal> {
         let fenced = self.local == Local::Fenced;
         let aside_or = |step| if fenced { step } else { Step::SetAside };
@@ -110,13 +113,13 @@ impl Situation {
         match self.local {
             Local::Member(own) if own == id && self.runs => Ok(Step::Promote(id)),
             Local::Member(own) if own == id => Ok(Step::StartAgain(id)),
-            // The others count on what it has acknowledged.
+            // The learner has lost entries that it acknowledged, so its ID cannot be reused.
             _ if listed.started => Ok(aside_or(Step::Remove(id))),
             _ => Ok(aside_or(Step::Start(id))),
         }
     }
 
-    /// Taking it out needs a quorum of all that vote now, and so does adding it.
+    /// Checks for a quorum of the current voters, which both removing and adding a member need.
     fn check_quorum(&self, without: Option<u64>) -> Result<(), Refusal> {
         let voters = self.members.iter().filter(|member| member.votes);
         let quorum = voters.clone().count() / 2 + 1;
@@ -128,10 +131,10 @@ impl Situation {
         }
     }
 
-    /// All that is to be done, if nothing fails meanwhile.
+    /// All remaining steps, assuming that each one succeeds.
     ///
     /// # Errors
-    /// [`Refusal`].
+    /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
     pub fn plan(&self) -> Result<Vec<Step>, Refusal> {
         let (mut now, mut steps) = (self.clone(), Vec::new());
         loop {
@@ -146,9 +149,9 @@ impl Situation {
         }
     }
 
-    /// What comes of a step.
+    /// Simulates the effect of a step.
     fn take(&mut self, step: Step) {
-        /// Nobody has it.
+        /// Placeholder ID of the new member. No real member has the ID 0.
         const NEW: u64 = 0;
         match step {
             Step::SetAside => (self.local, self.runs) = (Local::Fenced, false),
@@ -181,7 +184,7 @@ mod tests {
         Listed { id, name, started: true, peer_urls, votes: true }
     }
 
-    /// Three members, of which the third does not serve.
+    /// Three members, of which the third is unavailable.
     fn situation(local: Local) -> Situation {
         let members = [1, 2, OWN].map(listed).to_vec();
         let (serving, peer_urls) = (BTreeSet::from([1, 2]), listed(OWN).peer_urls);
@@ -215,7 +218,7 @@ mod tests {
         assert_eq!(now.plan(), Ok(vec![Promote(9)]));
     }
 
-    /// One that has started, and whose data are gone, must not come again with the same id.
+    /// A learner that has started and then lost its data must not return with the same ID.
     #[test]
     fn a_learner_that_has_forgotten_is_taken_out() {
         let mut now = situation(Local::Nothing);
@@ -236,10 +239,10 @@ mod tests {
         let mut now = situation(Local::Nothing);
         now.serving.remove(&2);
         assert_eq!(now.plan(), Err(Refusal::NoQuorum { serving: 1, quorum: 2 }));
-        // The only one of two: to take it out takes both.
+        // In a two-member cluster, a removal needs both members.
         now.members.remove(1);
         assert_eq!(now.plan(), Err(Refusal::NoQuorum { serving: 1, quorum: 2 }));
-        // A second one to be added to one that serves.
+        // A second member can be added to a healthy single-member cluster.
         now.members.pop();
         assert_eq!(now.plan().unwrap()[..2], [Step::SetAside, Step::Add]);
     }

@@ -1,4 +1,4 @@
-//! `rekindle check`: how a cluster is, in a table and in an exit code.
+//! `rekindle check`: reports a cluster's health as a table and an exit code.
 
 mod next;
 mod witness;
@@ -93,7 +93,7 @@ impl CheckArgs {
         Thresholds { fails: self.fails_after, well: self.well_after }
     }
 
-    /// And what is to be done, where it is known for how long it goes on.
+    /// Builds the report. With a history of checks, the report also recommends a next step.
     fn told(&self, observed: &Observed, health: &Health, history: Option<&History>) -> Output {
         let mut out = told(observed, health, history);
         if let Some(history) = history {
@@ -109,7 +109,7 @@ impl CheckArgs {
     }
 }
 
-/// How it is with bringing the cluster back unasked, as this host's agent has said last.
+/// Formats the automatic recovery status that this host's agent last published.
 fn in_words(standing: &Standing) -> String {
     let what = match standing.phase {
         Phase::Ready => "Automatic recovery is ready",
@@ -134,7 +134,8 @@ fn look(
     Ok((observed, health))
 }
 
-/// Prints what is new and what is over, until it is interrupted.
+/// Repeats the check until interrupted, and prints a report whenever the verdict, the leader or the
+/// set of findings changes.
 fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> Result<(), Failure> {
     let mut history = History::default();
     history.membership = discovery::remembered();
@@ -168,7 +169,7 @@ fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> R
 
 fn read_state(path: &Path) -> Result<History, Failure> {
     match std::fs::read(path) {
-        // What cannot be read of it begins anew: it says for how long something goes on, and nothing else.
+        // An unreadable state file is discarded. Losing the check history is harmless.
         Ok(bytes) => Ok(History::parse(&bytes).unwrap_or_default()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(History::default()),
         Err(error) => Err(Failure::io("reading", path, &error)),
@@ -182,7 +183,7 @@ fn write_state(path: &Path, history: &History) -> Result<(), Failure> {
         .map_err(|error| Failure::io("writing", path, &error))
 }
 
-/// The exit code.
+/// Maps the verdict to the command's exit code.
 fn end(health: &Health) -> Result<(), Failure> {
     let code = match health.verdict {
         Verdict::Healthy => return Ok(()),

@@ -1,4 +1,4 @@
-//! What is to be done with a cluster that is looked at again and again: what its members say, and what this host knows of its own.
+//! Recommends the next repair step from repeated health checks and the state of this host's member.
 
 use crate::args::ConnectArgs;
 use crate::failure::Code;
@@ -11,19 +11,20 @@ use rekindle_recovery::replace::Local;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// What fences of replacements are called.
+/// Prefix of the fence IDs that `rekindle replace` creates.
 const REPLACEMENT: &str = "replace-";
-/// Whoever carries it out counts how often he has.
+/// Restart limit for the decision. `check` always reports zero restarts, because the agent that
+/// performs them keeps the count.
 const RESTARTS_MAX: u32 = 1;
 
-/// It, in words and for programs.
+/// The recommended next step, printable as text or JSON.
 pub(super) struct Next {
     decision: Decision,
-    /// The member of this host, if it is about that one.
+    /// Whether the step concerns this host's member.
     is_here: bool,
 }
 
-/// Decides it, as if all that loses nothing were to be done unasked.
+/// Decides the next step, assuming that every repair that loses no data may run automatically.
 pub(super) fn next(
     connect: &ConnectArgs,
     observed: &Observed,
@@ -85,7 +86,8 @@ fn is_it(here: &Here, member: &ObservedMember) -> bool {
     member.peer_urls.iter().any(|url| here.peer_urls.contains(url))
 }
 
-/// A replacement that was interrupted between taking it out and adding it again: nobody lists it.
+/// Returns this host's member if a replacement was interrupted after removing it and before adding
+/// it again, so that the member list lacks it.
 fn taken_out(here: &Here, observed: &Observed, thresholds: Thresholds) -> Option<Member> {
     let fence = fence_at(&RealDisk, &here.place).ok().flatten();
     let is_ours = fence.is_some_and(|id| id.starts_with(REPLACEMENT));
@@ -111,7 +113,8 @@ fn state(member: &ObservedMember, health: &Health, own: Option<&Here>) -> State 
     }
 }
 
-/// What only its own host can say; none where its etcd runs, or somebody is at work there.
+/// The member's state according to its local data. `None` if etcd is running or an administrator
+/// seems to be working on the host.
 fn here_state(here: &Here) -> Option<State> {
     if local::runs(&here.place).ok()? {
         return None;
@@ -120,7 +123,7 @@ fn here_state(here: &Here) -> Option<State> {
     if left_out(&here.place).exists() {
         return Some(State::Lost);
     }
-    // Whoever has stopped it, or taken its disk away, has something in mind.
+    // A manual stop or an unmounted disk is deliberate, so it must not trigger a repair.
     if lies != Local::Fenced
         && (here.host.is_stopped_by_hand().ok()? || local::lacks_its_mount(&here.place.data_dir))
     {
@@ -130,11 +133,11 @@ fn here_state(here: &Here) -> Option<State> {
         Local::Member(_) => match local::check(&here.place) {
             Ok(()) => State::Crashed { here: Some(0) },
             Err(fault) if fault.code == Code::BadData => State::Lost,
-            // It has been started meanwhile, say.
+            // For example, etcd has started in the meantime.
             Err(_) => return None,
         },
         Local::Unreadable | Local::Nothing => State::Lost,
-        // By a replacement; everything else is somebody's business already.
+        // Only a replacement's fence counts as lost data. Other fences belong to other operations.
         Local::Fenced => {
             let fence = fence_at(&RealDisk, &here.place).ok()??;
             fence.starts_with(REPLACEMENT).then_some(State::Lost)?
@@ -174,7 +177,7 @@ impl Next {
         })
     }
 
-    /// What to type, and where.
+    /// Describes the command for `step` and the host to run it on.
     fn command(&self, step: &Step) -> String {
         let on = |name: &str| match self.is_here {
             true => "on this host: ".to_owned(),
@@ -203,7 +206,7 @@ impl Next {
         }
     }
 
-    /// A line, where there is anything to be done.
+    /// Formats the recommendation. Empty if no action is needed.
     pub(super) fn text(&self) -> String {
         match &self.decision {
             Decision::Nothing => String::new(),

@@ -1,4 +1,4 @@
-//! What members have said last of their keyspace's hash, as an archive has it: nobody is asked anew.
+//! Shows the latest member hashes that an archive has recorded, without querying the members.
 
 use crate::archive::{now, open_configured, shown};
 use crate::configured;
@@ -13,18 +13,19 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// So many of the newest are looked at.
+/// Number of most recent member hashes to read.
 const NEWEST: usize = 50;
 
-/// What a member has said last.
+/// The latest recorded HashKV of one member.
 struct Said {
     revision: Revision,
     at: Moment,
-    /// Whether others have said the same of the same revision; none where nobody else has said anything of it, or it is sealed.
+    /// Whether all hashes of this revision match. `None` if no other member reported one, or if the
+    /// hashes cannot be decrypted.
     is_equal: Option<bool>,
 }
 
-/// Adds it to what is told of the members.
+/// Adds each member's latest recorded hash to the report.
 pub(super) fn add(out: &mut Output, observed: &Observed) -> Result<(), Failure> {
     let archive = configured::cluster().and_then(|cluster| cluster.archives.first());
     let archive = archive.ok_or_else(|| {
@@ -47,7 +48,7 @@ pub(super) fn add(out: &mut Output, observed: &Observed) -> Result<(), Failure> 
     Ok(())
 }
 
-/// With the identities that the configuration names.
+/// Opens the archive, and unlocks it with the configured private keys if possible.
 fn unlocked(archive: &config::Archive) -> Result<Archive, Failure> {
     let opened = open_configured(archive)?;
     let read = |path: &PathBuf| Identity::parse_file(&std::fs::read_to_string(path).ok()?).ok();

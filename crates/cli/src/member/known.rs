@@ -1,4 +1,5 @@
-//! What archives know of a cluster before an etcd starts, and what hosts say to each other in their stores.
+//! Queries archives for an earlier cluster before etcd starts, and exchanges notes between hosts
+//! through the archives' storage.
 
 use crate::archive::{ReadKeys, find};
 use crate::args::StoreArgs;
@@ -15,14 +16,14 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// What hosts say to each other in an archive's store.
+/// Storage prefix of the notes that hosts exchange.
 const NOTES: &str = "recovery/starts";
-/// What an archive has of clusters.
+/// Storage prefix of an archive's timelines.
 const TIMELINES: &str = "timelines";
-/// An etcd with good data waits no longer for a store.
+/// Maximum time that storage may delay the start of an etcd with intact data.
 const AMENDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// All that may know of it.
+/// All archives that may hold the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Archives {
     pub places: Vec<String>,
@@ -31,27 +32,28 @@ pub(super) struct Archives {
     pub keys: ReadKeys,
 }
 
-/// Hosts that are to be one cluster. Those that were told of other members would not restore the same, and are not heard.
+/// The hosts of one intended cluster. Hosts with a different member list would restore a different
+/// cluster, so they use a different directory.
 #[derive(Clone, Debug)]
 pub(super) struct Meeting {
-    /// Their members' names.
+    /// Names of all members.
     members: Vec<String>,
-    /// Where they say how it is with their data.
+    /// Storage directory in which the hosts record the state of their data.
     directory: String,
 }
 
-/// The newest that there is.
+/// The newest restore point found in an archive.
 pub(super) struct NewestPoint {
     pub archive: Archive,
     pub revision: i64,
     pub timeline: TimelineId,
-    /// It is of the cluster that these hosts were in last.
+    /// Whether the point belongs to the cluster that these hosts were last part of.
     is_of_last: bool,
 }
 
 impl Meeting {
     pub(super) fn of(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
-        // The cluster that they would be without a token; each that is restored has another one.
+        // Derive the ID without a token, because every restored cluster gets a new token.
         let id = cluster.with_token("")?.id;
         let members = cluster.iter().map(|(name, _)| name.to_owned()).collect();
         Ok(Self { members, directory: format!("{NOTES}/{id}") })
@@ -63,7 +65,7 @@ impl Meeting {
         Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
     }
 
-    /// Says something of a member to all hosts that reach this archive.
+    /// Publishes a note about `member` to all hosts that use this archive.
     pub(super) fn say(
         &self,
         archive: &Archive,
@@ -80,8 +82,11 @@ impl Meeting {
 }
 
 impl Archives {
-    /// What they know; where one knows a cluster, it is told that the data of this host are gone. Where one of several cannot be
-    /// asked nobody knows the newest point: what is restored from another one meanwhile would lose what came after that.
+    /// Looks for an earlier cluster in the archives. If one exists, records there that this host's
+    /// data is lost.
+    ///
+    /// A single unreachable archive makes the result [`Known::Away`], because restoring from
+    /// another archive could lose newer writes.
     pub(super) fn know(&self, own: &str) -> Result<(Known, Option<NewestPoint>), Failure> {
         if self.places.is_empty() {
             return Ok((Known::NoArchive, None));
@@ -91,25 +96,27 @@ impl Archives {
             (None, None) => return Ok((Known::Nothing, None)),
             (Some(point), None) => point,
         };
-        // Hosts that do not reach the same archive do not count each other: they would not restore the same.
+        // Only notes in the same archive count, because hosts that use different archives would
+        // restore different data.
         let now = Timestamp::now().as_millisecond();
         let (meeting, archive) = (&self.meeting, &point.archive);
         if !is_said(&meeting.notes(archive)?, own, Said::Gone, now) {
             meeting.say(archive, own, Said::Gone)?;
         }
-        // Only now: of two that say it at once each has to see the other.
+        // List the notes after writing ours, so that two hosts that write at once see each other.
         let all = &meeting.members;
         let gone = count_gone(&meeting.notes(archive)?, own, all, point.revision, now);
         Ok((Known::Cluster { gone, all: all.len() }, Some(point)))
     }
 
-    /// The newest point of all; and why one cannot be asked, if that is so.
+    /// Returns the newest point of all archives, and the error of an archive that could not be
+    /// read.
     pub(super) fn newest(&self) -> (Option<NewestPoint>, Option<String>) {
         let (mut newest, mut away) = (None::<NewestPoint>, None);
         for place in &self.places {
             match self.newest_of(place) {
                 Ok(Some(point)) => {
-                    // A cluster that was brought back may be behind what it was before.
+                    // A recovered cluster may have a lower revision than its predecessor.
                     let rank = |it: &NewestPoint| (it.is_of_last, it.revision);
                     if newest.as_ref().is_none_or(|newest| rank(&point) > rank(newest)) {
                         newest = Some(point);
@@ -122,7 +129,8 @@ impl Archives {
         (newest, away)
     }
 
-    /// None where it has never had any. What cannot be read is not nothing.
+    /// Returns `None` only if the archive has never held a cluster. Unreadable contents are an
+    /// error.
     fn newest_of(&self, place: &str) -> Result<Option<NewestPoint>, String> {
         let archive = find(place, &self.store).map_err(|failure| failure.what)?;
         let archive = archive.ok_or_else(|| format!("no archive found at {place}"))?;
@@ -158,8 +166,8 @@ impl Archives {
         }))
     }
 
-    /// This host has data of a cluster: it says so, and takes back whatever is not so any more, as far as it can. Its etcd is
-    /// not kept from starting by that.
+    /// Records that this host has data of `cluster`, which supersedes its earlier notes. Failures
+    /// only cause warnings, so they never prevent etcd from starting.
     pub(super) fn make_amends(&self, own: &str, cluster: u64) {
         let (done, wait) = channel();
         let (archives, own) = (self.clone(), own.to_owned());
@@ -169,7 +177,7 @@ impl Archives {
                     eprintln!("warning: cannot record in {place} that this host has data: {why}");
                 }
             }
-            // Nobody may wait any more.
+            // The receiver may have timed out.
             let _ = done.send(());
         });
         if wait.recv_timeout(AMENDS_WITHIN).is_err() {

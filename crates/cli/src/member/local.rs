@@ -1,4 +1,4 @@
-//! What lies in a member's data directory, as far as it can be told while its etcd may run.
+//! Inspects a member's data directory, also while etcd is running.
 
 use super::voters::Voters;
 use crate::failure::{Code, Failure};
@@ -15,27 +15,27 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-/// So often is looked at data that change meanwhile.
+/// Number of attempts to read data that a running etcd may be changing.
 const LOOKS_MAX: usize = 3;
 
-/// Where its log is.
+/// The member's WAL directory.
 pub(crate) fn log_directory(place: &Place) -> PathBuf {
     let own = place.wal.as_ref().map(|wal| wal.wal_dir.clone());
     own.unwrap_or_else(|| place.data_dir.join("member/wal"))
 }
 
-/// The same below what etcd has as `member`.
+/// The default WAL directory inside a `member` directory.
 pub(crate) fn log_directory_in(member: &Path) -> PathBuf {
     member.join("wal")
 }
 
-/// Its etcd runs: it has its database locked.
+/// Whether etcd is running, judged by the lock on its database.
 pub(crate) fn runs(place: &Place) -> Result<bool, Failure> {
     let database = place.data_dir.join("member/snap/db");
     RealDisk.is_locked(&database).map_err(|error| Failure::io("locking", &database, &error))
 }
 
-/// What lies there.
+/// Classifies the contents of the data directory.
 pub(crate) fn look(place: &Place) -> Result<Local, Failure> {
     if fence_at(&RealDisk, place)?.is_some() {
         return Ok(Local::Fenced);
@@ -49,7 +49,7 @@ pub(crate) fn look(place: &Place) -> Result<Local, Failure> {
     })
 }
 
-/// Whether a member has left anything there.
+/// Whether the `member` directory exists and is not empty.
 pub(crate) fn has_anything(place: &Place) -> Result<bool, Failure> {
     let member = place.data_dir.join("member");
     match std::fs::read_dir(&member) {
@@ -59,14 +59,15 @@ pub(crate) fn has_anything(place: &Place) -> Result<bool, Failure> {
     }
 }
 
-/// A file system belongs there, by `/etc/fstab`, and is not mounted: what is seen is the directory that it hides.
+/// Whether `path` is below a mount point in `/etc/fstab` that is not mounted. The visible directory
+/// is then not the real one.
 pub(crate) fn lacks_its_mount(path: &Path) -> bool {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     is_unmounted(path, &read("/etc/fstab"), &read("/proc/self/mounts"))
 }
 
 fn is_unmounted(path: &Path, fstab: &str, mounts: &str) -> bool {
-    // Both have device, place and more in a line, and a space in a name as \040 (fstab(5)).
+    // Both files have the mount point in the second field, with spaces escaped as \040 (fstab(5)).
     let places = |text: &str| -> Vec<PathBuf> {
         let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
         let places = lines.filter_map(|line| line.split_whitespace().nth(1));
@@ -76,7 +77,7 @@ fn is_unmounted(path: &Path, fstab: &str, mounts: &str) -> bool {
     places(fstab).iter().any(|place| path.starts_with(place) && !there.contains(place))
 }
 
-/// Whose log it is: the beginning of each of its files says it.
+/// Reads the cluster ID and member ID from the start of the first WAL segment.
 pub(crate) fn metadata(directory: &Path) -> Option<Metadata> {
     let entries = std::fs::read_dir(directory).ok()?;
     let names = entries.flatten().filter_map(|it| SegmentName::parse(it.file_name().to_str()?));
@@ -91,13 +92,13 @@ pub(crate) fn metadata(directory: &Path) -> Option<Metadata> {
     None
 }
 
-/// What its database is at, if it can be read: no more than what the cluster has acknowledged.
+/// The database's revision, if it is readable. It never exceeds what the cluster has committed.
 pub(crate) fn revision(place: &Place) -> Option<i64> {
     let database = Source::open(&place.data_dir.join("member/snap/db"), None).ok()?;
     Some(database.backend().ok()?.facts().ok()?.revision().get())
 }
 
-/// See [`Data`].
+/// The serializable form of [`Data`], which hosts exchange.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SeenData {
@@ -117,18 +118,18 @@ pub(crate) struct SeenData {
     /// Other sets of voters that the evidence allows. `None` from an older binary, whose `members` can lack promoted learners.
     #[serde(default)]
     pub alternatives: Option<Vec<Vec<Voter>>>,
-    /// What it has changed behind the revision that was asked for.
+    /// Keys changed after the requested revision.
     pub newer: Option<Newer>,
 }
 
-/// Keys that were changed behind a revision.
+/// Counts of the keys that changed after a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Newer {
     pub created: u64,
     pub deleted: u64,
     pub written: u64,
-    /// Those that came or went, by Kubernetes' kinds.
+    /// Created and deleted keys, counted by Kubernetes kind.
     pub kinds: BTreeMap<String, u64>,
 }
 
@@ -166,7 +167,8 @@ impl SeenData {
     }
 }
 
-/// What is in a stopped member's data directory, and what is wrong with it, if anything is; and what it has changed `since`.
+/// Inspects a stopped member's data directory. Returns its facts, including the changes after
+/// `since`, and a description of any corruption.
 pub(crate) fn facts(
     data: &Path,
     wal: Option<&Path>,
@@ -175,8 +177,8 @@ pub(crate) fn facts(
     facts_of(Source::open(data, wal)?, since)
 }
 
-/// The same while its etcd may run. Without a quorum that writes next to nothing; what it has written in between looks like
-/// damage, and is gone at the next look.
+/// Like [`facts`], while etcd may be running. An etcd without a quorum rarely writes, but a
+/// concurrent write looks like corruption, so a failed read is retried.
 pub(crate) fn facts_beside_etcd(
     data: &Path,
     wal: Option<&Path>,
@@ -211,7 +213,7 @@ fn facts_of(
         (true, Some(damage)) => Some(format!("the WAL is corrupt: {damage}")),
         (true, None) => None,
     };
-    // One that has never written to its database has applied nothing.
+    // A member that has never written to its database has applied no entries.
     let applied = facts.consistent_index.unwrap_or_default();
     let revision = facts.revision();
     let newer = since.filter(|since| *since <= revision && fault.is_none());
@@ -238,7 +240,7 @@ fn facts_of(
     Ok((data, fault))
 }
 
-/// Whether what is in it is good.
+/// Fails if the member's database or WAL is corrupt.
 pub(crate) fn check(place: &Place) -> Result<(), Failure> {
     let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     match facts(&place.data_dir, wal, None)? {
@@ -251,7 +253,7 @@ pub(crate) fn check(place: &Place) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    /// An agent took the empty directory below for a lost disk, and replaced the member.
+    /// The empty directory under a missing mount must not trigger a member replacement.
     #[test]
     fn a_disk_that_is_not_mounted_is_not_lost() {
         let fstab = "# device place\nUUID=1 / ext4 defaults 0 1\nUUID=2 /var/lib/etcd\\040data xfs defaults 0 0\n\

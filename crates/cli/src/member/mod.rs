@@ -1,4 +1,4 @@
-//! The etcd member of this host: where its data lie, and what starts and stops it.
+//! This host's etcd member: its data directory, and how to start and stop it.
 
 mod known;
 pub(crate) mod local;
@@ -36,20 +36,21 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const HEADING: &str = "Local etcd member";
-/// How long an etcd may take to end once it was told to.
+/// Timeout for etcd to exit after a stop request.
 const ENDS_WITHIN: Duration = Duration::from_secs(90);
-/// And how long it may still be heard after it was told.
+/// Timeout for the peer URLs to stop accepting connections after a stop request.
 const SILENT_WITHIN: Duration = Duration::from_secs(15);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// How often is looked.
+/// Polling interval while waiting for etcd to stop.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Flags in which the hosts of a cluster should agree.
+/// Flags that should have the same value on all hosts of a cluster.
 const COMPARED: [&str; 3] =
     ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention"];
-/// Whatever starts it again and again may do so between stop and fence: then it is stopped anew.
+/// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOPPED_ANEW_AFTER: Duration = Duration::from_secs(3);
 
-/// The etcd member of this host. A static pod's manifest says it all; else a configuration's `member`, or flags.
+/// Flags that describe this host's etcd member. A static pod manifest or the configuration's
+/// `member` can supply the same settings.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct MemberArgs {
     /// Name of the etcd member on this host
@@ -76,7 +77,7 @@ pub(crate) struct MemberArgs {
     pub stop_command: Option<String>,
 }
 
-/// The words of a step on a host, behind `rekindle on-host`.
+/// The arguments that follow `rekindle on-host`.
 #[derive(Clone, Debug)]
 pub(crate) struct HostStepWords(pub Vec<OsString>);
 
@@ -90,7 +91,7 @@ impl HostStepWords {
     }
 }
 
-/// It, found.
+/// This host's member, with all settings resolved.
 #[derive(Clone, Debug)]
 pub(crate) struct Here {
     pub name: String,
@@ -101,7 +102,8 @@ pub(crate) struct Here {
 }
 
 impl MemberArgs {
-    /// The same for who neither stops nor starts it.
+    /// Like [`Self::find`], for callers that never start or stop etcd and so need no unit or
+    /// commands.
     pub(crate) fn find_place(&self, connect: &ConnectArgs) -> Result<Here, Failure> {
         self.find(connect).or_else(|_| {
             let unit = self.unit.clone().or_else(|| Some("etcd.service".to_owned()));
@@ -110,7 +112,8 @@ impl MemberArgs {
         })
     }
 
-    /// Finds it: flags, then the configuration, then the manifest.
+    /// Resolves the member's settings. Flags take precedence over the configuration, and the
+    /// configuration over the manifest.
     pub(crate) fn find(&self, connect: &ConnectArgs) -> Result<Here, Failure> {
         let configured = configured::cluster();
         let member = configured.and_then(|cluster| cluster.member.as_ref());
@@ -169,7 +172,8 @@ impl MemberArgs {
 }
 
 impl Here {
-    /// Those of [`COMPARED`] that its manifest or unit has; none where a command starts it that says nothing of them.
+    /// The flags of [`COMPARED`] that the manifest or unit sets. `None` if etcd's flags are
+    /// unknown, as with a start command.
     pub(crate) fn flags(&self) -> Option<Flags> {
         let mut flags = self.told()?.flags;
         flags.retain(|name, _| COMPARED.contains(&&**name));
@@ -181,7 +185,7 @@ impl Here {
         crate::restore::quota::parse_setting(self.flags()?.get("quota-backend-bytes")?)
     }
 
-    /// What its manifest or unit says that it is; none where a command of the user's starts it.
+    /// etcd's flags according to its manifest or unit. `None` if a custom command starts etcd.
     pub(crate) fn told(&self) -> Option<Claim> {
         let who = match &self.host {
             Host::Systemd { unit } => unit.clone(),
@@ -192,15 +196,16 @@ impl Here {
             (_, manifest) => manifest.as_ref()?.flags_on_host(),
         };
         for name in ["data-dir", "wal-dir"] {
-            // As those of the place are.
+            // Resolve symbolic links, as for the paths in `self.place`.
             let real = flags.get(name).and_then(|path| real_path(Path::new(path)).ok());
             flags.extend(real.map(|path| (name.to_owned(), path.display().to_string())));
         }
         Some(Claim { who, flags })
     }
 
-    /// Its etcd is told to be the member that this command was told of: else it would start on other data than what is
-    /// brought back, or as somebody whom the others do not know.
+    /// Refuses if etcd's own settings differ from the member that Rekindle was given. etcd would
+    /// then start on other data than the restored data, or with an identity that its peers do not
+    /// know.
     pub(crate) fn check_it_is_told_so(&self) -> Result<(), Failure> {
         const REMEDY: &str = "change `member` in the configuration, or this command's flags, to match etcd's own \
              settings";
@@ -233,7 +238,7 @@ impl Here {
         })
     }
 
-    /// Stops the etcd, waits until it has ended, and fences its data directory.
+    /// Stops etcd, waits for it to exit, and fences its data directory.
     pub(crate) fn fence(&self, id: &str, why: &str) -> Result<(), Failure> {
         self.check_it_is_told_so()?;
         let fence = Fence::new(&self.place, id)?;
@@ -242,8 +247,8 @@ impl Here {
         Ok(())
     }
 
-    /// Stops the etcd, waits until it has ended, and does something with its data directory; again, where whatever starts it
-    /// anew was faster.
+    /// Stops etcd, waits for it to exit, and runs `act` on the data directory. Retries if a
+    /// supervisor restarts etcd first.
     fn once_ended(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
         let until = Instant::now() + ENDS_WITHIN;
         loop {
@@ -259,7 +264,8 @@ impl Here {
         }
     }
 
-    /// One whose files are gone holds no lock, and serves until it has ended. Who still answers then is somebody else.
+    /// Waits for the peer URLs to close. An etcd whose files were deleted holds no lock, but serves
+    /// until it exits. A listener that remains after the timeout is another process.
     fn wait_until_silent(&self) {
         let until = Instant::now() + SILENT_WITHIN;
         while self.is_listening() && Instant::now() < until {

@@ -1,5 +1,5 @@
-//! What is done on one host while a whole cluster is brought back: small steps, each of which can be taken again. The host
-//! that brings it back runs these on all, over the user's own ssh.
+//! The steps of a cluster recovery that run on one host. Each step is safe to repeat. The
+//! coordinating host runs them on all hosts over the user's ssh.
 
 use super::replay::replay;
 use super::seen::{Look, Seen, ask, look};
@@ -23,7 +23,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long one that was started may take until its process is there.
+/// Default timeout for the etcd process to appear after a start.
 const STARTS_WITHIN: &str = "60s";
 /// How long an undo waits to check the identity of a member that it has started. The caller waits until the cluster serves.
 const IDENTIFIED_WITHIN: Duration = Duration::from_secs(10);
@@ -131,7 +131,7 @@ pub(crate) enum HostStep {
     },
 }
 
-/// What becomes of an etcd whose data are as they were.
+/// The state that etcd is left in after its old data is back in place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Then {
     /// Start etcd only if it was running before the recovery
@@ -144,7 +144,7 @@ pub(crate) enum Then {
 }
 
 impl Then {
-    /// As its flag has it.
+    /// The value of `--then` for this variant.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::AsBefore => "as-before",
@@ -199,7 +199,7 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
     }
 }
 
-/// What was restored comes in place, and is started.
+/// Moves the restored data into place and starts etcd.
 pub(crate) fn open(
     here: &Here,
     id: &str,
@@ -211,7 +211,7 @@ pub(crate) fn open(
     start(here, &existing(initial_cluster), serves_within)
 }
 
-/// What a member is told that was restored with all others.
+/// Startup settings of a member that was restored together with all other members.
 pub(crate) fn existing(initial_cluster: &str) -> Settings {
     Settings::from([
         ("initial-cluster", initial_cluster.to_owned()),
@@ -219,7 +219,7 @@ pub(crate) fn existing(initial_cluster: &str) -> Settings {
     ])
 }
 
-/// Where its data are: in place, or set aside by this recovery.
+/// The member's data directory and WAL directory: in place, or where this recovery moved them.
 pub(crate) fn data_of(
     here: &Here,
     fence: &Fence<'_>,
@@ -232,27 +232,27 @@ pub(crate) fn data_of(
     })
 }
 
-/// As JSON, in a line of its own.
+/// Prints a reply as one line of JSON.
 fn say(what: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(what);
     let failed = |error: serde_json::Error| Failure::new(Code::Failed, error.to_string());
     output::print(&format!("{}\n", text.map_err(failed)?))
 }
 
-/// What was restored on a host: each has to have the same.
+/// Summary of the data restored on one host. It must be equal on all hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Staged {
     pub revision: i64,
-    /// -1 where nothing is compacted, as etcd has it.
+    /// -1 if nothing is compacted, as etcd reports it.
     pub compact_revision: i64,
-    /// Its HashKV, as an etcd will give it.
+    /// The HashKV that etcd will report for the restored data.
     pub hash: u32,
-    /// Keys by kind.
+    /// Number of keys by Kubernetes kind.
     pub kinds: BTreeMap<String, u64>,
 }
 
-/// Stops its etcd and fences its data; `why` is what whoever finds that reads.
+/// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
 pub(crate) fn fence(here: &Here, id: &str, why: &str) -> Result<(), Failure> {
     let fence = Fence::new(&here.place, id)?;
     match fence.state(&RealDisk)? {
@@ -273,7 +273,8 @@ pub(crate) fn fence(here: &Here, id: &str, why: &str) -> Result<(), Failure> {
     }
 }
 
-/// Where nothing was set aside, what comes looks as if it had always been there, and would stay when all is taken back.
+/// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
+/// data for the original data, and keep it.
 fn have_something_to_set_aside(here: &Here) -> Result<(), Failure> {
     let wal = here.place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     for path in std::iter::once(here.place.exchanged()).chain(wal) {
@@ -287,7 +288,8 @@ fn have_something_to_set_aside(here: &Here) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A file beside its data that says: these are not its cluster's, and were left stopped for that.
+/// Path of the marker file for a member that was left stopped because its data has a different
+/// history from the cluster's.
 pub(crate) fn left_out(place: &Place) -> PathBuf {
     place.exchanged().with_added_extension("left-out")
 }
@@ -305,29 +307,31 @@ fn remove(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Whether its etcd ran when it was stopped.
+/// Path of the file that records whether etcd was running before the recovery. It contains [`RAN`]
+/// if so, and is empty otherwise.
 pub(super) fn ran(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("ran")
 }
 
 pub(super) const RAN: &str = "it ran";
 
-/// What it is.
+/// Path of the file that holds the [`Staged`] summary.
 fn proof(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("proof")
 }
 
-/// What is said of what was restored.
+/// Path of the file that holds the label of the restore source.
 pub(super) fn note(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("from")
 }
 
-/// A database that has come over.
+/// Path of a database received from the coordinating host.
 fn received(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
 }
 
-/// With its digest, as a snapshot: whoever gets it sees whether it is whole.
+/// Writes the database to standard output with a SHA-256 trailer, like a snapshot, so that the
+/// receiver can detect a bad transfer.
 fn send(
     here: &Here,
     id: &str,
@@ -368,7 +372,7 @@ fn receive(here: &Here, id: &str) -> Result<(), Failure> {
     file.sync_all().map_err(failed)
 }
 
-/// What was staged already, if it is from the same.
+/// The summary of the staged data, if it was restored from the source labelled `from`.
 pub(crate) fn staged_from(here: &Here, id: &str, from: &str) -> Result<Option<Staged>, Failure> {
     let fence = Fence::new(&here.place, id)?;
     let is_it = std::fs::read_to_string(note(&fence)).is_ok_and(|text| text == from);
@@ -392,7 +396,7 @@ pub(crate) fn stage(
         return serde_json::from_slice(&proof)
             .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
     }
-    // What is said of what was staged before goes first.
+    // Remove the source label first, so that partial data never counts as staged.
     let _ = std::fs::remove_file(note(&fence));
     fence.clear_staged(&RealDisk)?;
     let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
@@ -421,7 +425,7 @@ pub(crate) fn stage(
     }
     let staged = staged(&fence)?;
     let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
-    // What is restored is done once its source is noted.
+    // The source label is written last, because it marks the restore as complete.
     for (path, text) in [(proof(&fence), &*text), (note(&fence), from)] {
         std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
     }
@@ -448,7 +452,7 @@ fn restore_args(
     }
 }
 
-/// Reads what was restored as etcd will, and says what it holds.
+/// Reads the staged data as etcd would, and summarises it.
 fn staged(fence: &Fence<'_>) -> Result<Staged, Failure> {
     let source = Source::open(&fence.staged_data_dir(), fence.staged_wal_dir().as_deref())?;
     let source = source.reading_ahead();
@@ -514,7 +518,7 @@ pub(crate) fn start_again(here: &Here, within: Duration) -> Result<(), Failure> 
 }
 
 pub(crate) fn finish(here: &Here, id: &str) -> Result<(), Failure> {
-    // Whoever is fenced by something else is not ours to let go.
+    // Fails if another operation has fenced this member.
     Fence::new(&here.place, id)?.state(&RealDisk)?;
     Ok(here.host.finish()?)
 }
@@ -524,7 +528,7 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
     let ran_note = ran(&fence);
     let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == RAN);
     match fence.state(&RealDisk)? {
-        // It runs on what came.
+        // etcd is running on the restored data.
         Fenced::Opened => here.once_ended(|| fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
@@ -546,7 +550,7 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
             here.host.let_go()?;
             false
         }
-        // Nothing was done here.
+        // This recovery changed nothing on this host.
         (Then::AsBefore, None) => return Ok(()),
     };
     here.host.restore_settings()?;
@@ -555,12 +559,13 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
         no_longer_left_out(&here.place)?;
         match then {
             Then::Started => _ = start_and_identify(here, &Settings::new(), IDENTIFIED_WITHIN)?,
-            // The unit or manifest is as it was, and so is what it starts.
+            // The original unit or manifest is back, so no identity check is needed.
             Then::AsBefore | Then::Stopped => here.host.start(&Settings::new())?,
         }
         here.host.finish()?;
     } else if runs {
-        // One that is started on nothing would be a cluster of its own, unless something decides before each start.
+        // Without data, etcd would form a new cluster, unless `rekindle reconfigure` guards its
+        // start.
         here.host.let_go()?;
         let (_, starts) = here.host.words();
         eprintln!(
@@ -568,6 +573,6 @@ pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
             here.name
         );
     }
-    // Last: it tells that something is to be taken back here.
+    // Removed last, because this file marks that there is something to roll back.
     remove(&ran_note)
 }

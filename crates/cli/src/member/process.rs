@@ -1,19 +1,19 @@
-//! etcds that run on this host, and what they were started with.
+//! Finds the etcd processes on this host and their flags.
 
 use rekindle_recovery::host::{Flags, of_variables, of_words};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// One of them.
+/// A running etcd process.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub pid: u32,
-    /// Its flags, and what its environment says in their place.
+    /// Flags from the command line, merged with those from `ETCD_*` variables.
     pub flags: Flags,
 }
 
-/// All that may be looked at.
+/// All etcd processes that are visible in `/proc`.
 pub(crate) fn etcds() -> Vec<Process> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|entry| Process::of(&entry.path())).collect()
@@ -32,13 +32,14 @@ impl Process {
         Some(Self { pid, flags })
     }
 
-    /// Its peers reach it at one of these.
+    /// Whether the process advertises one of these peer URLs.
     pub(crate) fn is_at(&self, peer_urls: &[String]) -> bool {
         let own = self.flags.get("initial-advertise-peer-urls").map_or("", String::as_str);
         own.split(',').any(|own| peer_urls.iter().any(|url| url == own.trim()))
     }
 
-    /// It has its data elsewhere than here, under whatever name a container has them; where that cannot be seen, it has not.
+    /// Whether the process uses a different data directory. Directories are compared by inode,
+    /// because a container may use another path. Returns false if this cannot be determined.
     pub(crate) fn has_other_data_than(&self, data_dir: &Path) -> bool {
         let Some(own) = self.flags.get("data-dir") else { return false };
         let process = PathBuf::from(format!("/proc/{}", self.pid));

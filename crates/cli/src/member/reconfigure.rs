@@ -1,4 +1,4 @@
-//! `rekindle reconfigure`: what this host's etcd is to be, decided before each start.
+//! `rekindle reconfigure`: decides before each start how this host's etcd must start.
 
 use super::known::{Archives, Meeting, NewestPoint};
 use super::{Here, MemberArgs, local};
@@ -79,7 +79,7 @@ impl ReconfigureArgs {
 }
 
 impl ReconfigureArgs {
-    /// What a member is told that begins with all others.
+    /// Startup settings of a member that starts together with all other members.
     fn with_all(&self, state: &str) -> Vec<(&'static str, String)> {
         let cluster = ("initial-cluster", self.initial_cluster.clone());
         vec![cluster, ("initial-cluster-state", state.to_owned())]
@@ -101,13 +101,13 @@ pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
     let lies = look(&here)?;
     let mut answer = ask(args)?;
     if is_ahead(&lies, &answer) {
-        // Members that have just started may not have applied all that they know when they were asked; since they have
-        // answered a read they have.
+        // Members that have just started may have reported a stale revision. They have since served
+        // a linearizable read, so a second query is current.
         answer = ask(args)?;
     }
     let alone = (&lies, &answer) == (&Local::Nothing, &Answer::Nobody);
     let (known, point) = match alone {
-        // Nothing depends on it.
+        // The archives do not affect the decision in this case.
         false => (Known::NoArchive, None),
         true => archives.know(&here.name)?,
     };
@@ -124,7 +124,8 @@ pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
             ("restart", Vec::new())
         }
         Start::Join => {
-            // From now on it knows what the others count on.
+            // A member that joins acknowledges writes, so it must not be restored from this point
+            // later.
             if let (Answer::Serves { cluster, .. }, (Some(point), _)) = (&answer, archives.newest())
             {
                 let (revision, cluster) = (point.revision, *cluster);
@@ -176,7 +177,7 @@ fn look(here: &Here) -> Result<Local, Failure> {
     }))
 }
 
-/// Its data know more than the cluster.
+/// Whether the local data has a higher revision than the running cluster.
 fn is_ahead(lies: &Local, answer: &Answer) -> bool {
     match (lies, answer) {
         (Local::Member { revision: own, .. }, Answer::Serves { revision, .. }) => {
@@ -186,7 +187,8 @@ fn is_ahead(lies: &Local, answer: &Answer) -> bool {
     }
 }
 
-/// Only one that serves counts: without a quorum nobody knows who is in it.
+/// Queries the cluster. Only an available cluster counts, because the member list is unreliable
+/// without a quorum.
 fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
     let calls = Calls::new(terminal::stop_flag()?)?;
     let client = connect(&args.connect)?.client;
@@ -197,7 +199,7 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
     let serves = |it: &Observed| it.members.iter().any(ObservedMember::serves);
     let mut observed = look()?;
     if serves(&observed) && observed.unlisted.is_some() {
-        // It has begun to serve between two questions: now it says who is in it, too.
+        // The cluster became available between two requests, so the member list can be read now.
         observed = look()?;
     }
     if let (true, Some(cluster)) = (serves(&observed), observed.cluster) {
@@ -219,7 +221,7 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
              in the configuration",
         ));
     }
-    // Whoever answers, and refuses us, is a cluster; it must not be taken for none.
+    // An endpoint that rejects our credentials is still a cluster, and must not count as absent.
     let barred = observed.members.iter().flat_map(|member| &member.seen).find(|it| it.barred);
     match barred.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
         Some((endpoint, why)) => Err(Failure::refused(format!(
@@ -233,7 +235,8 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
     }
 }
 
-/// From the newest point; all hosts make the same plan of it, and the same cluster.
+/// Restores the member from the newest point. All hosts compute the same plan, and so the same
+/// cluster.
 fn restore(
     args: &ReconfigureArgs,
     here: &Here,
@@ -248,7 +251,7 @@ fn restore(
     let mut add = |flag: &str, value: OsString| words.extend([OsString::from(flag), value]);
     add("--to-revision", point.revision.to_string().into());
     add("--timeline", point.timeline.to_string().into());
-    // Nothing newer is known, and what hosts find by themselves may differ.
+    // Fix the highest revision, because each host could otherwise find a different one.
     add("--highest-revision", point.revision.to_string().into());
     add("--name", here.name.clone().into());
     add("--initial-cluster", args.initial_cluster.clone().into());
@@ -264,7 +267,8 @@ fn restore(
     };
     restore.compact = args.compact;
     restore.quota_backend_bytes = here.quota().or(args.quota_backend_bytes);
-    // One that fails is tried again; whoever was restored once is not restored from the same again.
+    // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
+    // same point.
     meeting.say(&point.archive, &here.name, Said::Restoring(point.revision))?;
     crate::restore::run(&restore)?;
     let Local::Member { cluster, .. } = look(here)? else {

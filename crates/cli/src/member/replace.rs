@@ -1,4 +1,4 @@
-//! `rekindle replace`: this host's member by a new one, while the others serve.
+//! `rekindle replace`: replaces this host's member while the other members keep the quorum.
 
 use super::on_host::no_longer_left_out;
 use super::{Here, Identity, MemberArgs, local};
@@ -20,17 +20,17 @@ use std::cell::{OnceCell, RefCell};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-/// How often is tried whether a learner has caught up.
+/// Interval between attempts to promote the learner, and between other polls.
 const PROMOTE_EVERY: Duration = Duration::from_millis(300);
-/// How long all members have to say how they are.
+/// Timeout for the status of all members.
 const OBSERVE_WITHIN: Duration = Duration::from_secs(4);
-/// And one that was just promoted, before it is asked again.
+/// Timeout of one status query to a member that was just promoted.
 const PROMOTED_WITHIN: Duration = Duration::from_millis(700);
-/// How long a cluster may take to accept a change of its members.
+/// Timeout for the cluster to accept a membership change.
 const CHANGES_WITHIN: Duration = Duration::from_secs(60);
-/// What the ids of our fences begin with.
+/// Prefix of the fence IDs that this command creates.
 const FENCE: &str = "replace-";
-/// What whoever finds it half done may do.
+/// Advice for an administrator who finds an unfinished replacement.
 const GO_ON: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
      member, `rekindle replace --rollback` restarts it with its old data.";
 
@@ -105,7 +105,7 @@ struct Replacing<'a> {
     calls: Calls,
     client: Client,
     args: &'a ReplaceArgs,
-    /// The last step that was begun.
+    /// Description of the last step that was started.
     begun: RefCell<Option<String>>,
     /// The ID of the cluster that answered first. No other cluster is used afterwards.
     cluster: OnceCell<u64>,
@@ -177,7 +177,7 @@ impl Replacing<'_> {
         output::print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
     }
 
-    /// Says it, and does it.
+    /// Prints a step and executes it.
     fn begin(&self, step: Step, situation: &Situation) -> Result<(), Failure> {
         let words = self.words(step, situation)?;
         eprintln!("{words}");
@@ -201,7 +201,8 @@ impl Replacing<'_> {
                     let added = client.member_add(urls.clone(), Role::Learner);
                     let added = calls.wait(async { Ok::<_, Failure>(added.await) })?;
                     added.map_err(|error| match error {
-                        // Its id is made of its peer URLs and the second: one that was taken out had the same.
+                        // etcd derives a member ID from the peer URLs and the current second, so
+                        // the ID can equal that of the member just removed.
                         Error::Etcd { fault: EtcdFault::MemberNotFound, .. } => {
                             Failure::new(Code::Transient, error.to_string())
                         }
@@ -214,7 +215,8 @@ impl Replacing<'_> {
                 )
             }
             Step::Start(id) => {
-                // First, for it may fail: without its fence an etcd would start on nothing.
+                // This may fail, so it runs before the fence is lifted. Without the fence, etcd
+                // could start on an empty directory.
                 unattended::joins(here)?;
                 Fence::new(&here.place, &self.fence_id()?)?.open_empty(&RealDisk)?;
                 self.start(id, situation)
@@ -230,7 +232,8 @@ impl Replacing<'_> {
         }
     }
 
-    /// Changes the membership: a cluster takes that only once its members know for some seconds that they are connected.
+    /// Retries a membership change until `is_so` holds. etcd rejects changes until its members have
+    /// been connected for a few seconds.
     fn change(
         &self,
         change: impl Fn() -> Result<(), Failure>,
@@ -240,7 +243,7 @@ impl Replacing<'_> {
         loop {
             match change() {
                 Err(failure) if failure.code == Code::Transient && Instant::now() < until => {
-                    // Somebody else was faster, or an answer was lost.
+                    // Another client made the change first, or the response was lost.
                     if self.members().is_ok_and(|members| is_so(&members)) {
                         return Ok(());
                     }
@@ -252,10 +255,11 @@ impl Replacing<'_> {
         }
     }
 
-    /// That of the fence that stands, if it is ours; else a new one.
+    /// The ID of an existing fence that a replacement may take over, or else a new ID.
     fn fence_id(&self) -> Result<String, Failure> {
         match fence_at(&RealDisk, &self.here.place)? {
-            // Whoever was away while its cluster was brought back without it was fenced, and is brought in so.
+            // Automatic recovery fences a member that missed the recovery. A replacement adds it
+            // again.
             Some(id) if id.starts_with(FENCE) || id.starts_with(unattended::FENCE) => Ok(id),
             Some(id) => Err(Failure::refused(format!(
                 "{} is fenced by another operation ({id}), which is not a member replacement",
@@ -266,12 +270,12 @@ impl Replacing<'_> {
         }
     }
 
-    /// What the new member is told.
+    /// Startup settings of the new member.
     fn settings(&self, situation: &Situation) -> Settings {
         let Here { name, peer_urls, .. } = &self.here;
         let others = situation.members.iter().filter(|it| it.peer_urls != *peer_urls);
         let others = others.flat_map(|it| {
-            // The others' names are not looked at; one that has never started has none.
+            // etcd ignores the other members' names, and a member that has never started has none.
             let name = if it.name.is_empty() { format!("m{:x}", it.id) } else { it.name.clone() };
             it.peer_urls.iter().map(move |url| format!("{name}={url}"))
         });
@@ -282,7 +286,8 @@ impl Replacing<'_> {
         ])
     }
 
-    /// Starts it, and goes on at once: whoever asks all members how they are waits for one that takes a snapshot in.
+    /// Starts etcd and promotes the learner directly. A full status query in between would block on
+    /// a member that is receiving a snapshot.
     fn start(&self, id: u64, situation: &Situation) -> Result<(), Failure> {
         no_longer_left_out(&self.here.place)?;
         self.here.host.start(&self.settings(situation))?;
@@ -330,7 +335,8 @@ impl Replacing<'_> {
             self.args.serves_within,
             "the promoted member did not become healthy",
             || {
-                // Whatever comes to it too early hangs, and what comes next is answered.
+                // A request that arrives too early hangs while the next one succeeds, so the
+                // timeout is short.
                 let observed = self.observe(PROMOTED_WITHIN)?;
                 Ok(observed
                     .members
@@ -407,7 +413,8 @@ impl Replacing<'_> {
         }
     }
 
-    /// A member that was taken out never comes back, whatever it has: the others would refuse it.
+    /// Rolls back the replacement. This is impossible after the member was removed, because the
+    /// cluster rejects a removed member ID forever.
     fn undo(&self) -> Result<(), Failure> {
         let Here { name, place, host, .. } = &self.here;
         let id = fence_at(&RealDisk, place)?.filter(|id| id.starts_with(FENCE));

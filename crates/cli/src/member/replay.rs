@@ -1,4 +1,4 @@
-//! What a log has committed and its database has not: applied by an etcd that is started once, on a copy.
+//! Applies the WAL entries that a database lacks, by starting etcd once on a copy of the data.
 
 use super::local::log_directory_in;
 use crate::args::ConnectArgs;
@@ -16,12 +16,12 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long it may take to apply them, where nobody allows it more, and to end.
+/// Minimum timeout for etcd to apply the entries. The caller may allow more.
 const SERVES_WITHIN: Duration = Duration::from_secs(300);
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// A copy of a data directory whose database has all that its log had.
+/// A temporary copy of a data directory whose database includes all WAL entries.
 #[derive(Debug)]
 pub(crate) struct Replayed {
     _directory: TempDir,
@@ -37,7 +37,7 @@ impl Drop for Etcd {
     }
 }
 
-/// Copies `data` beside itself, and has `etcd` apply what is in its log.
+/// Copies `data` into a sibling directory, and runs `etcd` on the copy to apply the WAL.
 pub(crate) fn replay(
     data: &Path,
     wal: Option<&Path>,
@@ -64,7 +64,8 @@ pub(crate) fn replay(
     Ok(Replayed { database: copy.join("member/snap/db"), _directory: directory })
 }
 
-/// What its member has not heard to be committed may have been acknowledged all the same: `--force-new-cluster` would drop it.
+/// Marks all WAL entries as committed. The cluster may have acknowledged entries that this member
+/// never saw committed, and `--force-new-cluster` would drop them.
 fn commit_all(directory: &Path) -> Result<(), Failure> {
     let log = read_log(directory)?;
     let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
@@ -114,7 +115,7 @@ fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(Etcd, [u16; 2]),
     let path = directory.join("log");
     let log = File::create(&path).map_err(|error| Failure::io("creating", &path, &error))?;
     let mut command = end_with_parent(etcd);
-    // It would find ours in it, and end.
+    // etcd exits if an inherited `ETCD_*` variable conflicts with a flag.
     command.env_clear();
     command.args(["--name=replay", "--force-new-cluster", "--data-dir"]).arg(data);
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -138,7 +139,7 @@ fn wait_until_it_serves(
         let asked = calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
         match asked {
             Ok(_) => return Ok(()),
-            // It has users, and serves.
+            // etcd is ready, and rejects the request because authentication is enabled.
             Err(error) if !error.is_transient() => return Ok(()),
             Err(_) => {}
         }
@@ -168,7 +169,7 @@ fn wait_until_it_serves(
     }
 }
 
-/// As it should be ended: it writes what it has applied.
+/// Stops etcd with SIGTERM, so that it flushes the applied entries to the database.
 fn end(etcd: &mut Etcd) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(

@@ -1,4 +1,4 @@
-//! What a host says of itself, before and while a whole cluster is brought back.
+//! The state that a host reports before and during a cluster recovery.
 
 use super::Here;
 use super::local::{self, SeenData};
@@ -16,22 +16,22 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long members have to answer who asks them from their host.
+/// Timeout for the cluster query that a host makes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// What the cluster says to who asks it from a host on which an etcd runs.
+/// The cluster's availability, as seen from a host on which etcd is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Asked {
-    /// It answers no read as of now.
+    /// No member serves a linearizable read.
     Silent,
-    /// It serves, at this revision.
+    /// The cluster is available at this revision.
     Serves(i64),
-    /// It does not let itself be asked, and why.
+    /// The query was rejected for this reason, so availability is unknown.
     Barred(String),
 }
 
-/// What a host says of itself.
+/// A host's reply to `on-host look`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Seen {
@@ -41,38 +41,40 @@ pub(crate) struct Seen {
     pub stops: String,
     pub starts: String,
     pub runs: bool,
-    /// It ran when this recovery stopped it; none where this recovery has done nothing here.
+    /// Whether etcd was running when this recovery stopped it. `None` if this recovery has not
+    /// changed the host.
     pub ran: Option<bool>,
-    /// None where no etcd runs.
+    /// The cluster's availability from this host. `None` if etcd is not running.
     pub asked: Option<Asked>,
-    /// What it was restored from already, if it was.
+    /// Label of the source that this recovery has already restored on the host.
     pub restored_from: Option<String>,
-    /// It is in place.
+    /// Whether the restored data has been moved into place.
     pub opened: bool,
-    /// The fence of something else that stands here.
+    /// ID of another operation's fence on this host.
     pub fenced_by: Option<String>,
     pub data: Option<SeenData>,
-    /// Flags of its etcd in which hosts should agree; none where nobody knows them.
+    /// etcd flags that should be equal on all hosts. `None` if the flags are unknown.
     pub flags: Option<BTreeMap<String, String>>,
-    /// An etcd that could apply what its log has and its database has not.
+    /// An etcd binary on the host that can apply entries that are only in the WAL.
     pub etcd: Option<PathBuf>,
-    /// Why its data cannot be read, or are not good.
+    /// Why the member's data is unreadable or corrupt.
     pub fault: Option<String>,
-    /// Why it cannot be brought back as this host is told to: its etcd is somebody else, or has its data elsewhere.
+    /// Why the host cannot be recovered as configured: etcd's own settings name another member or
+    /// data directory.
     pub unfit: Option<String>,
     /// Its `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
 }
 
-/// What is looked at.
+/// Options for inspecting a host.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look<'a> {
-    /// Of this recovery.
+    /// ID of the recovery.
     pub id: &'a str,
-    /// Changes behind this revision.
+    /// Count the keys that changed after this revision.
     pub since: Option<Revision>,
-    /// Also the data of an etcd that runs.
+    /// Inspect the data even if etcd is running.
     pub beside_etcd: bool,
 }
 
@@ -116,7 +118,8 @@ pub(super) fn look(here: &Here, what: Look<'_>) -> Result<Seen, Failure> {
     })
 }
 
-/// Whoever brings it back may be cut off from a cluster that serves well.
+/// Queries the cluster from this host, because the coordinating host may be cut off from a healthy
+/// cluster.
 pub(super) fn ask(connect_args: &ConnectArgs) -> Result<Asked, Failure> {
     let client = match connect(connect_args) {
         Ok(connection) => connection.client,

@@ -1,4 +1,4 @@
-//! The backup that a cluster may be brought back from.
+//! The backup that a cluster can be recovered from.
 
 use super::RecoverArgs;
 use crate::archive::{Point, parse_source, shown};
@@ -17,52 +17,54 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tempfile::TempPath;
 
-/// It, and the words with which each host restores it.
+/// A restore source, with the arguments that make each host restore it.
 #[derive(Clone, Debug)]
 pub(super) struct Backup {
     pub name: String,
     pub revision: i64,
-    /// The highest revision that is known where it comes from.
+    /// The highest revision known to the source's archive, or the source's own revision.
     pub highest: i64,
-    /// Somebody has named this very point of an archive.
+    /// Whether the user selected this exact source, so that it takes precedence over the hosts'
+    /// data.
     pub is_named: bool,
-    /// When it was so, of an archive's.
+    /// Time of the restore point. Only an archive has one.
     pub time: Option<Moment>,
-    /// What the archive itself has behind it; none where that is too much to look at, or it is no archive's.
+    /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
+    /// an archive.
     pub changed: Option<Changed>,
     /// The compact revision that the change log has recorded for it, if that is above its base backup's.
     pub compact_revision: Option<i64>,
     pub words: Vec<OsString>,
     /// The voters at the restore point, and at the archive's newest base backup.
     pub voters: Vec<VotersAt>,
-    /// It is a file, which other hosts have not got.
+    /// A local file that must be sent to the other hosts.
     pub file: Option<PathBuf>,
-    /// The data directory that the file lies in, if it does.
+    /// The data directory that contains `file`, if the source is a data directory.
     pub directory: Option<Directory>,
-    /// What the file goes with.
+    /// Keeps `file` alive.
     _held: Option<Arc<Held>>,
 }
 
-/// What is there as long as somebody holds it.
+/// A file that exists only as long as this value does.
 #[derive(Debug)]
 #[expect(dead_code, reason = "only held to keep the file alive")]
 enum Held {
-    /// A file that was brought here from a host.
+    /// A temporary file fetched from a host.
     Brought(TempPath),
-    /// The file that was looked at. Where it was packed, sealed or in a store it has no name.
+    /// The open source file. It has no path if it was unpacked, decrypted or downloaded.
     Opened(File),
 }
 
-/// A stopped member's data directory: what a fence has set aside, say.
+/// A stopped member's data directory, such as one that a fence moved aside.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub path: PathBuf,
     pub wal: Option<PathBuf>,
-    /// So many entries of its log are not in its database.
+    /// Number of WAL entries that are not in the database.
     pub beyond: u64,
 }
 
-/// Another point of an archive than the newest is named.
+/// Whether the arguments select a restore point other than the latest.
 pub(super) fn names_a_point(args: &RecoverArgs) -> Result<bool, Failure> {
     if args.source.is_none() && args.store.storage_provider.is_none() {
         return Ok(false);
@@ -85,7 +87,8 @@ fn point_words(place: &str, base: &crate::source::ArchivedBase) -> Vec<OsString>
 }
 
 impl Backup {
-    /// What the command was told to take.
+    /// Opens the backup that the command line names. Its `name` is stored on the hosts and compared
+    /// when a recovery resumes, so that format must not change.
     pub(super) fn find(args: &RecoverArgs) -> Result<Self, Failure> {
         let path = args.store.source(args.source.as_deref())?;
         let access = Access {
@@ -119,7 +122,7 @@ impl Backup {
                 highest: base.archive.highest_revision()?.get(),
                 is_named: names_a_point(args)?,
                 time: Some(time),
-                // What it costs is good to know, and no condition.
+                // The later changes are informative only, so an error is ignored.
                 changed: base.changed_since().ok().flatten(),
                 compact_revision: Keep::AsCluster
                     .compact_revision(&source, &facts)?
@@ -138,7 +141,7 @@ impl Backup {
         let Kind::DataDir(log) = &source.kind else {
             let opened = source.file().map(File::try_clone).transpose();
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
-            // Whatever it was packed in, this is a snapshot.
+            // The open file is a plain snapshot, however the source was packed.
             let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
             let (file, _held) =
                 (fd.map(PathBuf::from), opened.map(|it| Arc::new(Held::Opened(it))));
@@ -155,11 +158,11 @@ impl Backup {
         let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());
         let file = Some(database_in(&path)?);
         let directory = Some(Directory { path, wal, beyond });
-        // Nobody names a directory that was set aside but to have that back.
+        // Giving a data directory always means that exactly this data should be restored.
         Ok(Self { is_named: true, words, voters, file, directory, ..Self::named(name, revision) })
     }
 
-    /// The data of a host, which are in a file now.
+    /// A backup made of a host's database, which was fetched into `file`.
     pub(super) fn of_host(name: String, revision: i64, file: TempPath) -> Self {
         let (words, path) = (vec!["-".into()], file.to_path_buf());
         let _held = Some(Arc::new(Held::Brought(file)));

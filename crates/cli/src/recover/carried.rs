@@ -1,4 +1,4 @@
-//! A directory per host, to be carried there by hand, with what is to be typed on each.
+//! `recover --members`: creates a data directory for each host to copy manually, with instructions.
 
 use super::RecoverArgs;
 use super::backup::Backup;
@@ -12,10 +12,10 @@ use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// Where etcd has its data, if nothing else is said.
+/// The data directory that the instructions use without `--data-dir`.
 const DATA_DIR: &str = "/var/lib/etcd";
 
-/// Restores all members into directories of `folder`, and writes beside each what is to be done with it.
+/// Restores each member into a directory in `folder`, and writes its instructions next to it.
 pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     let wanted = args.initial_cluster.as_deref().unwrap_or_default();
     let cluster = InitialCluster::parse(wanted).map_err(|fault| {
@@ -24,7 +24,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     })?;
     let backup = Backup::find(args)?;
     let mut words: Vec<OsString> = vec!["rekindle".into(), "restore".into()];
-    // A file is named, and does not come in.
+    // `restore` gets a file by its path here, not from standard input.
     let directory = backup.directory.map(|it| (it.path, it.wal));
     let named = Some(PathBuf::from(&backup.name)).filter(|path| path.is_file());
     let file = named.or(backup.file);
@@ -131,7 +131,7 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
 fn move_aside_commands(args: &RecoverArgs) -> Vec<String> {
     let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).display();
     let log = args.member.wal_dir.as_deref().map(Path::display);
-    // Below the directory itself, which may be a mount point.
+    // Stay inside the data directory, which may be a mount point.
     let aside = format!("{data}/member.before");
     let mut set_aside = vec![
         format!("mkdir -p -m 700 {data}"),

@@ -1,4 +1,5 @@
-//! Reaching hosts: each step is a run of this program, here or over the user's own ssh.
+//! Runs recovery steps on hosts, each as a `rekindle on-host` process, locally or over the user's
+//! ssh.
 
 use crate::failure::{Code, Failure};
 use crate::member::HostStepWords;
@@ -8,12 +9,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A host, as far as it can be reached.
+/// How to run a step on a host.
 #[derive(Clone, Debug)]
 pub(crate) enum Reach {
-    /// This one, with these words behind the name of the program, and these variables.
+    /// The local host, with extra arguments and environment variables for the program.
     Here { program: PathBuf, words: Vec<OsString>, env: Vec<(&'static str, String)> },
-    /// Another one.
+    /// A remote host, reached through ssh.
     There { ssh: Vec<String>, target: String, command: String },
 }
 
@@ -25,7 +26,7 @@ impl Reach {
         }
     }
 
-    /// What would be typed.
+    /// Builds the command that runs `step`.
     fn command(&self, step: &HostStepWords) -> Command {
         match self {
             Self::Here { program, words, env } => {
@@ -45,7 +46,8 @@ impl Reach {
         }
     }
 
-    /// Takes a step; what it has printed. What it says meanwhile is said on, with the host's name.
+    /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
+    /// the host's name.
     pub(crate) fn take(
         &self,
         step: &HostStepWords,
@@ -60,7 +62,7 @@ impl Reach {
             None => Stdio::null(),
         };
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Who interrupts us lets what is half done end.
+        // A separate process group lets a running step finish when the user presses Ctrl-C.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let child = command.spawn().map_err(|error| {
             Failure::new(
@@ -98,7 +100,7 @@ impl Reach {
         }
         let why = said.last().cloned().unwrap_or_else(|| status.to_string());
         match (self, status.code()) {
-            // ssh's own.
+            // Exit code 255 means that ssh itself failed.
             (Self::There { .. }, Some(255)) => {
                 Err(Failure { code: Code::Transient, ..failed(why) }.remedy(format!(
                     "check that ssh can connect to {} without a password",
@@ -109,7 +111,7 @@ impl Reach {
         }
     }
 
-    /// Takes a step, and what it says in its last line.
+    /// Runs a step and parses the last line of its output as JSON.
     pub(crate) fn ask<T: DeserializeOwned>(&self, step: &HostStepWords) -> Result<T, Failure> {
         let printed = self.take(step, None)?;
         let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
@@ -122,7 +124,7 @@ impl Reach {
         })
     }
 
-    /// The same, into a file.
+    /// Runs a step and writes its standard output to the file `to`.
     pub(crate) fn fetch(&self, step: &HostStepWords, to: &Path) -> Result<(), Failure> {
         let failed = |error| Failure::io("writing", to, &error);
         let mut options = std::fs::OpenOptions::new();
@@ -140,7 +142,7 @@ impl Reach {
     }
 }
 
-/// As a shell reads it back.
+/// Quotes a word for a POSIX shell, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,@%+".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {

@@ -1,4 +1,4 @@
-//! Members whose hosts nobody reaches: as long as they may write on, nothing is restored beside them.
+//! Refuses a restore while members on other hosts could form a quorum and keep accepting writes.
 
 use super::backup::Backup;
 use super::{Recovery, facts, quoted};
@@ -8,7 +8,7 @@ use rekindle_recovery::recover::{Voter, fit, left_out, may_write_on};
 use std::collections::BTreeSet;
 
 impl Recovery<'_> {
-    /// Before anything is stopped: what the members themselves list.
+    /// Checks the running cluster's member list, before any etcd is stopped.
     pub(super) fn check_who_lists_others(&self, seen: &[Seen]) -> Result<(), Failure> {
         let (observed, _) = self.observe()?;
         let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());

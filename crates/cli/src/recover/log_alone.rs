@@ -1,4 +1,5 @@
-//! What only the log of a stopped member has: an etcd applies it to a copy, or it is lost, and then somebody has said that it may be.
+//! Entries that are only in a stopped member's WAL. An etcd binary applies them to a copy, or the
+//! user must accept their loss.
 
 use super::Recovery;
 use super::backup::Backup;
@@ -8,18 +9,18 @@ use crate::member::Seen;
 use rekindle_recovery::recover::From;
 use std::path::PathBuf;
 
-/// Entries that its database lacks.
+/// WAL entries that the source's database lacks.
 #[derive(Clone, Debug)]
 pub(super) struct LogAlone {
     pub entries: u64,
-    /// Whose it is.
+    /// Name of the member or backup that the WAL belongs to.
     whose: String,
-    /// Who applies them, if anybody is there.
+    /// The etcd binary that will apply the entries, if one was found.
     pub etcd: Option<PathBuf>,
 }
 
 impl Recovery<'_> {
-    /// Of what all are restored from; none where its database has everything.
+    /// The unapplied WAL entries of the restore source. `None` if its database is complete.
     pub(super) fn log_alone(
         &self,
         from: From,
@@ -45,7 +46,8 @@ impl Recovery<'_> {
         (log.entries > 0).then_some(log)
     }
 
-    /// The yes to a plan is not enough: who types `--yes` has not read it.
+    /// Requires `--allow-wal-loss` if entries would be lost. Confirming the plan is not enough,
+    /// because a user who passes `--yes` has not read it.
     pub(super) fn check_it_may_be_lost(&self, log: Option<&LogAlone>) -> Result<(), Failure> {
         match log.filter(|log| log.etcd.is_none() && !self.args.allow_lost_log) {
             Some(LogAlone { entries, whose, .. }) => Err(Failure::refused(format!(

@@ -1,4 +1,4 @@
-//! `rekindle recover`: a whole cluster, from what loses least.
+//! `rekindle recover`: recovers a whole cluster from the source that loses the least data.
 
 mod backup;
 mod carried;
@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long all members have to say how they are.
+/// Timeout for the status of all members.
 const OBSERVE_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -249,7 +249,8 @@ impl RecoverArgs {
         Ok(if self.hosts.is_empty() { vec![here] } else { self.hosts.iter().map(there).collect() })
     }
 
-    /// This host's member, as this command was told of it.
+    /// The arguments that pass this host's member and connection settings to a local `on-host`
+    /// step.
     fn member_words(&self) -> Vec<OsString> {
         let MemberArgs { name, data_dir, wal_dir, initial_advertise_peer_urls, .. } = &self.member;
         let MemberArgs { unit, start_command, stop_command, .. } = &self.member;
@@ -288,13 +289,13 @@ struct Recovery<'a> {
     hosts: Vec<Reach>,
     calls: Calls,
     client: Client,
-    /// Something was done already, and can be gone on with or taken back.
+    /// Whether any host has been changed, so that the recovery can be resumed or rolled back.
     begun: AtomicBool,
-    /// What this run has done last, on every host.
+    /// Description of the last step that this run completed on all hosts.
     done: Mutex<Option<String>>,
-    /// This run has stopped members to look at what they have.
+    /// Whether this run stopped members to inspect their data.
     stopped_to_look: AtomicBool,
-    /// Of what was restored something is in place: somebody may have written to it.
+    /// Whether restored data is in place on any host, so that clients may have written to it.
     opened: AtomicBool,
     /// The voters that the cluster listed before anything was stopped.
     listed: OnceLock<Vec<Voter>>,
@@ -303,7 +304,8 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Does something on all hosts at once; the first failure, if there is one, once all have ended.
+    /// Runs `what` on all hosts in parallel. Waits for all of them, then returns the first failure,
+    /// if any.
     fn on_all<T: Send>(
         &self,
         what: impl Fn(usize, &Reach) -> Result<T, Failure> + Sync,
@@ -320,7 +322,7 @@ impl Recovery<'_> {
         all.into_iter().collect()
     }
 
-    /// The same, and says of each host that it is done.
+    /// Like [`Self::on_all`], and prints `done` for each host that succeeds.
     fn say_on_all<T: Send>(
         &self,
         done: &str,
@@ -370,7 +372,8 @@ impl Recovery<'_> {
         Ok((observed, health))
     }
 
-    /// What an etcd has is known once it has ended.
+    /// Stops running members if the choice of source depends on their data, which is final only
+    /// after etcd has exited. Returns the updated state of the hosts.
     fn stop_first(&self, seen: Vec<Seen>, backup: Option<&Backup>) -> Result<Vec<Seen>, Failure> {
         let is_named = backup.is_some_and(|backup| backup.is_named);
         let is_chosen = self.args.from.as_deref().map_or(is_named, |from| from == "backup");
@@ -382,11 +385,11 @@ impl Recovery<'_> {
             return Ok(seen);
         }
         if is_chosen {
-            // Nothing depends on what they have, but what is lost with it is said.
+            // The source is already chosen. The data is read only to report what will be lost.
             return self.look_as(self.step(["look", "--beside-etcd"]), backup);
         }
         if self.args.dry_run {
-            // So that the plan is that which comes once they are stopped.
+            // Read the live data, so that the plan matches that of a real run.
             return self.look_as(self.step(["look", "--beside-etcd"]), backup);
         }
         let names: Vec<_> = running.iter().map(|it| &*it.name).collect();
@@ -440,11 +443,14 @@ impl Recovery<'_> {
         self.end(from, seen, staged.as_ref(), began)
     }
 
-    /// Each host has what was restored: where that came from may be gone by now, or have gone on with the cluster that came
-    /// of it, and is not asked any more.
+    /// Finishes a resumed recovery whose restored data is in place on every host. Returns false if
+    /// that is not the case.
+    ///
+    /// The source is not opened, because it may be gone, or may already hold backups of the
+    /// recovered cluster.
     fn end_what_is_in_place(&self) -> Result<bool, Failure> {
         let seen = self.look(None)?;
-        // Who names a point may mean another one than what is in place.
+        // An explicit restore point may differ from the one that is in place.
         if !seen.iter().all(|it| it.opened) || backup::names_a_point(self.args)? {
             return Ok(false);
         }
@@ -470,7 +476,8 @@ impl Recovery<'_> {
         Ok(true)
     }
 
-    /// Waits until it serves, has it proven, and lets those run again that were stopped with it.
+    /// Waits until the cluster is available, verifies the restored data, and restarts the
+    /// components that were stopped with etcd.
     fn end(
         &self,
         from: From,
@@ -491,14 +498,14 @@ impl Recovery<'_> {
         }
         let fit = fit(&facts(seen));
         self.on_all(|at, host| match from == From::Start && !fit.contains(&at) {
-            // Where nothing was started, those that would read it have nothing to read.
+            // etcd was not started on this host, so its clients stay stopped.
             true => Ok(()),
             false => host.take(&self.step(["finish"]), None).map(drop),
         })
         .map(drop)
     }
 
-    /// What it is brought back from, and all that this means.
+    /// Chooses the source, and returns it with the text of the plan.
     fn plan(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<(From, String), Failure> {
         let from = self.choose(seen, backup)?;
         let (left_out, changes) = match from {
@@ -524,7 +531,7 @@ impl Recovery<'_> {
         Ok((from, plan.text()))
     }
 
-    /// What changes of what each etcd is told.
+    /// For each host, the lines of its unit or manifest that will change.
     fn compare(&self, seen: &[Seen]) -> Result<Vec<Vec<String>>, Failure> {
         let mut words = HostStepWords::new(["compare"]);
         words.add(["--initial-cluster", &text::initial_cluster(seen)]);
@@ -533,7 +540,7 @@ impl Recovery<'_> {
 
     fn choose(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<From, Failure> {
         if let Some(before) = seen.iter().find_map(|it| it.restored_from.as_deref()) {
-            // Members of one cluster come from one source.
+            // All members must be restored from the same source.
             let is_host = |it: &Seen| before == text::member(&it.name);
             return match backup {
                 Some(backup) if backup.name == before => Ok(From::Backup),
@@ -555,7 +562,7 @@ impl Recovery<'_> {
             Some("start") => match choose(&facts(seen), None) {
                 Ok(From::Start) => Ok(From::Start),
                 Err(several @ Hopeless::SeveralClusters) => Err(hopeless_of(several, seen)),
-                // What these have is known once they are stopped.
+                // The data of running members is known only after they are stopped.
                 _ if seen.iter().any(|it| it.runs) => Ok(From::Start),
                 _ => Err(Failure::refused(
                     "cannot use --from start: the members with intact data do not form a quorum",
@@ -585,7 +592,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Those of one history: another one would be a second history among them, and one with nothing a member that forgets.
+    /// Starts only the members that share one history. Another member would add a conflicting
+    /// history, or would have forgotten writes that it acknowledged.
     fn start(&self, seen: &[Seen]) -> Result<(), Failure> {
         let fit = fit(&facts(seen));
         self.on_all(|at, host| {
@@ -614,7 +622,7 @@ impl Recovery<'_> {
             let health = judge(&observed);
             let is_well = match from {
                 From::Start => health.serving > health.voters / 2,
-                // A certificate that expires soon, say, was nothing that this could have mended.
+                // Other findings, such as a certificate that expires soon, do not fail a recovery.
                 From::Host(_) | From::Backup => {
                     health.leader.is_some() && health.serving == seen.len()
                 }
@@ -645,7 +653,8 @@ impl Recovery<'_> {
     }
 }
 
-/// What another recovery has stopped and set aside would count as nothing.
+/// Refuses if another operation has fenced a host, because the data that it moved aside would count
+/// as lost.
 fn check_no_other_was_begun(seen: &[Seen]) -> Result<(), Failure> {
     let fenced = |it: &Seen| Some((it.name.clone(), it.fenced_by.clone()?));
     let Some((name, id)) = seen.iter().find_map(fenced) else { return Ok(()) };
@@ -663,7 +672,7 @@ fn check_no_other_was_begun(seen: &[Seen]) -> Result<(), Failure> {
     Err(Failure::refused(what).remedy(remedy))
 }
 
-/// Found out before anything is stopped: what came would not be what their etcds start with.
+/// Refuses, before anything is stopped, if etcd on a host would not start with the restored data.
 fn check_all_are_fit(seen: &[Seen]) -> Result<(), Failure> {
     let unfit: Vec<_> = seen.iter().filter_map(|it| it.unfit.as_deref()).collect();
     match unfit.is_empty() {

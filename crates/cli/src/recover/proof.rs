@@ -1,4 +1,4 @@
-//! Whether all members have what was restored, as they say themselves.
+//! Verifies that every member reports the HashKV of the restored data.
 
 use super::Recovery;
 use crate::failure::{Code, Failure};
@@ -6,16 +6,16 @@ use crate::member::Staged;
 use rekindle_client::Member;
 use rekindle_recovery::health::{Observed, ObservedMember};
 
-/// What was found.
+/// The result of verifying the members.
 pub(super) struct Proof {
-    /// So many members answer with the hash.
+    /// Number of members that reported the expected hash.
     pub proven: usize,
-    /// Those of which it is not known, and why.
+    /// The members that could not be verified, each with the reason.
     pub unknown: Vec<String>,
 }
 
 impl Recovery<'_> {
-    /// Asks each member that the cluster lists, where it answers.
+    /// Requests the HashKV of each listed member, at the endpoint where that member responded.
     pub(super) fn prove(&self, staged: &Staged, observed: &Observed) -> Result<Proof, Failure> {
         let listed = observed.members.iter().flat_map(|it| it.client_urls.iter().cloned());
         let client = self.client.with_more(listed)?;
@@ -25,7 +25,7 @@ impl Recovery<'_> {
             let is_it =
                 |it: &&Member| best.is_some_and(|seen| it.endpoint().to_string() == seen.endpoint);
             let found = match (best.map(|seen| &seen.read), client.members().iter().find(is_it)) {
-                // One that hangs, say: to wait for its answer again would take longer than all else.
+                // The member may hang, and waiting for it again would delay the whole recovery.
                 (Some(Err(why)), _) => Err(why.clone()),
                 (_, Some(asked)) => self.has(staged, member, asked)?,
                 (_, None) => Err("the member advertises no client URL".to_owned()),
@@ -38,7 +38,8 @@ impl Recovery<'_> {
         Ok(proof)
     }
 
-    /// Whether it has it, or why that is not known.
+    /// Compares one member's hash. A mismatch is the outer error, and the inner error says why no
+    /// comparison was possible.
     fn has(
         &self,
         staged: &Staged,

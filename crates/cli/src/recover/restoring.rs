@@ -1,4 +1,4 @@
-//! Restoring all members: each step on every host, and back again where one of them fails.
+//! Restores all members step by step, and rolls back if a step fails on any host.
 
 use super::backup::Backup;
 use super::hosts::Reach;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
-    /// The data of a host, brought over.
+    /// Fetches the database of the host at index `at` into a local temporary file.
     pub(super) fn of_host(
         &self,
         seen: &[Seen],
@@ -23,7 +23,7 @@ impl Recovery<'_> {
         self.fence()?;
         let name = text::member(&seen[at].name);
         let place = self.args.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
-        // Others may write there: it has a name that nobody can know before, and is for us alone.
+        // The directory may be shared, so the file has an unpredictable name and is private.
         let file = tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&place);
         let file = file.map_err(|error| Failure::io("creating a file in", &place, &error));
         let file = self.or_undo(file)?.into_temp_path();
@@ -37,7 +37,8 @@ impl Recovery<'_> {
         Ok(Backup::of_host(name, data.map_or(0, |data| data.revision), file))
     }
 
-    /// Restores it everywhere, and starts what has come; `log` is that of a backup that is a data directory.
+    /// Restores `backup` on all hosts and starts the members. `log` applies if the backup is a data
+    /// directory.
     pub(super) fn restore(
         &self,
         seen: &[Seen],
@@ -55,14 +56,16 @@ impl Recovery<'_> {
         let mut words = backup.words.clone();
         words.extend(compaction::restore_flags(self.args, seen, backup));
         words.extend(["--highest-revision".into(), highest(seen, backup).to_string().into()]);
-        // Whoever serves at a peer URL then is one that this has brought back before it was interrupted.
+        // A member that answers at a peer URL now was started by this recovery before it was
+        // interrupted.
         if seen.iter().any(|host| host.opened) {
             words.push("--allow-live-peers".into());
         }
         self.put_in_place(seen, &backup.name, words)
     }
 
-    /// Restores on every host with these words, where that has not been done yet, and starts what has come.
+    /// Restores with the arguments `restore` on each host that has not done so yet, then starts the
+    /// members.
     pub(super) fn put_in_place(
         &self,
         seen: &[Seen],
@@ -77,7 +80,7 @@ impl Recovery<'_> {
             .say_on_all("restored the data into a staging directory", |_, host| host.ask(&words));
         let staged = self.or_undo(staged.and_then(all_alike))?;
         self.or_undo(self.calls.go_on())?;
-        // From here on it is a new cluster.
+        // From here on, the restored cluster may accept writes.
         self.opened.store(true, Ordering::Relaxed);
         let mut words = self.step(["open"]);
         words.add(["--initial-cluster", &initial_cluster]);
@@ -92,10 +95,11 @@ impl Recovery<'_> {
         Ok(staged)
     }
 
-    /// Whoever could not read it says so before anything is fenced: an identity is on no host but one, say.
+    /// Checks that every host can read the backup before anything is fenced. For example, a host
+    /// may lack the private key.
     pub(super) fn check_all_can_read(&self, seen: &[Seen], backup: &Backup) -> Result<(), Failure> {
         if backup.file.is_some() {
-            // It is brought to them.
+            // The file is sent to the hosts.
             return Ok(());
         }
         let mut words = HostStepWords::new(["read", "--"]);
@@ -104,7 +108,7 @@ impl Recovery<'_> {
         self.on_all(|_, host| host.take(&words, None)).map(drop)
     }
 
-    /// What a data directory's log has, applied here.
+    /// Applies the WAL of a data directory source on this host.
     fn replayed(
         &self,
         backup: &Backup,
@@ -116,14 +120,14 @@ impl Recovery<'_> {
         replay(&directory.path, wal, etcd, self.args.serves_within).map(Some)
     }
 
-    /// As hosts read it.
+    /// The ready timeout as an argument of `on-host`.
     fn serves_within(&self) -> String {
         format!("{}ms", self.args.serves_within.as_millis())
     }
 }
 
-/// The highest revision that is known: that of the backup's archive, and of all disks. All hosts are told the same, and so raise
-/// theirs alike.
+/// The highest revision in the backup's archive or on any disk. All hosts get this value, so that
+/// they bump the revision by the same amount.
 fn highest(seen: &[Seen], backup: &Backup) -> i64 {
     let last = |opened: bool| {
         let them = seen.iter().filter(|it| it.opened == opened);
@@ -133,13 +137,14 @@ fn highest(seen: &[Seen], backup: &Backup) -> i64 {
     last(true).map_or(before, known_when_restored)
 }
 
-/// Where this goes on with what was interrupted, what is in place has gone on from a step above what was known, and the archive
-/// may have followed it: the other hosts have to come to the same step.
+/// Estimates the highest revision known before an interrupted recovery, from a member that is
+/// already in place. That member and the archive may have advanced since, but the remaining hosts
+/// must use the same bump.
 fn known_when_restored(in_place: i64) -> i64 {
     in_place.saturating_sub_unsigned(DEFAULT_BUMP).max(0)
 }
 
-/// All hosts have restored the same.
+/// Fails unless all hosts restored identical data.
 fn all_alike(staged: Vec<Staged>) -> Result<Staged, Failure> {
     let first = staged.first().cloned();
     match first.filter(|first| staged.iter().all(|it| it == first)) {

@@ -1,6 +1,7 @@
-//! Whether the cluster serves: as whoever brings it back sees it, and as its hosts do.
+//! Determines whether the cluster is serving requests, as seen from this host and from each
+//! member's host.
 //!
-//! What may never happen here: a cluster taken for one that does not serve because it cannot be reached from here.
+//! Invariant: a cluster never counts as unavailable only because this host cannot reach it.
 
 use super::Recovery;
 use super::backup::Backup;
@@ -9,7 +10,8 @@ use crate::member::{Asked, Seen};
 use rekindle_recovery::health::{Observed, ObservedMember};
 
 impl Recovery<'_> {
-    /// The highest revision at which anybody sees it serve; none where it surely does not.
+    /// The highest revision at which any host sees the cluster serve. `None` only if it certainly
+    /// does not serve.
     pub(super) fn serves(&self, seen: &[Seen]) -> Result<Option<i64>, Failure> {
         let (observed, _) = self.observe()?;
         let there = seen.iter().filter_map(|it| match it.asked {
@@ -55,7 +57,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Members that run, and do not let themselves be asked, may serve all others well.
+/// Refuses if a running member rejects our queries, because it may still serve other clients.
 fn check_it_can_be_asked(seen: &[Seen], observed: &Observed) -> Result<(), Failure> {
     let has_answered = |it: &Seen| {
         let mut members = observed.members.iter();

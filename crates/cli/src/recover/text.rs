@@ -1,4 +1,4 @@
-//! What is said of a recovery.
+//! Formats the plan and the result of a recovery.
 
 use super::backup::Backup;
 use super::hosts::Reach;
@@ -14,40 +14,41 @@ use rekindle_recovery::recover::From;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What the data of a host are called.
+/// Prefix of the source label for a member's data. Hosts store the label, and a resumed recovery
+/// compares it, so it must not change.
 pub(super) const MEMBER: &str = "the data of ";
-/// So many kinds of objects are named.
+/// Maximum number of Kubernetes kinds to list.
 const KINDS_SHOWN: usize = 6;
 
 pub(super) fn member(name: &str) -> String {
     format!("{MEMBER}{name}")
 }
 
-/// All members, as etcd's flag has them.
+/// All members in the format of etcd's `--initial-cluster`.
 pub(super) fn initial_cluster(seen: &[Seen]) -> String {
     let pairs =
         seen.iter().flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// What is about to be done.
+/// The inputs for the text of a recovery plan.
 pub(super) struct Plan<'a> {
     pub id: &'a str,
     pub seen: &'a [Seen],
     pub hosts: &'a [Reach],
-    /// Those with good data of one history.
+    /// Indexes of the hosts whose data is intact and shares one history.
     pub fit: &'a [usize],
-    /// What changes of what each etcd is told.
+    /// For each host, the lines of its unit or manifest that will change.
     pub changes: &'a [Vec<String>],
     pub from: From,
     pub backup: Option<&'a Backup>,
-    /// What only the log has of what all are restored from.
+    /// Entries that are only in the WAL of the restore source.
     pub log: Option<LogAlone>,
-    /// Nothing is done: those that run go on.
+    /// Whether this is a dry run, which leaves running members running.
     pub is_dry: bool,
-    /// No host has got as far as the backup.
+    /// Whether the data of every host is older than the backup.
     pub went_back: bool,
-    /// Voters whose hosts are not among these.
+    /// Voting members that are not on the given hosts.
     pub left_out: &'a [String],
 }
 
@@ -96,7 +97,7 @@ impl Plan<'_> {
         text
     }
 
-    /// What is planned without them is what comes of them.
+    /// In a dry run, notes that running members will be stopped and inspected again.
     fn of_running(&self) -> String {
         let running = self.seen.iter().filter(|it| self.is_dry && it.runs && !it.opened);
         let names: Vec<_> = running.map(|it| &*it.name).collect();
@@ -153,7 +154,7 @@ impl Plan<'_> {
         text
     }
 
-    /// What going back to the backup costs, as far as anybody knows.
+    /// Describes the known data loss of restoring the backup.
     fn loses(&self) -> String {
         let mut text = "All members will be restored from the backup.\n".to_owned();
         let Some(backup) = self.backup else { return text };
@@ -208,7 +209,7 @@ impl Plan<'_> {
     }
 }
 
-/// What a host's data have that the backup has not.
+/// Summarises the key changes that a host's data has and the backup lacks.
 fn keys(seen: &Seen) -> String {
     let newer = seen.data.as_ref().and_then(|data| data.newer.as_ref());
     let Some(Newer { created, deleted, written, kinds }) = newer else { return String::new() };
@@ -226,7 +227,7 @@ fn keys(seen: &Seen) -> String {
     }
 }
 
-/// The kinds with most objects.
+/// Lists the kinds that have the most objects.
 fn some_kinds(kinds: &BTreeMap<String, u64>) -> String {
     let mut most: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
     most.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -249,7 +250,7 @@ fn ago(milliseconds: i64) -> String {
     }
 }
 
-/// Flags that are not the same on all hosts, and which have what.
+/// The flags that differ between hosts, each with the value on every host.
 fn disagreements(seen: &[Seen]) -> Vec<(&str, String)> {
     let known: Vec<_> = seen.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
     let flags: std::collections::BTreeSet<_> =
@@ -293,7 +294,7 @@ pub(super) fn result(observed: &Observed, health: &Health, took: f64, id: &str) 
     )
 }
 
-/// What was restored, and who says so.
+/// Describes the restored data and how many members verified it.
 pub(super) fn restored(staged: &Staged, proof: &Proof) -> String {
     let Staged { revision, hash, kinds, .. } = staged;
     let keys = grouped(kinds.values().sum::<u64>());

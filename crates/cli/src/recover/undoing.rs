@@ -1,4 +1,4 @@
-//! Taking a recovery back: because it has failed, somebody said no, or `--undo`.
+//! Rolls back a recovery after a failure, a declined plan or `--rollback`.
 
 use super::Recovery;
 use crate::failure::{Code, Failure};
@@ -10,7 +10,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
-    /// `--undo`: says what that means, and asks.
+    /// Implements `--rollback`: prints the plan, asks for confirmation, and rolls back.
     pub(super) fn undo(&self) -> Result<(), Failure> {
         let (id, seen) = (&self.id, self.look(None)?);
         if seen.iter().all(|it| it.ran.is_none()) {
@@ -62,7 +62,7 @@ impl Recovery<'_> {
         text
     }
 
-    /// All is as it was, and what ran runs.
+    /// Puts the old data back on all hosts, and restarts the members that were running.
     pub(super) fn take_back(&self) -> Result<(), Failure> {
         let mut undo = self.step(["undo"]);
         undo.add(["--then", Then::AsBefore.word()]);
@@ -71,8 +71,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// What has failed is taken back. Once anything that came is in place, only as long as no member serves: till then nobody
-    /// has written to it. Where that is not known, it stays.
+    /// Rolls back if `done` is a failure. Once restored data is in place, it does so only if the
+    /// cluster certainly does not serve, because clients may otherwise have written to it.
     pub(super) fn or_undo<T>(&self, done: Result<T, Failure>) -> Result<T, Failure> {
         let failure = match done {
             Ok(done) => return Ok(done),
@@ -103,7 +103,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Nothing comes of it: those that were stopped to look at what they have, and are not restored yet, run again.
+    /// Restarts the members that were stopped for inspection when the recovery is abandoned before
+    /// any restore.
     pub(super) fn start_those_stopped(&self, seen: &[Seen], failure: Failure) -> Failure {
         let restored = seen.iter().any(|it| it.restored_from.is_some());
         if restored || !self.stopped_to_look.load(Ordering::Relaxed) {
@@ -120,7 +121,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// What was done, and how to go on and back.
+    /// Adds the last completed step to a failure, and how to resume or roll back.
     pub(super) fn with_id(&self, failure: Failure) -> Failure {
         if !self.begun.load(Ordering::Relaxed) {
             return failure;

@@ -1,4 +1,4 @@
-//! The commands that do it all: one for a member, one for all of them.
+//! The runbook's sections on `rekindle replace` and `rekindle recover`.
 
 use super::{DATA_DIR, Known, POINT};
 use crate::configured;
@@ -8,11 +8,11 @@ use rekindle_client::MemberInfo;
 use std::fmt::Write;
 use std::path::Path;
 
-/// What an etcd's unit is called, if nobody says it.
+/// Default name of etcd's systemd unit.
 const UNIT: &str = "etcd";
 
 impl Known<'_> {
-    /// For each member what is typed on its host.
+    /// The section on replacing one member, with a command for each member.
     pub(super) fn one_member(&self) -> String {
         let mut text =
             "\n## One member is lost, and the others are healthy\n\nNo backup is needed, because \
@@ -49,7 +49,7 @@ impl Known<'_> {
         text
     }
 
-    /// From one host for all.
+    /// The instructions for recovering all members from one host.
     pub(super) fn all_at_once(&self) -> String {
         let hosts = self.members.iter().filter_map(|member| host_of(member.peer_urls.first()?));
         let mut hosts: String = hosts.map(|host| format!(" --host={host}")).collect();
@@ -81,7 +81,7 @@ impl Known<'_> {
         text
     }
 
-    /// How the cluster is reached.
+    /// The flags that connect to the cluster.
     fn connection(&self) -> String {
         let cluster = self.cluster;
         let mut flags = String::new();
@@ -96,7 +96,7 @@ impl Known<'_> {
         flags
     }
 
-    /// What stops an etcd and what starts it again, as on the host that prints this.
+    /// The commands that stop and start etcd, taken from this host's configuration.
     pub(super) fn stop_and_start(&self) -> (String, String) {
         let member = self.cluster.member.as_ref();
         let commands = member.and_then(|member| member.stop.clone().zip(member.start.clone()));
@@ -106,7 +106,8 @@ impl Known<'_> {
         })
     }
 
-    /// Where its data are, and what starts and stops it: as on the host that prints this.
+    /// The flags for the data directory and for starting and stopping etcd, taken from this host's
+    /// configuration.
     fn of_host(&self) -> String {
         let Some(LocalMember { data_dir, wal_dir, unit, start, stop, .. }) = &self.cluster.member
         else {
@@ -129,7 +130,7 @@ fn word(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
 
-/// The host of a URL, as ssh takes it.
+/// Extracts the host from a URL, in the form that ssh accepts.
 fn host_of(url: &str) -> Option<&str> {
     let (_, rest) = url.split_once("://")?;
     match rest.strip_prefix('[') {

@@ -1,10 +1,12 @@
-//! An only member whose etcd was started on an emptied directory.
+//! Detects that the only member of a cluster was started on an emptied data directory.
 //!
-//! The kubelet starts an etcd on whatever is there. Where its disk was lost that is a new cluster: empty, with the ids of the one
-//! before, and healthy by all that it says of itself. Where there are other members, `rekindle reconfigure` before each start
-//! keeps it from that; a cluster of one is brought back, to the moment before. So its data have a mark, which is lost with them.
+//! The kubelet starts etcd on whatever it finds. After a disk loss, that creates an empty cluster
+//! that has the old IDs and reports itself healthy. In a larger cluster, `rekindle reconfigure`
+//! prevents this before each start. A single-member cluster is instead restored to the time before
+//! the loss. To detect the loss, the data directory holds a marker file that disappears with the
+//! data.
 //!
-//! What may never happen here: data that somebody has restored, or gone on using, are taken for those of an emptied directory.
+//! Invariant: data that a user has restored or kept using never counts as an emptied directory.
 
 use super::memory;
 use super::said::Pages;
@@ -18,17 +20,20 @@ use rekindle_archive::format::header::Moment;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// For so long after an etcd has begun with nothing nobody is believed to have meant that; what `afterBoot` says comes on top.
+/// Time after an empty start during which it is presumed to be an accident. The boot grace period
+/// is added to it.
 const YOUNG: Duration = Duration::from_secs(600);
-/// How often is noted that its data are there. A clock that is behind that is wrong.
+/// Interval, in milliseconds, for recording that the marker exists. A clock that is earlier than
+/// the recorded time is wrong.
 const NOTED_EVERY_MS: i64 = 300_000;
 
 impl Host {
-    /// Whether its etcd, which is not fenced, has begun with nothing where it had data before.
+    /// Whether etcd started on an empty directory although this host had data before.
     pub(super) fn is_emptied(&mut self) -> Result<bool, Failure> {
         let place = &self.here.place;
         if self.memory.fenced.is_none() {
-            // One that does not run, or has no log yet, is being restored, or is gone: others look after that.
+            // A member that is stopped or has no WAL yet is being restored or is lost. Other checks
+            // handle those cases.
             let has_begun = self.settings.hosts.len() == 1
                 && local::metadata(&local::log_directory(place)).is_some()
                 && local::runs(place)?
@@ -38,7 +43,8 @@ impl Host {
         Ok(self.memory.emptied.is_some())
     }
 
-    /// Looks whether the data in a directory are those that this host had, and marks those that it sees for the first time.
+    /// Records whether `data` is still the data that this host had, and marks data that it sees for
+    /// the first time.
     pub(super) fn note_whether_emptied(
         &mut self,
         data: &Path,
@@ -63,7 +69,7 @@ impl Host {
             memory.emptied = None;
         } else if let Some(born) = born(data).filter(|_| memory.fenced.is_none() || !is_used(data))
         {
-            // Where something else than nothing is fenced, its vote says what it is.
+            // If fenced data has been used, the host's vote reports it instead.
             memory.emptied = Some(moment(born).0);
         }
         if memory != self.memory {
@@ -73,7 +79,8 @@ impl Host {
         Ok(())
     }
 
-    /// Asks a human where an emptied directory may have been meant, or nothing could take its place; whether it did.
+    /// Alerts an administrator if the empty start may have been intended, or if no backup can
+    /// replace it. Returns whether it alerted.
     pub(super) fn asks_what_emptied_it(&mut self, pages: &Pages) -> Result<bool, Failure> {
         let Some(emptied) = self.memory.emptied.filter(|_| self.memory.fenced.is_none()) else {
             return Ok(false);
@@ -106,12 +113,13 @@ impl Host {
     }
 }
 
-/// A human has said that data are those that this host has.
+/// Marks `data` as this host's data after an administrator has confirmed it. An existing marker is
+/// kept.
 pub(super) fn accept(data: &Path) -> Result<(), Failure> {
     if read_mark(data).is_some() { Ok(()) } else { mark(data) }
 }
 
-/// Marks data as those that this host has.
+/// Writes a new random marker into `data`.
 pub(super) fn mark(data: &Path) -> Result<(), Failure> {
     let mut chance = [0; 8];
     getrandom::fill(&mut chance).map_err(|error| {
@@ -120,18 +128,21 @@ pub(super) fn mark(data: &Path) -> Result<(), Failure> {
     memory::write(&data.join(MARK), format!("{:016x}\n", u64::from_le_bytes(chance)).as_bytes())
 }
 
-/// When they were made; the directory stays when an etcd is defragmented. None where the file system does not say it.
+/// Creation time of the data, taken from a directory that survives defragmentation. `None` if the
+/// file system does not record it.
 fn born(data: &Path) -> Option<SystemTime> {
     std::fs::metadata(data.join("member/snap")).ok()?.created().ok()
 }
 
-/// Whoever restores a snapshot for one member, with any tool, leaves this file of raft's beside the database. A new cluster has none
-/// before its first ten thousand entries, and then of another index.
+/// Whether the data was restored from a snapshot. Every tool that restores a single member creates
+/// this raft snapshot file. A new cluster has none before its first 10,000 entries, and then uses
+/// another index.
 fn was_restored(data: &Path) -> bool {
     data.join("member/snap/0000000000000001-0000000000000001.snap").exists()
 }
 
-/// Its etcd has written ten thousand entries at least, here or where it was copied from: it has not just begun with nothing.
+/// Whether a raft snapshot exists. etcd has then written at least 10,000 entries, here or before
+/// the data was copied, so it did not just start empty.
 fn is_used(data: &Path) -> bool {
     let entries = std::fs::read_dir(data.join("member/snap")).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.path().extension().is_some_and(|end| end == "snap"))
@@ -146,7 +157,7 @@ fn moment(time: SystemTime) -> Moment {
 mod tests {
     use super::*;
 
-    /// A directory that somebody has copied back has no mark either, and was once taken for an emptied one.
+    /// A directory that was copied back also has no marker, but must not count as emptied.
     #[test]
     fn copied_data_are_not_taken_for_an_emptied_directory() {
         let data = tempfile::tempdir().unwrap();

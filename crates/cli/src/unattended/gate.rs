@@ -1,7 +1,8 @@
-//! Whether an etcd of this host may start, asked before each start by `rekindle reconfigure`.
+//! Decides whether automatic recovery allows this host's etcd to start. `rekindle reconfigure`
+//! checks this before each start.
 //!
-//! What may never happen here: an etcd started while an undecided epoch has this host's vote; one that was declared dead
-//! started before it knows what has become of its cluster.
+//! Invariants: etcd never starts while this host has voted in an undecided epoch. A host that was
+//! declared dead never starts etcd before it has read what happened to the cluster.
 
 use super::ledger::Ledger;
 use super::memory::{self, Memory, Promise};
@@ -15,7 +16,7 @@ use std::fs::File;
 
 const ASKED: &str = "unattended.boot";
 
-/// Refuses where the hosts that bring the cluster back unasked count on it that this one stays stopped.
+/// Refuses if automatic recovery relies on this host's etcd staying stopped.
 pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
@@ -28,7 +29,8 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
             ))
             .remedy(super::LEAVE_IT));
         }
-        // It is being started by that; where that was killed meanwhile, it is asked like any other.
+        // The recovery process holds the lock and is starting etcd. If that process was killed, the
+        // normal checks apply.
         Some(_) if memory::lock().is_err() => return Ok(()),
         _ => {}
     }
@@ -36,8 +38,8 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     let boot = memory::boot();
     let has_asked =
         !boot.is_empty() && std::fs::read_to_string(&asked).is_ok_and(|last| last == boot);
-    // It may have been off while others went on without it. Where it was asked since the host was, a store that is away keeps no etcd
-    // from being started again.
+    // The cluster may have been recovered while this host was off. After one successful check in
+    // this boot, unreachable storage no longer blocks a restart.
     let pages = Ledger::open(cluster, settings).and_then(|mut ledger| ledger.read());
     let pages = match pages {
         Ok(pages) => pages,
@@ -46,7 +48,7 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     };
     if let Some(found) = local::metadata(&local::log_directory(&here.place)) {
         let Descent::Of(plan) = pages.descent(found.cluster.0) else {
-            // A human has made it, and knows what he does.
+            // An administrator created this cluster manually, so it may start.
             eprintln!("warning: {}", unknown_cluster(&here.name, found.cluster.0).what);
             return Ok(());
         };
@@ -76,7 +78,8 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     memory::write(&asked, boot.as_bytes())
 }
 
-/// Keeps this host's part in bringing the cluster back from doing anything, as long as what is returned lives; none where it has none.
+/// Suspends automatic recovery on this host until the returned lock is dropped. `None` if automatic
+/// recovery is not configured.
 pub(crate) fn hold() -> Result<Option<File>, Failure> {
     if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return Ok(None);
@@ -92,7 +95,8 @@ pub(crate) fn hold() -> Result<Option<File>, Failure> {
     locked.map_err(failed).map(|()| Some(hand))
 }
 
-/// This host's member is about to join the cluster that there is: from now on that counts on it, whether an agent runs here or not.
+/// Records that this host's member is about to join the current cluster. Later recoveries then wait
+/// for its vote, even if no agent runs here.
 pub(crate) fn joins(here: &Here) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
@@ -108,7 +112,7 @@ pub(crate) fn joins(here: &Here) -> Result<(), Failure> {
     }
 }
 
-/// Refuses to begin a new cluster where hosts have agreed on bringing back one that they had.
+/// Refuses to start a new cluster if the ledger knows an earlier cluster on these hosts.
 pub(crate) fn check_there_was_none(here: &Here) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
@@ -127,7 +131,8 @@ pub(crate) fn check_there_was_none(here: &Here) -> Result<(), Failure> {
     }
 }
 
-/// Two ways back would be two clusters.
+/// Refuses a restore by `reconfigure` if automatic recovery is configured, because two restores
+/// would create two clusters.
 pub(crate) fn check_nobody_else_restores(here: &Here) -> Result<(), Failure> {
     match configured::cluster().is_some_and(|cluster| cluster.unattended.is_some()) {
         true => Err(Failure::new(

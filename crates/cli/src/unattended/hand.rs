@@ -1,4 +1,4 @@
-//! What only a human can say to those that bring a cluster back unasked.
+//! Manual overrides for automatic recovery.
 
 use super::emptied;
 use super::ledger::Ledger;
@@ -17,7 +17,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Agents read the store every minute while all is well.
+/// Timeout for an agent's reply. An idle agent reads the ledger once a minute.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(130);
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
 
@@ -30,7 +30,7 @@ fn open() -> Result<(&'static Unattended, Ledger, Pages, Epoch), Failure> {
     Ok((settings, ledger, pages, open))
 }
 
-/// `rekindle recover --declare-dead`: votes in the stead of hosts that are off for good.
+/// `rekindle recover --declare-dead`: votes on behalf of hosts that are permanently off.
 pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<(), Failure> {
     let (settings, mut ledger, pages, epoch) = open()?;
     if reason.trim().is_empty() {
@@ -92,7 +92,8 @@ fn check_it_is_off(host: &UnattendedHost) -> Result<(), Failure> {
     Ok(())
 }
 
-/// It may be this host that is cut off: what reaches the store is asked there.
+/// Calls the hosts through the ledger and refuses if an agent replies. A direct probe is not
+/// enough, because this host may be cut off.
 fn check_nobody_answers(
     names: &[String],
     settings: &Unattended,
@@ -129,7 +130,7 @@ fn check_nobody_answers(
     Ok(())
 }
 
-/// A human has brought the cluster back; those who would have done it unasked are told which one it is now.
+/// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.
 pub(crate) fn brought_back(connect_args: &ConnectArgs) {
     if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return;
@@ -143,7 +144,7 @@ pub(crate) fn brought_back(connect_args: &ConnectArgs) {
     }
 }
 
-/// `rekindle unattended --adopt`: the cluster that serves now is the one that counts.
+/// `rekindle unattended --adopt`: registers the running cluster as the current one.
 pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
     let (settings, ledger, pages, epoch) = open()?;
     let here = own_member(connect_args)?;
@@ -156,13 +157,14 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
         None => pages.clusters().contains(&cluster),
     };
     if is_newest {
-        // It may have begun with nothing, and that was meant.
+        // If etcd started on an empty directory, the administrator now confirms that this was
+        // intended.
         emptied::accept(&here.place.data_dir)?;
         return print(&format!(
             "Cluster {cluster:x} is already registered for automatic recovery.\n"
         ));
     }
-    // One that has begun with nothing may have an id that it had before.
+    // A cluster that started empty may reuse the ID of an earlier cluster.
     let is_emptied = Memory::read()?.emptied.is_some();
     let is_known = pages.descent(cluster) != Descent::Unknown;
     if is_known && !is_emptied && pages.successions().next().is_some() {

@@ -1,6 +1,8 @@
-//! The store in which hosts agree: what is there was created once, and is signed by who says it.
+//! The ledger through which hosts coordinate automatic recovery. Each object is created once and
+//! signed by its author.
 //!
-//! What may never happen here: something believed that no host of the roster has signed, or said in another's name.
+//! Invariant: an object is accepted only if a known host signed it, and no host can write in the
+//! name of another.
 
 use super::said::{Hello, Pages, bad};
 use crate::archive::open_configured;
@@ -11,7 +13,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 const FOLDER: &str = "recovery/unattended";
-/// Nothing that is said is longer.
+/// Size limit of a ledger object, in bytes.
 const BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Ledger {
@@ -19,9 +21,9 @@ pub(super) struct Ledger {
     folder: String,
     key: SigningKey,
     roster: BTreeMap<String, Signer>,
-    /// Keys that hosts had before: what they have said with these they have said.
+    /// Earlier keys of the hosts. Objects signed with these keys stay valid.
     former: Vec<(String, Signer)>,
-    /// What was read once: it never changes.
+    /// Cache of verified objects by name. Objects never change.
     known: BTreeMap<String, Vec<u8>>,
 }
 
@@ -49,7 +51,7 @@ impl Ledger {
         Ok(Self { store, folder, key, roster, former, known })
     }
 
-    /// This host signs with the key that others know of it.
+    /// Checks that this host's signing key matches its public key in the configuration.
     pub(super) fn check_key(&self, own: &str) -> Result<(), Failure> {
         match self.roster.get(own) {
             Some(signer) if *signer == self.key.public() => Ok(()),
@@ -67,7 +69,8 @@ impl Ledger {
         }
     }
 
-    /// Whether an object is created only once here, and seen by all at once.
+    /// Checks that the storage creates each object only once and shows it to all readers
+    /// immediately.
     pub(super) fn probe(&self) -> Result<(), Failure> {
         let probe = Probe::run(&self.store, &format!("unattended-{}", std::process::id()))?;
         let fault =
@@ -89,7 +92,8 @@ impl Ledger {
                 unread.push((listed.name, object));
             }
         }
-        // Hosts say whom they know: so what was said with keys of before is understood after some rounds.
+        // Each host's registration lists the keys that it knows, so objects signed with earlier
+        // keys are accepted after a few passes.
         let mut left = usize::MAX;
         while unread.len() < left {
             left = unread.len();
@@ -107,7 +111,7 @@ impl Ledger {
         Ok(pages)
     }
 
-    /// Keeps it, if it is said by somebody who is known.
+    /// Caches the object if a known host signed it, and returns whether it did.
     fn understands(&mut self, name: &str, object: &[u8]) -> bool {
         let Ok(said) = self.believed(name, object) else { return false };
         if let ["hosts", ..] = *self.parts(name)
@@ -133,7 +137,7 @@ impl Ledger {
         let mut keys = self.roster.iter().chain(self.former.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
         let host = host.ok_or_else(|| bad("the object is not signed by any configured host"))?;
-        // What a host says of itself nobody else can say.
+        // Only a host itself may sign objects about its own state.
         let of_itself = match *self.parts(name) {
             ["hosts", of, _]
             | [_, "suspects" | "answers", of, _]
@@ -148,7 +152,7 @@ impl Ledger {
         }
     }
 
-    /// Says something; false where something else was said there before.
+    /// Creates a signed object. Returns false if the name already exists.
     pub(super) fn say(&self, name: &str, said: &impl Serialize) -> Result<bool, Failure> {
         let name = format!("{}/{name}", self.folder);
         let mut text = serde_json::to_vec(said)
@@ -173,7 +177,8 @@ mod tests {
         Ledger { store: store.clone(), folder, key, roster: roster.clone(), former, known }
     }
 
-    /// Whoever can write into the store can keep hosts from agreeing, and say nothing in their names.
+    /// An attacker with write access to the storage can block a recovery, but cannot impersonate a
+    /// host.
     #[test]
     fn what_no_host_has_signed_for_itself_is_not_believed() {
         let keys = ["a", "b", "stranger"].map(|name| (name, SigningKey::generate().unwrap()));

@@ -1,4 +1,4 @@
-//! What this host has promised to the others, and keeps whatever becomes of its processes.
+//! This host's durable state for automatic recovery, which survives crashes and restarts.
 
 use crate::configured;
 use crate::failure::Failure;
@@ -15,28 +15,32 @@ const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Memory {
-    /// The ledger in which it has promised anything.
+    /// ID of the ledger that this state refers to.
     pub ledger: Option<String>,
     pub fenced: Option<Promise>,
-    /// Its cluster was led while this epoch was open.
+    /// The last open epoch in which the cluster had a leader.
     pub served: Option<u16>,
-    /// The epoch after which its etcd, which was not fenced, was started all the same.
+    /// The open epoch in which etcd was last restarted after a decision without a restore. This
+    /// limits such restarts to one per epoch.
     pub resumed: Option<u16>,
-    /// The fence whose etcd was started, and whose readers are to be started once it serves.
+    /// ID of a lifted fence. The components stopped with etcd must be restarted once the cluster
+    /// has a leader.
     pub unfinished: Option<String>,
-    /// When its data were last seen to have a mark: where that is missing now they are others. In milliseconds since 1970.
+    /// When the data's marker was last seen, in milliseconds since the Unix epoch. If the marker is
+    /// missing later, the data was replaced.
     pub marked_at: Option<i64>,
-    /// Its etcd was started on an emptied directory then.
+    /// When etcd was started on an emptied directory, in milliseconds since the Unix epoch.
     pub emptied: Option<i64>,
-    /// Members were coming, going or being upgraded when somebody last led.
+    /// Describes a membership change or upgrade that was in progress when the cluster last had a
+    /// leader.
     pub unrest: Option<String>,
 }
 
-/// Its etcd does not run until this epoch is decided.
+/// This host's promise to keep etcd stopped until the epoch is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Promise {
     pub epoch: u16,
-    /// It is decided, and the etcd is being started.
+    /// Whether the epoch is decided and etcd is being started.
     pub is_kept: bool,
 }
 
@@ -62,14 +66,14 @@ impl Memory {
         }
     }
 
-    /// Durable before anything is done that rests on it.
+    /// Writes the state durably. Call this before any action that depends on the state.
     pub(super) fn keep(&self) -> Result<(), Failure> {
         let bytes = serde_json::to_vec(self).unwrap_or_default();
         write(&directory()?.join(FILE), &bytes)
     }
 }
 
-/// Writes a file that is there as a whole, for good.
+/// Replaces a file atomically and durably.
 pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let part = path.with_added_extension("part");
     let parent = path.parent().unwrap_or(Path::new("/"));
@@ -82,7 +86,7 @@ pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| Failure::io("writing", path, &error))
 }
 
-/// One process of this host at a time takes part.
+/// Takes the lock that allows one automatic recovery process per host.
 pub(super) fn lock() -> Result<File, Failure> {
     let directory = directory()?;
     let path = directory.join(LOCK);
@@ -100,8 +104,8 @@ pub(super) fn lock() -> Result<File, Failure> {
     }
 }
 
-/// Whoever has it may lift fences of this host, and start its etcd: its part in bringing the cluster back, for one turn, or a human's
-/// command.
+/// Opens the lock file that guards lifting fences and starting etcd on this host. Automatic
+/// recovery holds it for one step, and a manual command for its whole run.
 pub(super) fn hand() -> Result<File, Failure> {
     let directory = directory()?;
     let path = directory.join(HAND);
@@ -109,7 +113,7 @@ pub(super) fn hand() -> Result<File, Failure> {
     made.map_err(|error| Failure::io("opening", &path, &error))
 }
 
-/// Which boot of this host it is.
+/// The kernel's ID of the current boot. Empty if it cannot be read.
 pub(super) fn boot() -> String {
     std::fs::read_to_string(BOOT).unwrap_or_default().trim().to_owned()
 }

@@ -1,8 +1,9 @@
-//! `rekindle unattended`: this host's part in bringing its cluster back while nobody is awake.
+//! `rekindle unattended`: this host's part of automatic recovery.
 //!
-//! `crates/recovery/src/unattended` decides each step from what is read anew each time; here it is carried out. A process of
-//! its own, which an agent starts again whenever it ends: whatever kills it, or takes its memory, is none of the agent's, and
-//! that it can go on from any step is tried each time. `docs/recovery-protocol.md` has the argument.
+//! `crates/recovery/src/unattended` chooses each step from freshly read state, and this module
+//! executes it. It runs as a separate process that the agent restarts whenever it exits. A crash or
+//! memory exhaustion therefore does not affect the agent, and every start exercises the code that
+//! resumes from any step. `docs/recovery-protocol.md` explains why the protocol is safe.
 
 mod emptied;
 mod gate;
@@ -49,18 +50,20 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 use telling::Telling;
 
-/// How often is looked whether somebody leads, and so often at least before it is believed that nobody does.
+/// Maximum interval between leader checks. At least `LOOKS_MIN` checks fit into the leaderless
+/// timeout.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 const LOOKS_MIN: u32 = 10;
-/// A leader may come late: so many times an etcd tries before it is believed that none does.
+/// Minimum length of the leaderless timeout, in election timeouts, because an election may take
+/// several attempts.
 const ELECTIONS_MIN: u32 = 10;
-/// How often the ledger is read while all is well: it costs a request.
+/// Interval between ledger reads while the cluster is healthy. Each read costs a storage request.
 const READ_EVERY: Duration = Duration::from_secs(60);
-/// While hosts begin to take part.
+/// Interval between ledger reads while hosts are still registering.
 const UNSETTLED_EVERY: Duration = Duration::from_secs(2);
-/// While something goes on.
+/// Interval between steps during a recovery.
 const WORK_EVERY: Duration = Duration::from_secs(1);
-/// What is said to whoever meddles.
+/// Advice for a user whose command would interfere with an automatic recovery.
 pub(crate) const LEAVE_IT: &str = "do not intervene while the agents recover the cluster. Run `rekindle check` to see their \
      progress and whether they need help";
 
@@ -104,7 +107,8 @@ fn no_settings() -> Failure {
         .remedy("add --config FILE with a configuration that has `autoRecovery`")
 }
 
-/// What a host cannot read it cannot be restored from; and nobody wants to hear that in the night.
+/// Checks at startup that this host has a private key for each encrypted archive, so that a missing
+/// key is not first noticed during an outage.
 fn check_it_can_read(cluster: &Cluster) -> Result<(), Failure> {
     for archive in cluster.archives.iter().filter(|archive| archive.identities.is_empty()) {
         if open_configured(archive).is_ok_and(|opened| opened.is_sealed()) {
@@ -125,7 +129,7 @@ fn own_member(connect: &ConnectArgs) -> Result<Here, Failure> {
     MemberArgs::default().find(connect)
 }
 
-/// This host.
+/// The state of this host's automatic recovery process.
 struct Host {
     cluster: &'static Cluster,
     settings: &'static Unattended,
@@ -137,26 +141,26 @@ struct Host {
     patience: Patience,
     telling: Telling,
     began: Instant,
-    /// Who has started it.
+    /// Process ID of the parent agent.
     agent: Option<Pid>,
-    /// Since when it waits for others, and with what.
+    /// When this host began to wait for the others, and in which state.
     waits: Option<(Instant, Waits)>,
-    /// What the cluster would be restored from, as far as that was asked for.
+    /// The newest restore point, once the archives have been queried.
     newest: Option<Point>,
-    /// When its own database was last written.
+    /// Modification time of the local database at the last check.
     written: Option<SystemTime>,
-    /// Whether members were coming, going or being upgraded when somebody last led, as far as that is not remembered yet.
+    /// A new value for `Memory::unrest` that has not been saved yet.
     unrest: Option<Option<String>>,
     leaders: Leaders,
     _lock: std::fs::File,
 }
 
-/// In which epoch, whether it suspects, is fenced, and has voted.
+/// The open epoch, and whether this host has reported no leader, is fenced, and has voted.
 type Waits = (Epoch, bool, bool, bool);
 
 impl Host {
     fn new(args: &ConnectArgs) -> Result<Self, Failure> {
-        // First of all: what follows takes a while.
+        // Read the parent first, because the agent may exit during the slower setup below.
         let agent = getppid();
         let cluster = configured::cluster().ok_or_else(no_settings)?;
         let settings = cluster.unattended.as_ref().ok_or_else(no_settings)?;
@@ -187,7 +191,8 @@ impl Host {
         })
     }
 
-    /// Until it is told to end.
+    /// Runs the recovery loop until the process is interrupted, or until the agent exits while the
+    /// loop is idle.
     fn take_part(&mut self) -> Result<(), Failure> {
         let mut read: Option<Instant> = None;
         loop {
@@ -205,7 +210,7 @@ impl Host {
             }
             let is_idle = !is_stuck && self.memory.fenced.is_none() && self.waits.is_none();
             if is_idle && getppid() != self.agent {
-                // The agent is gone, and its next one runs another of these.
+                // The agent has exited. Its successor starts a new process.
                 return Ok(());
             }
             let every = if self.telling.is_settled() { READ_EVERY } else { UNSETTLED_EVERY };
@@ -238,7 +243,7 @@ impl Host {
         })
     }
 
-    /// Reads what was said, and takes one step; whether there was one to take.
+    /// Reads the ledger and executes at most one step. Returns whether a step was executed.
     fn turn(&mut self, is_stuck: bool) -> Result<bool, Failure> {
         let hand = memory::hand()?;
         if hand.try_lock().is_err() {
@@ -249,7 +254,7 @@ impl Host {
             );
             return Ok(false);
         }
-        // It may have changed what was promised.
+        // A manual command may have changed the saved state.
         self.memory = Memory::read()?;
         if let Some(unrest) = self.unrest.take().filter(|unrest| *unrest != self.memory.unrest) {
             self.memory.unrest = unrest;
@@ -296,7 +301,7 @@ impl Host {
             has_served: self.memory.served == Some(open.0) || self.memory.emptied.is_some(),
         };
         let (step, seen) = self.decide_next(&own, seen, &pages)?;
-        // Where its etcd was just started, what was said last holds until somebody leads.
+        // After etcd was started, keep the previous status until the cluster has a leader.
         let is_starting = own.fenced.is_none() && !is_stuck && !self.is_led(is_stuck);
         if !is_starting || !self.telling.is_at_work() {
             self.telling.of(&step, &own, &seen, hindrance.as_deref());
@@ -310,7 +315,8 @@ impl Host {
         }
     }
 
-    /// Its etcd does not run, and a quorum was good before this host had fenced it: the others were started, and it was not.
+    /// Whether etcd is still stopped after the other hosts resumed, because they reached their
+    /// decision before this host was fenced.
     fn is_left_behind(&self, seen: &Seen<String>) -> bool {
         let open = seen.open().0;
         let last = open.checked_sub(1).and_then(|last| seen.rounds.get(usize::from(last)));
@@ -323,7 +329,7 @@ impl Host {
         is_resumed && is_free && self.memory.resumed != Some(open) && is_off()
     }
 
-    /// Archives are asked only once everybody has voted.
+    /// Chooses the next step. The archives are queried only after all hosts have voted.
     fn decide_next(
         &mut self,
         own: &Own<String>,
@@ -339,7 +345,7 @@ impl Host {
             return Ok((next(own, &seen), seen));
         }
         self.newest = match point::newest(self.cluster, pages, self.memory.emptied.map(Moment)) {
-            // Nobody can bring back by hand what stays fenced.
+            // Give up, because a manual recovery is impossible while the members stay fenced.
             Err(_) if own.is_late => {
                 return Ok((Step::Decide(seen.open(), Decision::GiveUp), seen));
             }
@@ -350,7 +356,8 @@ impl Host {
         Ok((next(own, &seen), seen))
     }
 
-    /// The ledger has an id of its own: what was promised in one means nothing in another.
+    /// Creates the ledger's ID, or checks it against the saved one, because promises are valid in
+    /// only one ledger. Returns whether it tried to create the ID.
     fn begin_ledger(&mut self, pages: &Pages) -> Result<bool, Failure> {
         match (&pages.id, &self.memory.ledger) {
             (Some(id), Some(known)) if id == known => Ok(false),
@@ -396,7 +403,7 @@ impl Host {
     fn say_hello(&self, pages: &Pages) -> Result<(), Failure> {
         let (own, hello) = (&self.here.name, self.hello());
         let said = pages.hello(own);
-        // One whose disk is gone says nothing new.
+        // A host that has lost its data keeps its earlier registration.
         let is_said = said.is_some_and(|said| {
             said.hosts == hello.hosts && (hello.cluster.is_none() || said.cluster == hello.cluster)
         });
@@ -406,7 +413,7 @@ impl Host {
         Ok(())
     }
 
-    /// A human asks whether this host is there.
+    /// Replies to a liveness call from `recover --declare-dead`.
     fn answer(&self, pages: &Pages) -> Result<(), Failure> {
         let (own, open) = (&self.here.name, pages.seen(&self.settings.hosts, None)?.open());
         let call = pages.page(open).and_then(|page| page.call(own));
@@ -416,12 +423,12 @@ impl Host {
         Ok(())
     }
 
-    /// It has waited for others for as long as it is told to.
+    /// Whether this host has waited for the others for the whole coordination timeout.
     fn has_waited(&self) -> bool {
         self.waits.is_some_and(|(since, _)| since.elapsed() >= self.settings.within.0)
     }
 
-    /// Why nothing may begin now; what has begun goes on.
+    /// The reason why no recovery may start now, if any. A recovery in progress continues.
     fn hindrance(&self, pages: &Pages) -> Option<String> {
         let hosts = self.hello().hosts;
         let differs = |name: &&String| pages.hello(name).is_none_or(|hello| hello.hosts != hosts);
@@ -437,7 +444,7 @@ impl Host {
                 }
             });
         }
-        // What cannot be fenced could not be brought back.
+        // A member that cannot be fenced cannot be recovered.
         if let Err(failure) = self.here.check_it_is_told_so() {
             return Some(failure.what);
         }
@@ -469,7 +476,8 @@ impl Host {
         sight::why_not_yet(self.settings.after_boot.0).or_else(|| self.memory.unrest.clone())
     }
 
-    /// Others are waited for from the moment on at which this host has said the last that it can say.
+    /// Whether the coordination timeout has expired. The timer restarts whenever this host's own
+    /// state advances.
     fn is_late(&mut self, open: Epoch, seen: &Seen<String>) -> bool {
         let own = &self.here.name;
         let round = seen.rounds.get(usize::from(open.0));
@@ -486,13 +494,14 @@ impl Host {
         self.has_waited()
     }
 
-    /// Whether its etcd is free to run, and somebody leads.
+    /// Whether this host is not fenced and the cluster has a leader.
     fn is_led(&self, is_stuck: bool) -> bool {
         let still_for = self.patience.still_for(self.began.elapsed());
         !is_stuck && still_for.is_zero() && self.memory.fenced.is_none()
     }
 
-    /// Whoever has served is believed to be able to.
+    /// Records that the cluster had a leader in this epoch, and restarts the components that were
+    /// stopped with etcd.
     fn note_service(&mut self, is_stuck: bool, open: Epoch) -> Result<(), Failure> {
         let (is_led, was_led) = (self.is_led(is_stuck), self.leaders.seen_in(open));
         if (is_led || was_led) && self.memory.served != Some(open.0) {

@@ -1,4 +1,4 @@
-//! The newest point that a cluster can be brought back from.
+//! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
 
 use super::said::{Disk, Pages, Point};
 use crate::archive::{ReadKeys, WriteKeys, now, open_configured, shown, with_signing_key};
@@ -17,11 +17,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-/// An etcd applies what only a log has within this time: of a large one it has tens of thousands of entries.
+/// Timeout for etcd to apply the entries that are only in the WAL. A large WAL has tens of
+/// thousands of them.
 const REPLAYED_WITHIN: Duration = Duration::from_secs(300);
 
-/// The newest point of all archives, or the last one before a moment. One that cannot be asked may have a newer one, and is
-/// waited for.
+/// The newest restore point in all archives, or the last one before `before`. Fails if any archive
+/// is unreachable, because it may have a newer point.
 pub(super) fn newest(
     cluster: &Cluster,
     pages: &Pages,
@@ -47,14 +48,14 @@ fn newest_of(
     let has: BTreeSet<u64> = listing.bases.iter().map(|it| it.header.facts.cluster.0).collect();
     let wanted = match pages.successions().next() {
         Some((_, succession)) if has.contains(&succession.cluster) => Some(succession.cluster),
-        // Nothing of it was saved yet: it is brought back from what it began with.
+        // The current cluster has no backup yet, so use the point that it was restored from.
         Some((epoch, _)) => {
             let began = pages.planned(epoch).map(|planned| planned.point.clone());
             return Ok(began.filter(|point| point.place == archive.place));
         }
         None => match *has.intersection(&pages.clusters()).collect::<Vec<_>>() {
             [only] => Some(*only),
-            // What lies there is another cluster's.
+            // The archive holds only other clusters.
             [] if !has.is_empty() && !pages.clusters().is_empty() => return Ok(None),
             _ => None,
         },
@@ -65,8 +66,8 @@ fn newest_of(
     let at = before.map_or_else(|| "latest".to_owned(), shown);
     let of_cluster = wanted.map(|cluster| format!("{}:", ClusterId(cluster))).unwrap_or_default();
     let histories = match wanted.filter(|_| before.is_none() && is_of_plan(pages)) {
-        // Nobody but a plan has given it its id. Of two histories both are true then, of agents that began to follow it at once: that
-        // which got further has what the other has.
+        // Only a plan creates this cluster ID, so several timelines can only come from agents that
+        // began continuous backup at once. All are valid, and the longest contains the others.
         Some(cluster) => {
             let facts = listing.bases.iter().map(|it| &it.header.facts);
             let own = facts.filter(|facts| facts.cluster.0 == cluster);
@@ -79,7 +80,7 @@ fn newest_of(
     Ok(points.into_iter().max_by_key(|point| point.revision))
 }
 
-/// The cluster that there is was begun by a plan, and by nobody else.
+/// Whether the current cluster was created by an automatic recovery plan, and not adopted.
 fn is_of_plan(pages: &Pages) -> bool {
     pages.successions().next().is_some_and(|(epoch, _)| pages.planned(epoch).is_some())
 }
@@ -102,7 +103,7 @@ fn point_of(archive: &config::Archive, point: &str) -> Result<Point, Failure> {
     })
 }
 
-/// Brings what this host's fenced disk holds into an archive, where that has less.
+/// Saves this host's fenced data to the archive as a base backup, and returns its restore point.
 pub(super) fn publish(
     here: &Here,
     id: &str,

@@ -1,16 +1,16 @@
-//! What hosts say to each other in the ledger, as JSON, and what the protocol makes of it.
+//! The JSON objects that hosts write to the ledger, and their conversion for the protocol.
 //!
 //! ```text
-//! ledger                             its id
-//! hosts/<host>/<n>                   a host takes part, and whom it knows
-//! <epoch>/suspects/<host>/<n>        its etcd is stuck, or moves again
-//! <epoch>/votes/<host>               it is fenced, and what its disk holds
-//! <epoch>/called/<host>/<n>          a human asks whether it is there
-//! <epoch>/answers/<host>/<n>         it is
-//! <epoch>/dead/<host>                a human says that it is off for good
-//! <epoch>/published/<host>           its data lie in an archive
-//! <epoch>/decision                   what becomes of the epoch
-//! <epoch>/begun/<host>               with which restore it begins
+//! ledger                        the ledger's ID
+//! hosts/<host>/<n>              a host's registration, with the hosts that it knows
+//! <epoch>/suspects/<host>/<n>   the host reports or withdraws a suspicion of no leader
+//! <epoch>/votes/<host>          the host is fenced, and reports its data
+//! <epoch>/called/<host>/<n>     an administrator's liveness call to the host
+//! <epoch>/answers/<host>/<n>    the host's reply to that call
+//! <epoch>/dead/<host>           an administrator declares the host permanently off
+//! <epoch>/published/<host>      the host's data was saved to an archive
+//! <epoch>/decision              the outcome of the epoch
+//! <epoch>/begun/<host>          the restore that the host's member starts from
 //! ```
 
 use crate::failure::{Code, Failure};
@@ -28,11 +28,11 @@ pub(super) struct Id {
     pub id: String,
 }
 
-/// A host that takes part: its configuration, and the cluster that its data are of.
+/// A host's registration: its configured host list, and the cluster that its data belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Hello {
-    /// Names, peer URLs and keys.
+    /// The name, peer URLs and public key of each host.
     pub hosts: Vec<(String, Vec<String>, String)>,
     pub cluster: Option<u64>,
 }
@@ -45,25 +45,25 @@ pub(super) struct Suspicion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Vote {
     pub data: Option<Disk>,
-    /// Why it has none, or none that is good.
+    /// Why the host has no usable data.
     pub fault: Option<String>,
 }
 
-/// What a fenced disk holds.
+/// Summary of a fenced member's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Disk {
     pub cluster: u64,
     pub member: u64,
-    /// Of the last entry of its log.
+    /// Term of the last WAL entry. `index` is the index of that entry.
     pub term: u64,
     pub index: u64,
-    /// The highest revision that it may have, with what only its log has.
+    /// Upper bound of the revision, including entries that are only in the WAL.
     pub revision: i64,
     pub memberships: BTreeSet<BTreeSet<String>>,
 }
 
-/// The name says it all.
+/// A liveness call or its reply. The object's name carries all the information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Call {}
 
@@ -72,13 +72,13 @@ pub(super) struct Dead {
     pub reason: String,
 }
 
-/// A point of an archive.
+/// A restore point in an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Point {
     pub place: String,
     pub timeline: String,
     pub revision: i64,
-    /// Whose it is.
+    /// ID of the cluster that the point belongs to.
     pub cluster: u64,
 }
 
@@ -88,7 +88,7 @@ pub(super) enum Decided {
     Resume,
     GiveUp,
     Plan(Planned),
-    /// A human has brought it back, and says that this is the cluster now.
+    /// An administrator recovered the cluster manually and registered it as the current one.
     Adopted(Adopted),
 }
 
@@ -98,25 +98,25 @@ pub(super) struct Adopted {
     pub succession: Succession,
 }
 
-/// Which cluster there is since an epoch.
+/// The cluster that an epoch's decision made current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Succession {
     pub cluster: u64,
-    /// Those that were before: no etcd with data of these starts again.
+    /// IDs of the earlier clusters. etcd must never start again with their data.
     pub replaces: BTreeSet<u64>,
 }
 
-/// How a cluster is brought back: all that each host needs to do the same.
+/// A recovery plan, with everything that the hosts need to restore identical data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Planned {
     pub point: Point,
-    /// The member whose disk that was, if it was one's.
+    /// The member whose data the point was saved from, if any.
     pub member: Option<String>,
     pub members: BTreeSet<String>,
     pub initial_cluster: String,
     pub succession: Succession,
-    /// What whoever decided has restored: all have to get the same.
+    /// Summary of the deciding host's restore. Every host must get the same result.
     pub restored: Staged,
 }
 
@@ -125,7 +125,7 @@ pub(super) struct Begun {
     pub mark: u64,
 }
 
-/// An epoch.
+/// The ledger objects of one epoch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
     suspicions: BTreeMap<String, (u32, Suspicion)>,
@@ -138,7 +138,7 @@ pub(super) struct Page {
     begun: BTreeMap<String, Begun>,
 }
 
-/// All that was said.
+/// The parsed contents of the ledger.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
     pub id: Option<String>,
@@ -146,17 +146,18 @@ pub(super) struct Pages {
     pub epochs: Vec<Page>,
 }
 
-/// What the cluster of some data is.
+/// The origin of a cluster ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Descent {
-    /// That of a plan; or none, which is the one before all plans.
+    /// The cluster was created by this epoch's plan. `None` for a cluster from before all plans.
     Of(Option<Epoch>),
-    /// Somebody else has made it since the last plan.
+    /// The cluster was created manually after the last plan.
     Unknown,
 }
 
 impl Pages {
-    /// Takes in what a host has said under a name, in its parts. What a later version says there is passed over.
+    /// Parses one ledger object, given the components of its name. Unknown names from later
+    /// versions are ignored.
     pub(super) fn add(&mut self, name: &[&str], said: &[u8]) -> Result<(), String> {
         let (first, rest) = name.split_first().ok_or("the object name is empty")?;
         match (*first, rest) {
@@ -174,7 +175,7 @@ impl Pages {
         Ok(())
     }
 
-    /// The number of what a host says next.
+    /// The sequence number of the host's next registration.
     pub(super) fn next_hello(&self, host: &str) -> u32 {
         self.hellos.get(host).map_or(0, |(number, _)| number + 1)
     }
@@ -192,7 +193,7 @@ impl Pages {
         self.hellos.get(host).map(|(_, hello)| hello)
     }
 
-    /// The clusters that began with an epoch, the newest first.
+    /// The clusters that plans and adoptions created, newest first.
     pub(super) fn successions(&self) -> impl Iterator<Item = (Epoch, &Succession)> {
         let decisions = (0..).zip(&self.epochs).map(|(epoch, page)| (Epoch(epoch), &page.decision));
         let begun = decisions.filter_map(|(epoch, decision)| match decision {
@@ -210,8 +211,8 @@ impl Pages {
         }
     }
 
-    /// By how much all hosts raise the revision of a point that an epoch brings the cluster back from: above what came of
-    /// earlier plans, of which one may have begun with the same point.
+    /// The revision bump for restoring `point` in `epoch`. It exceeds the results of earlier plans,
+    /// which may have restored the same point.
     pub(super) fn raised_by(&self, epoch: Epoch, point: &Point) -> u64 {
         let earlier = (0..epoch.0).filter_map(|epoch| self.planned(Epoch(epoch)));
         let highest = earlier.map(|planned| planned.restored.revision).max();
@@ -229,7 +230,7 @@ impl Pages {
         }
     }
 
-    /// Every cluster that anybody has named.
+    /// All cluster IDs that appear in the ledger.
     pub(super) fn clusters(&self) -> BTreeSet<u64> {
         let hellos = self.hellos.values().filter_map(|(_, hello)| hello.cluster);
         let votes = self.epochs.iter().flat_map(|page| page.votes.values());
@@ -239,7 +240,7 @@ impl Pages {
         hellos.chain(votes).chain(before).collect()
     }
 
-    /// As the protocol sees it.
+    /// Converts the ledger into the input of the protocol.
     pub(super) fn seen(
         &self,
         hosts: &[UnattendedHost],
@@ -294,12 +295,12 @@ pub(super) fn unknown_cluster(host: &str, cluster: u64) -> Failure {
 }
 
 impl Page {
-    /// What a host has voted that its disk has.
+    /// The data that a host reported in its vote.
     pub(super) fn disk(&self, host: &str) -> Option<&Disk> {
         self.votes.get(host)?.data.as_ref()
     }
 
-    /// The number of the last call of a host, if there was one; and whether it has answered that.
+    /// The sequence number of the last liveness call to `host`, and whether the host replied to it.
     pub(super) fn call(&self, host: &str) -> Option<(u32, bool)> {
         let (call, _) = self.called.get(host)?;
         Some((*call, self.answers.get(host).is_some_and(|(answer, _)| answer == call)))
@@ -358,7 +359,7 @@ fn read<T: DeserializeOwned>(said: &[u8]) -> Result<T, String> {
     serde_json::from_slice(said).map_err(|error| error.to_string())
 }
 
-/// Something in the ledger that nobody can go on with.
+/// The error for an invalid ledger object, which blocks automatic recovery.
 pub(super) fn bad(object: &str, why: &str) -> Failure {
     Failure::new(Code::BadData, format!("invalid automatic recovery state: {object}: {why}"))
         .remedy(
@@ -371,8 +372,8 @@ pub(super) fn bad(object: &str, why: &str) -> Failure {
 mod tests {
     use super::*;
 
-    /// All disks were lost again before anything was saved of the cluster that a plan had begun: it came back from the same point,
-    /// raised to the same revision, and clients had seen more.
+    /// If all disks are lost again before the recovered cluster is backed up, the same point is
+    /// restored twice. The second bump must be larger, because clients have seen later revisions.
     #[test]
     fn a_point_that_is_restored_twice_does_not_go_back() {
         let point =
@@ -393,7 +394,7 @@ mod tests {
         let mut pages = Pages::default();
         let decided = serde_json::to_vec(&Decided::Plan(planned)).unwrap();
         pages.add(&["00001", "decision"], &decided).unwrap();
-        // Whoever carries out the first plan does not count that itself.
+        // A plan's own result does not count towards its bump.
         assert_eq!(pages.raised_by(Epoch(1), &point), 1_000_000_000);
         assert_eq!(pages.raised_by(Epoch(2), &point), 2_000_000_000);
         let saved_since = Point { revision: 1_000_000_050, ..point };

@@ -1,4 +1,4 @@
-//! Whether anybody leads the cluster, as this host sees it.
+//! Checks from this host whether the cluster has a leader.
 
 use super::Host;
 use crate::failure::Failure;
@@ -9,26 +9,27 @@ use std::time::{Duration, SystemTime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long a member has to say whether it knows a leader: it does so from memory.
+/// Timeout of a status request. A member answers it from memory.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const UPTIME: &str = "/proc/uptime";
 
-/// In which epoch somebody was seen to lead. That is looked at more often than the store is read: in between a cluster may begin
-/// to serve, and stop again.
+/// Tracks the last epoch in which a leader was seen. Leader checks are more frequent than ledger
+/// reads, so a cluster may gain and lose a leader between two reads.
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
-    /// The epoch that was open when the store was last read.
+    /// The epoch that was open at the last ledger read.
     open: Option<Epoch>,
     seen: Option<Epoch>,
 }
 
 impl Leaders {
-    /// Somebody leads.
+    /// Records that the cluster has a leader now.
     pub(super) fn see(&mut self) {
         self.seen = self.open;
     }
 
-    /// Whether anybody was seen to lead in the epoch that is open now, as the store has just said.
+    /// Records the open epoch from a fresh ledger read, and returns whether a leader was seen in
+    /// it.
     pub(super) fn seen_in(&mut self, open: Epoch) -> bool {
         self.open = Some(open);
         self.seen == self.open
@@ -36,12 +37,13 @@ impl Leaders {
 }
 
 impl Host {
-    /// Asks all members; whether nobody has led for long enough. A leader that anybody knows is one: this host may be the one
-    /// that is cut off.
+    /// Queries all members, and returns whether the cluster has been leaderless for the whole
+    /// timeout. A leader that any member reports counts, because this host may be cut off.
     pub(super) fn look(&mut self) -> Result<bool, Failure> {
         let client = &self.client;
         let (sight, versions) = self.calls.wait(async { Ok::<_, Failure>(ask(client).await) })?;
-        // Nobody answers this host: others may be answered. A database in which something is committed has a quorum.
+        // Even if no member answers this host, a changing local database shows that a quorum is
+        // committing writes.
         let written = self.last_written();
         let is_written = written.is_some() && self.written.is_some() && written != self.written;
         self.written = written;
@@ -105,7 +107,8 @@ async fn ask(client: &Client) -> (Sight, BTreeSet<String>) {
     (Sight::Seen { is_led, term, index }, versions)
 }
 
-/// Right after a boot etcds find each other by themselves.
+/// Describes the rest of the boot grace period, if any. Right after a boot, members usually
+/// reconnect without help.
 pub(super) fn why_not_yet(after_boot: Duration) -> Option<String> {
     let text = std::fs::read_to_string(UPTIME).ok()?;
     let up = Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()?;
@@ -120,14 +123,15 @@ pub(super) fn why_not_yet(after_boot: Duration) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// It began to serve after the store was read, and stopped before that was read again: a human was asked why it does not.
+    /// A leader that appears and disappears between two ledger reads must count. Otherwise an
+    /// administrator is wrongly alerted that the cluster never came up.
     #[test]
     fn a_cluster_that_served_for_less_than_a_minute_has_served() {
         let mut leaders = Leaders::default();
         assert!(!leaders.seen_in(Epoch(6)));
         leaders.see();
         assert!(leaders.seen_in(Epoch(6)));
-        // That was before the next decision, and says nothing of what came of it.
+        // A leader in an earlier epoch says nothing about the new one.
         assert!(!leaders.seen_in(Epoch(7)));
     }
 }

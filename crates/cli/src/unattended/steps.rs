@@ -1,7 +1,8 @@
-//! Carrying out a step on this host. Each may be taken again, wherever an earlier turn was killed.
+//! Executes the steps of automatic recovery on this host. Each step is safe to repeat after a
+//! crash.
 //!
-//! What may never happen here: a vote while the fence does not stand; a fence lifted that the ledger has not freed; an etcd
-//! started on what was restored before the ledger says that it begins.
+//! Invariants: a host votes only while it is fenced. A fence is lifted only after the ledger allows
+//! it. etcd starts on restored data only after the ledger records that start.
 
 use super::memory::Promise;
 use super::said::{
@@ -20,22 +21,22 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What whoever finds a fence of ours reads.
+/// The explanation that is written into the fence for administrators.
 const WHY: &str = "The Rekindle agents are recovering this cluster automatically. Do not change this data \
      directory. Run `rekindle check` to see their progress and whether they need help.";
-/// What was restored is started within this time; whether it serves is another matter.
+/// Timeout for the etcd process to start. It does not include becoming available.
 pub(super) const STARTS_WITHIN: Duration = Duration::from_secs(60);
 const LOOKS_EVERY: Duration = Duration::from_millis(100);
-/// Kept with what was restored, and lost with it.
+/// Marker file that identifies one copy of the data, and is lost together with it.
 pub(super) const MARK: &str = "member/rekindle-mark";
 
 impl Host {
-    /// The fence of an epoch, and the token of the cluster that it begins.
+    /// The fence ID of an epoch, which is also the token of the cluster that the epoch creates.
     pub(super) fn fence_id(&self, epoch: Epoch) -> String {
         format!("{FENCE}{}-{}", self.memory.ledger.as_deref().unwrap_or_default(), epoch.0)
     }
 
-    /// The fence that stands here, with its epoch if it is one of ours.
+    /// The ID of the fence on this host, with its epoch if this ledger's recovery created it.
     pub(super) fn standing(&self) -> Result<Option<(String, Option<Epoch>)>, Failure> {
         let id = fence_at(&RealDisk, &self.here.place)?;
         Ok(id.map(|id| {
@@ -45,21 +46,22 @@ impl Host {
         }))
     }
 
-    /// What was promised holds whatever has become of the fence: it is put up again, unless what it was for is done.
+    /// Reconciles the fence with the saved promise. A missing fence is recreated unless the promise
+    /// is already fulfilled.
     pub(super) fn keep_promise(&mut self, pages: &Pages) -> Result<(), Failure> {
         let standing = self.standing()?;
         match (self.memory.fenced, &standing) {
-            // This host's memory is gone, and its fence stands.
+            // The saved state was lost, but the fence still exists.
             (None, Some((_, Some(epoch)))) => self.promise(*epoch),
             (Some(Promise { is_kept: false, .. }), Some((_, Some(_)))) => Ok(()),
             (Some(Promise { epoch, is_kept: false }), None) => {
                 let page = pages.page(Epoch(epoch));
                 let decision = page.and_then(|page| page.decision.as_ref());
                 if let Some(Decided::Resume | Decided::GiveUp) = decision {
-                    // It is released next.
+                    // The next step releases the promise.
                     return Ok(());
                 }
-                // Somebody has replaced it meanwhile, and it is a member of the cluster that there is.
+                // The member was replaced in the meantime, and belongs to the current cluster.
                 let newest = pages.successions().next().map(|(_, it)| it.cluster);
                 if newest.is_some() && self.cluster_of_data() == newest {
                     self.memory.fenced = None;
@@ -72,7 +74,8 @@ impl Host {
         }
     }
 
-    /// It was killed while it lifted the fence: its etcd may not have been started yet.
+    /// Completes a release that was interrupted after the fence was lifted, when etcd may not have
+    /// been started yet.
     fn end_promise(&mut self, epoch: Epoch, pages: &Pages) -> Result<(), Failure> {
         let newest = pages.successions().next().map(|(_, it)| it.cluster);
         let own = self.cluster_of_data();
@@ -90,7 +93,7 @@ impl Host {
         self.memory.keep()
     }
 
-    /// Its etcd may run again, from here on.
+    /// Marks the promise as fulfilled, runs `start`, and then clears the promise.
     fn free(
         &mut self,
         start: impl FnOnce(&Self) -> Result<(), Failure>,
@@ -106,7 +109,7 @@ impl Host {
         self.memory.keep()
     }
 
-    /// Whoever looks too early would start it twice.
+    /// Waits for the etcd process, so that the next step does not start it a second time.
     fn wait_until_it_runs(&self) -> Result<(), Failure> {
         let until = Instant::now() + STARTS_WITHIN;
         let has_data = self.cluster_of_data().is_some();
@@ -116,7 +119,7 @@ impl Host {
         Ok(())
     }
 
-    /// What lies here: its data, and which restore has made them.
+    /// The origin of this host's data, and the marker of the restore that created it.
     pub(super) fn holds(
         &self,
         pages: &Pages,
@@ -141,7 +144,8 @@ impl Host {
         local::metadata(&wal).map(|found| found.cluster.0)
     }
 
-    /// The data directory that counts, and its log: what was restored and waits, what was set aside, or what is in place.
+    /// The relevant data directory and its WAL: staged data if it is complete, else the data that a
+    /// fence moved aside, else the data in place.
     fn where_data_are(&self) -> Result<(PathBuf, PathBuf), Failure> {
         let place = &self.here.place;
         let Some((id, _)) = self.standing()? else {
@@ -158,7 +162,7 @@ impl Host {
         Ok((data, wal.unwrap_or_else(|| below.join("wal"))))
     }
 
-    /// Takes a step; what it says of it, where anything is done.
+    /// Executes a step. Returns a log message, or `None` if the step requires no action.
     pub(super) fn take(
         &mut self,
         step: &Step<String>,
@@ -185,7 +189,8 @@ impl Host {
             Step::Vote(epoch) => self.vote(*epoch)?,
             Step::Publish(epoch) => self.publish(*epoch, pages)?,
             Step::Decide(epoch, decision) => match self.decide(*epoch, decision, pages) {
-                // What cannot be restored is no plan; and while all are fenced nobody can choose another point by hand.
+                // Give up on a plan that cannot be restored, because no other point can be restored
+                // manually while all members are fenced.
                 Err(failure)
                     if matches!(decision, Decision::Plan(_))
                         && failure.code != Code::Interrupted
@@ -210,7 +215,7 @@ impl Host {
                 let epoch = self.memory.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
                 let cluster = planned(pages, epoch)?.initial_cluster.clone();
                 let id = self.fence_id(epoch);
-                // Whatever becomes of this process, what was restored is not taken for that.
+                // Clear this first, so that the restored data never counts as emptied after a crash.
                 self.memory.emptied = None;
                 self.free(
                     |host| on_host::open(&host.here, &id, &cluster, STARTS_WITHIN),
@@ -225,7 +230,7 @@ impl Host {
     fn release(&mut self) -> Result<String, Failure> {
         let epoch = self.memory.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
         if self.standing()?.is_none() && local::runs(&self.here.place)? {
-            // It was never stopped.
+            // etcd was never stopped.
             self.memory.fenced = None;
             self.memory.keep()?;
             return Ok("etcd was not stopped, and keeps running with its existing data".to_owned());
@@ -243,7 +248,7 @@ impl Host {
     fn vote(&mut self, epoch: Epoch) -> Result<String, Failure> {
         let fence = self.fence_id(epoch);
         let (data, wal) = on_host::data_of(&self.here, &Fence::new(&self.here.place, &fence)?)?;
-        // It may have begun with nothing while the fence went up.
+        // etcd may have started on an empty directory just before it was fenced.
         let log = wal.clone().unwrap_or_else(|| data.join("member/wal"));
         self.note_whether_emptied(&data, local::metadata(&log).is_some())?;
         let vote = match local::facts(&data, wal.as_deref(), None) {
@@ -253,7 +258,7 @@ impl Host {
             },
             Ok((found, None)) => Vote { data: Some(self.disk(&found)), fault: None },
             Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault) },
-            // A disk that only hangs for a while is not gone; a vote is for good.
+            // A vote is final, so a disk with a temporary error must not be reported as lost.
             Err(failure) if is_passing(&failure) && !self.has_waited() => return Err(failure),
             Err(failure) => Vote { data: None, fault: Some(failure.what) },
         };
@@ -275,7 +280,8 @@ impl Host {
         let mut memberships = BTreeSet::from([self.names(&found.members)]);
         memberships.extend(found.alternatives.iter().flatten().map(|voters| self.names(voters)));
         if facts.changes > 0 {
-            // What they make of it nobody has read: only a human can say who is in it.
+            // The result of pending membership changes is unknown. This placeholder matches no
+            // host, so an administrator must decide.
             memberships.insert(BTreeSet::from(["a member that was being changed".to_owned()]));
         }
         let beyond = i64::try_from(found.beyond).unwrap_or(i64::MAX);
@@ -289,7 +295,8 @@ impl Host {
         }
     }
 
-    /// Hosts of the configuration; who is on none of them goes by his own name, which nobody knows.
+    /// Maps voters to the names of configured hosts. A voter without a host gets a name that
+    /// matches no host.
     fn names(&self, members: &[Voter]) -> BTreeSet<String> {
         let host = |voter: &Voter| {
             let has = |urls: &[String]| urls.iter().any(|url| voter.peer_urls.contains(url));
@@ -355,7 +362,8 @@ impl Host {
         }
     }
 
-    /// Restores it here before it is decided: what cannot be restored is no plan.
+    /// Builds the plan and restores it locally first, so that only a restorable plan is ever
+    /// decided.
     fn plan(
         &mut self,
         epoch: Epoch,
@@ -371,7 +379,7 @@ impl Host {
         };
         let point =
             point.ok_or_else(|| bad("the recovery plan", "no restore point is available"))?;
-        // What only that member's log had may not have been applied, and then the archive has more.
+        // If that member's WAL could not be applied, the archive may have a newer point.
         let is_newer = |it: &Point| it.cluster == point.cluster && it.revision > point.revision;
         let (member, point) = match self.newest.clone().filter(is_newer) {
             Some(newer) => (None, newer),
@@ -396,7 +404,8 @@ impl Host {
         Ok(Planned { point, member, members, initial_cluster, succession, restored })
     }
 
-    /// Whoever serves at a peer URL once it is decided is one that was faster: all others are fenced.
+    /// Restores `point` into the staging directory. After the decision, live peers are allowed:
+    /// they can only be hosts that finished earlier, because all others are fenced.
     fn stage(
         &self,
         epoch: Epoch,
@@ -413,7 +422,7 @@ impl Host {
         }
         let (revision, raised_by) = (revision.to_string(), raised_by.to_string());
         let mut words = vec![&**place, "--to-revision", &revision, "--timeline", timeline];
-        // Whoever has watched the old cluster has seen later revisions than it comes back with.
+        // Watchers of the old cluster have seen later revisions than the restore point.
         words.extend(["--bump-revision", &raised_by, "--mark-compacted"]);
         if is_decided {
             words.push("--allow-live-peers");

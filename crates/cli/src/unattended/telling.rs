@@ -1,4 +1,4 @@
-//! Telling the agent, and `rekindle check`, how it is.
+//! Publishes the status of automatic recovery to the agent and to `rekindle check`.
 
 use super::memory;
 use crate::configured;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 const REPLACE: &str = "run `rekindle replace` on this host";
 
-/// Whoever is about to take part does within this time.
+/// Time within which hosts that start together are expected to have registered.
 const SETTLES_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
 pub(super) struct Telling {
@@ -20,7 +20,7 @@ pub(super) struct Telling {
     last: Option<Standing>,
 }
 
-/// What this host's part in it has said last, for whoever looks.
+/// The status that this host's automatic recovery process last published.
 pub(crate) fn told() -> Option<Standing> {
     configured::cluster()?.unattended.as_ref()?;
     let text = std::fs::read_to_string(configured::state()?.join(FILE)).ok()?;
@@ -32,7 +32,8 @@ impl Telling {
         Ok(Self { path: memory::directory()?.join(FILE), last: None })
     }
 
-    /// It is ready, or has not been for so long that there is no hurry.
+    /// Whether the status is ready, or has been unchanged for so long that frequent polling is
+    /// pointless.
     pub(super) fn is_settled(&self) -> bool {
         self.last.as_ref().is_some_and(|last| {
             let age = Timestamp::now().duration_since(last.since);
@@ -40,7 +41,7 @@ impl Telling {
         })
     }
 
-    /// The cluster is being brought back, as far as was said.
+    /// Whether the last published status was a recovery in progress.
     pub(super) fn is_at_work(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.phase == Phase::AtWork)
     }
@@ -54,7 +55,7 @@ impl Telling {
         }
         let standing = Standing { phase, what, remedy, since: Timestamp::now() };
         let text = standing.print();
-        // Whoever does not hear it any more ends nothing.
+        // A closed pipe to the agent must not stop the recovery.
         let _ = writeln!(std::io::stdout(), "{text}");
         if let Err(failure) = memory::write(&self.path, text.as_bytes()) {
             eprintln!("warning: {}", failure.what);
@@ -62,7 +63,7 @@ impl Telling {
         self.last = Some(standing);
     }
 
-    /// Whatever fails is tried again.
+    /// Publishes a failure. The caller retries the step.
     pub(super) fn failed(&mut self, failure: &Failure, is_idle: bool) {
         let phase = match (failure.code, is_idle) {
             (_, true) => Phase::NotReady,
@@ -76,7 +77,7 @@ impl Telling {
         );
     }
 
-    /// What is to be done next, and why.
+    /// Publishes the status that corresponds to the next step.
     pub(super) fn of(
         &mut self,
         step: &Step<String>,
@@ -137,7 +138,8 @@ impl Telling {
         }
     }
 
-    /// Of these nothing is heard: they serve without this host, or are off.
+    /// Alerts an administrator about hosts that have not reported. They are either off, or serving
+    /// without this host.
     fn ask_for(&mut self, missing: &BTreeSet<String>, own: &Own<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
         let mut remedy = format!(

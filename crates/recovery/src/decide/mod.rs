@@ -1,121 +1,122 @@
-//! What is to be done with a cluster: pure.
+//! Chooses the next repair step for a cluster. Pure.
 //!
-//! What may never happen here: a member replaced whose data are good, or of which only this host does not know whether it is
-//! there; two at a time; anything but a question to a human where the quorum is lost and data may be.
+//! Invariants: a member is never replaced automatically if its data is intact, or if it is only
+//! unreachable from this host. Only one member is replaced at a time. After a loss of quorum, any
+//! step that could lose data needs an administrator.
 
 use std::fmt;
 
-/// A member, as far as deciding needs to know it.
+/// The facts about a member that the decision needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// What it is called.
+    /// The member's name or label.
     pub name: String,
-    /// Whether it votes.
+    /// Whether the member is a voter, and not a learner.
     pub votes: bool,
-    /// How it is.
+    /// The member's observed state.
     pub state: State,
-    /// It was seen so, so many times in a row.
+    /// Number of consecutive checks that found this state.
     pub times: u32,
 }
 
-/// How a member is.
+/// The observed state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It answers a read as of now.
+    /// The member serves linearizable reads.
     Serves,
-    /// It does, slowly.
+    /// The member serves linearizable reads, but slowly.
     Slow,
-    /// It answers nothing, and nobody knows why.
+    /// The member does not respond, for an unknown reason.
     Silent,
-    /// Others see it; this host does not.
+    /// The member is unreachable from this host, but may be reachable from others.
     Unseen,
-    /// Its process does not run, and its data are good; on this host, where it was started anew so many times without
-    /// success, or elsewhere.
+    /// The etcd process is not running, and its data is intact.
     Crashed {
-        /// See there.
+        /// Number of failed restarts if the member is on this host. `None` if it is on another
+        /// host.
         here: Option<u32>,
     },
-    /// Its data are gone, or damaged.
+    /// The member's data is missing or corrupt.
     Lost,
-    /// It says itself that its data differ from the others'.
+    /// The member has a CORRUPT alarm: its data differs from the other members'.
     Corrupt,
-    /// It is listed, and has never started.
+    /// The member is listed, but has never started.
     NeverStarted,
 }
 
-/// The newest backup.
+/// The condition of the newest backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Backup {
-    /// It is proven, and as new as it should be.
+    /// The backup is verified and recent.
     #[default]
     Good,
-    /// It is older than it should be.
+    /// The backup is out of date.
     Stale,
-    /// Nothing has proven it.
+    /// The backup has not been verified.
     Unproven,
-    /// There is none.
+    /// No backup exists.
     Missing,
 }
 
-/// All that is known.
+/// The inputs of a repair decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Situation {
-    /// All that the cluster lists.
+    /// All members in the member list.
     pub members: Vec<Member>,
-    /// Somebody has paused it.
+    /// Whether an administrator has paused repairs.
     pub paused: bool,
-    /// A member is being replaced or restored already, here or elsewhere.
+    /// Whether a replacement or restore is in progress on any host.
     pub busy: bool,
-    /// Members are of two versions.
+    /// Whether the members run different etcd versions.
     pub upgrading: bool,
-    /// Clocks of hosts differ by more than they may.
+    /// Whether the hosts' clocks differ by more than the limit.
     pub clocks_differ: bool,
-    /// The leader changes again and again.
+    /// Whether the leader is changing frequently.
     pub elections: bool,
-    /// The last replacement has failed not long ago.
+    /// Whether a replacement failed recently.
     pub replacement_failed: bool,
-    /// The newest backup.
+    /// The condition of the newest backup.
     pub backup: Backup,
 }
 
-/// What may be done unasked.
+/// Limits on automatic repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Members are started anew and replaced unasked.
+    /// Whether members may be restarted and replaced without confirmation.
     pub automatic: bool,
-    /// How many times in a row something must be seen.
+    /// Number of consecutive checks that must find a fault before it counts.
     pub times: u32,
-    /// How often a member is started anew that crashes again.
+    /// Maximum number of automatic restarts of a member that keeps crashing.
     pub restarts_max: u32,
 }
 
-/// What is to be done.
+/// The result of a repair decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// All is well.
+    /// The cluster is healthy.
     Nothing,
-    /// Nothing yet, and why.
+    /// No action yet, for the given reason.
     Wait(&'static str),
-    /// This.
+    /// Execute the step automatically.
     Do(Step),
-    /// This, once a human has said so; and why he is asked.
+    /// The step needs an administrator's approval, for the given reason.
     Ask(&'static str, Step),
 }
 
-/// Something to be done.
+/// A repair step. The string is the member's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Start a member's etcd anew, with the data that it has.
+    /// Restart the member with its existing data.
     Restart(String),
-    /// Take a member out, and put a new one in its place.
+    /// Remove the member and add a new one in its place.
     Replace(String),
-    /// End a replacement: promote the learner that it has left.
+    /// Finish an interrupted replacement by promoting its learner.
     Finish(String),
-    /// Take a member out.
+    /// Remove the member from the cluster.
     Remove(String),
-    /// Find out whether a member that says other than the others has what is right.
+    /// Compare an inconsistent member's data with the archive, to find out which side is correct.
     Compare(String),
-    /// Bring the whole cluster back.
+    /// Recover the whole cluster.
     Recover,
 }
 
@@ -132,7 +133,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// Decides it.
+/// Chooses the next repair step that `policy` allows in `situation`.
 #[must_use]
 pub fn decide(situation: &Situation, policy: Policy) -> Decision {
     let Situation { members, .. } = situation;
@@ -161,12 +162,12 @@ pub fn decide(situation: &Situation, policy: Policy) -> Decision {
 struct Case<'a> {
     situation: &'a Situation,
     policy: Policy,
-    /// Members of which it is believed that they are not well.
+    /// Members that have been unhealthy for enough consecutive checks.
     believed: Vec<&'a Member>,
 }
 
 impl Case<'_> {
-    /// The cluster serves.
+    /// Decides for a cluster that still has a quorum.
     fn degraded(&self) -> Decision {
         let Situation { paused, busy, upgrading, .. } = *self.situation;
         if paused {
@@ -217,13 +218,13 @@ impl Case<'_> {
             return Decision::Ask("the hosts' clocks differ", step);
         }
         if member.state == State::Silent {
-            // One that hangs, or whose host is away, may come again with all that it has.
+            // A member that hangs, or whose host is unreachable, may return with all its data.
             return Decision::Ask("the member does not respond, but its data may be intact", step);
         }
         self.unasked(step)
     }
 
-    /// A crashed member of this host, with good data.
+    /// Decides for a member on this host that crashed with intact data.
     fn restart(&self) -> Option<Decision> {
         let here = |member: &&Member| match member.state {
             State::Crashed { here: Some(times) } => Some(times),
@@ -245,7 +246,7 @@ impl Case<'_> {
         }
     }
 
-    /// What an interrupted replacement has left.
+    /// Decides for a learner, such as one left by an interrupted replacement.
     fn learner(&self) -> Option<Decision> {
         let learner = self.situation.members.iter().find(|member| !member.votes)?;
         let is_well = matches!(learner.state, State::Serves | State::Slow);
@@ -257,7 +258,7 @@ impl Case<'_> {
         })
     }
 
-    /// Nobody serves. Whatever is done unasked keeps all data.
+    /// Decides for a cluster without a quorum. Only steps that keep all data are automatic.
     fn without_quorum(&self, alive: usize, all: usize) -> Decision {
         let Situation { busy, backup, .. } = *self.situation;
         if busy {
@@ -299,7 +300,7 @@ impl Case<'_> {
         Decision::Ask(why, Step::Recover)
     }
 
-    /// Of those of which it is believed the one that was seen so for longest.
+    /// The voter that has been in a matching faulty state for the most checks.
     fn first(&self, is_it: impl Fn(State) -> bool) -> Option<&Member> {
         let mut found = self.believed.iter().filter(|member| member.votes && is_it(member.state));
         let first = found.next()?;

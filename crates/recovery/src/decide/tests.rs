@@ -1,4 +1,4 @@
-//! Situations as a table.
+//! Tests of repair decisions, driven by `table.txt`.
 
 use super::*;
 use std::collections::BTreeSet;
@@ -82,8 +82,8 @@ fn every_situation_is_decided_as_the_table_says() {
     assert!(seen.len() >= 200, "{}", seen.len());
 }
 
-/// Whatever else is so: nobody's good data are given up unasked, and nothing is done where the quorum is lost but to start
-/// what has crashed.
+/// In every situation, automatic steps never discard intact data. Without a quorum, they only
+/// restart crashed members.
 #[test]
 fn what_is_done_unasked_loses_nothing() {
     let letters: Vec<char> = "swqucCRxknlm".chars().collect();
@@ -122,7 +122,7 @@ fn check_loses_nothing(situation: &Situation, policy: Policy, case: &str) {
             let is_gone = named(name).state == State::Lost;
             assert!(is_gone && alive > all / 2 && named(name).votes, "{case}: {step}");
             assert!(situation.members.iter().all(|member| member.votes), "{case}: one at a time");
-            // What is left has a quorum without it.
+            // The remaining members have a quorum.
             assert!(alive > (all - 1) / 2, "{case}: {step}");
         }
         Step::Finish(name) => assert!(!named(name).votes && alive > all / 2, "{case}: {step}"),

@@ -1,34 +1,35 @@
-//! Backups: whether there are any, how old, and what proves them.
+//! Checks that backups exist, are recent and have been verified.
 
 use super::finding;
 use crate::health::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 
-/// One archive.
+/// The facts about one archive.
 #[derive(Clone, Debug, Default)]
 pub struct Backups {
-    /// Where.
+    /// The archive's location.
     pub place: String,
-    /// Why it cannot be looked at.
+    /// Why the archive is inaccessible, if it is.
     pub away: Option<String>,
-    /// It is encrypted, and why it cannot be read here: what lies open was looked at.
+    /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then
+    /// read.
     pub closed: Option<String>,
-    /// Its newest point: revision and time.
+    /// Revision and time of the newest restore point.
     pub newest: Option<(i64, Timestamp)>,
-    /// The highest revision that any of its histories of the cluster has.
+    /// The highest revision in any timeline of the archive.
     pub farthest: Option<i64>,
-    /// When its points were last proven, as records say.
+    /// Time of the last successful full verification, according to the job history.
     pub proven: Option<Timestamp>,
-    /// Members that have said different HashKVs of one revision: two of them, and which revision.
+    /// Two members that reported different hashes, and the revision concerned.
     pub differ: Option<(String, String, i64)>,
 }
 
-/// Older ones are.
+/// Age above which the newest restore point is reported as out of date.
 const STALE: SignedDuration = SignedDuration::from_hours(25);
-/// A week, and a day for whoever was away.
+/// Age above which a verification is overdue: the weekly schedule plus one day of slack.
 const UNPROVEN: SignedDuration = SignedDuration::from_hours(8 * 24);
 
-/// Looks at it; `revision` is the cluster's.
+/// Returns the findings for one archive. `revision` is the cluster's current revision.
 #[must_use]
 pub fn backups(archive: &Backups, revision: Option<i64>, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -139,7 +140,7 @@ mod tests {
         };
         assert!(names(&good, Some(50)).is_empty() && names(&good, None).is_empty());
         assert_eq!(names(&good, Some(49)), ["WentBack"]);
-        // What it was started empty with was saved since.
+        // The cluster was started empty, and that state was then backed up.
         assert_eq!(names(&Backups { farthest: Some(90), ..good.clone() }, Some(60)), ["WentBack"]);
         let differ = Some(("m1".to_owned(), "m2".to_owned(), 40));
         assert_eq!(names(&Backups { differ, ..good.clone() }, None), ["WitnessesDiffer"]);

@@ -1,4 +1,4 @@
-//! Certificates, as they lie in files.
+//! Checks a member's certificate files.
 
 use super::finding;
 use crate::health::{Finding, Severity};
@@ -8,22 +8,23 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-/// A certificate that an etcd serves with, and what goes with it.
+/// A certificate that etcd presents, with its key, CA bundle and expected names.
 #[derive(Clone, Debug, Default)]
 pub struct KeyPair {
-    /// Where the certificate is, and the file itself.
+    /// Path and contents of the certificate file.
     pub cert: (String, Vec<u8>),
-    /// Where its key is, and who may read it (`st_mode`).
+    /// Path and permissions (`st_mode`) of the private key.
     pub key: Option<(String, u32)>,
-    /// Where the authorities are that the others trust, and that file.
+    /// Path and contents of the trusted CA bundle.
     pub authorities: Option<(String, Vec<u8>)>,
-    /// Hosts of the URLs at which it is reached.
+    /// Host names and addresses in the URLs that use this certificate.
     pub hosts: Vec<String>,
-    /// It is a client's as well: peers are.
+    /// Whether the certificate is also used as a client certificate, as peer certificates are.
     pub is_client: bool,
 }
 
-/// Looks at it.
+/// Checks the key's permissions, and the certificate's validity period, names, key usage and
+/// issuer.
 #[must_use]
 pub fn key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -85,7 +86,7 @@ fn validity(path: &str, certificate: &X509Certificate<'_>, now: Timestamp) -> Op
     })
 }
 
-/// Each host at which it is reached has to be among its names.
+/// Reports the hosts that are missing from the certificate's subject alternative names.
 fn names(path: &str, certificate: &X509Certificate<'_>, hosts: &[String]) -> Option<Finding> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();

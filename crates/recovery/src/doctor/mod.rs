@@ -1,5 +1,5 @@
-//! What is wrong on a member's host, beside what the members say themselves: judged, pure. Each finding has its evidence and
-//! the next thing to do.
+//! Diagnoses problems on a member's host that etcd itself does not report. Each finding has its
+//! evidence and a remedy. Pure.
 
 mod backups;
 mod certificates;

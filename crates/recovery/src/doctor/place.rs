@@ -1,4 +1,4 @@
-//! Flags, data directory and disk of a member's host.
+//! Checks the flags, data directory and disk of a member.
 
 use super::finding;
 use crate::health::{Finding, Severity};
@@ -8,16 +8,16 @@ use rekindle_client::Status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What somebody says that an etcd's flags are.
+/// etcd's flags according to one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
-    /// Who: a manifest, a process, the cluster.
+    /// Description of the source, such as a manifest, a process or the member list.
     pub who: String,
-    /// By the flags' names without dashes.
+    /// Flag values by name, without leading dashes.
     pub flags: BTreeMap<String, String>,
 }
 
-/// Flags that have to be the same, wherever they are said.
+/// Flags that must have the same value in every source.
 const SAME: [&str; 6] = [
     "name",
     "data-dir",
@@ -27,7 +27,7 @@ const SAME: [&str; 6] = [
     "quota-backend-bytes",
 ];
 
-/// Where they disagree.
+/// Reports the flags whose values differ between the sources.
 #[must_use]
 pub fn claims(claims: &[Claim]) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -45,7 +45,7 @@ pub fn claims(claims: &[Claim]) -> Vec<Finding> {
     found
 }
 
-/// In no order, and without what says nothing.
+/// Normalises a comma-separated value by sorting it and removing spaces and trailing slashes.
 fn normal(value: &str) -> String {
     let mut parts: Vec<_> =
         value.split(',').map(|part| part.trim().trim_end_matches('/')).collect();
@@ -53,47 +53,47 @@ fn normal(value: &str) -> String {
     parts.join(",")
 }
 
-/// What lies in a data directory.
+/// The facts about a member's data directory.
 #[derive(Clone, Debug, Default)]
 pub struct DataDir {
-    /// Where.
+    /// Path of the data directory.
     pub path: String,
-    /// A fence stands there.
+    /// ID of the fence at this path, if any.
     pub fence: Option<String>,
-    /// A restore that has not ended.
+    /// Path of the journal of an unfinished restore, if any.
     pub unfinished: Option<String>,
-    /// Its permissions.
+    /// Permissions (`st_mode`) of the directory.
     pub mode: Option<u32>,
-    /// Something in it that belongs to somebody else than it does.
+    /// A path inside the directory that has a different owner.
     pub stranger: Option<String>,
-    /// Cluster and member of its log.
+    /// The cluster ID and member ID in the WAL.
     pub whose: Option<(u64, u64)>,
-    /// Its database is at this revision.
+    /// Revision of the database.
     pub revision: Option<i64>,
-    /// What is in it cannot be read, and why.
+    /// Why the data is corrupt or unreadable, if it is.
     pub damage: Option<String>,
-    /// The etcd runs on it.
+    /// Whether etcd is running on this directory.
     pub runs: bool,
-    /// A process of etcd that has it as its data directory, although its files are gone.
+    /// ID of an etcd process that still uses this directory although its files were deleted.
     pub orphan: Option<u32>,
-    /// Manifests that lie where nothing starts them.
+    /// Static pod manifests that were moved out of the kubelet's directory.
     pub held: Vec<String>,
-    /// The etcd of this host, where the data are of a newer one.
+    /// Description of this host's etcd, if it is too old for the data.
     pub refused_by: Option<String>,
-    /// It has no member's data, and no etcd runs with it.
+    /// Whether the directory has no member data and no etcd is running on it.
     pub is_empty: bool,
-    /// So many bytes are free on its file system; none where nobody says it.
+    /// Free bytes on the file system. `None` if unknown.
     pub free: Option<u64>,
-    /// Why nothing can be written there, if that is so.
+    /// The error of a test write on the file system, if it failed.
     pub unwritable: Option<String>,
 }
 
-/// etcd makes the next file of its log before it needs it, and ends where that has no room (64 MB each:
-/// `server/storage/wal/wal.go`, SegmentSizeBytes).
+/// Minimum free space in bytes. etcd preallocates its next 64 MB WAL file, and exits if that fails
+/// (`SegmentSizeBytes` in `server/storage/wal/wal.go`).
 const FREE_MIN: u64 = 2 * 64 * 1000 * 1000;
 
-/// Looks at it; `listed` are the cluster's id and its members', where it says them, and `serving` is the revision at which it
-/// serves.
+/// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs,
+/// and `serving` has its revision.
 #[must_use]
 pub fn data_dir(
     dir: &DataDir,
@@ -182,7 +182,7 @@ fn membership(dir: &DataDir, listed: Option<(u64, &[u64])>, serving: Option<i64>
     found
 }
 
-/// What keeps an etcd from starting, or makes it a bad thing to do.
+/// Reports conditions that prevent etcd from starting, or make a start unsafe.
 fn starting(dir: &DataDir) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
@@ -256,10 +256,10 @@ fn starting(dir: &DataDir) -> Vec<Finding> {
     found
 }
 
-/// Space in databases that is free, and of no use to others.
+/// Reports a database with so much unused space that defragmentation is worthwhile.
 #[must_use]
 pub fn fragmented(member: &str, status: &Status) -> Option<Finding> {
-    /// Not worth a word below that.
+    /// Unused space below this many bytes is not reported.
     const BYTES_MIN: u64 = 100 << 20;
     let free = status.db_size.saturating_sub(status.db_size_in_use);
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
@@ -270,10 +270,10 @@ pub fn fragmented(member: &str, status: &Status) -> Option<Finding> {
     })
 }
 
-/// How long it took to make some bytes durable beside the data, again and again.
+/// Reports a slow disk, given the durations of repeated fsync calls near the data directory.
 #[must_use]
 pub fn disk(path: &str, mut took: Vec<Duration>) -> Option<Finding> {
-    /// etcd's own figure for the log (docs, "Hardware recommendations").
+    /// etcd's recommended limit for WAL fsync latency ("Hardware recommendations" in its docs).
     const SLOW: Duration = Duration::from_millis(10);
     took.sort_unstable();
     let at = took.len() * 99 / 100;
@@ -302,7 +302,7 @@ mod tests {
         };
         let none = DataDir { is_empty: true, free: Some(FREE_MIN), ..DataDir::default() };
         assert_eq!(found(&none), ["NoData"]);
-        // Something else is the reason.
+        // A fence or a running process explains the missing data.
         assert_eq!(found(&DataDir { fence: Some("r1".to_owned()), ..none.clone() }), ["Fenced"]);
         assert_eq!(found(&DataDir { orphan: Some(7), ..none }), ["FilesGone"]);
         let full = DataDir { free: Some(FREE_MIN - 1), ..DataDir::default() };
@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(found(&DataDir { unwritable: Some(String::new()), ..full }), ["NotWritable"]);
     }
 
-    /// A member that was taken out is replaced, but not where its data may be the last good copy.
+    /// A removed member is normally replaced, but not if its data may be the last intact copy.
     #[test]
     fn data_that_know_more_than_the_cluster_are_not_to_be_replaced() {
         let found = |revision| {

@@ -68,7 +68,8 @@ fn advertiser(list: &MemberList, endpoint: &str) -> Option<u64> {
     list.members.iter().find(advertises).map(|member| member.id)
 }
 
-/// A silent member is down, unless it is not `expected` to answer and its silence says more about its URLs than about it.
+/// Marks unresponsive members as unchecked if their advertised URLs are the likely cause. A member
+/// that is `expected` to answer counts as down instead.
 fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &BTreeSet<u64>) {
     let listed = || members.iter().filter(|member| member.is_listed());
     let voters = || listed().filter(|member| member.votes);

@@ -1,4 +1,5 @@
-//! For how long something goes on: what fails once may be over, and what is well once may fail again. Pure.
+//! Tracks health over consecutive checks, so that a single failure or success does not change a
+//! member's state. Pure.
 
 use super::judge::{Finding, Health, Severity, Verdict};
 use super::membership::Membership;
@@ -8,18 +9,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const FORMAT: u32 = 1;
-/// So many changes of the leader within that time are told of.
+/// Number of leader changes within `ELECTIONS_WITHIN` that causes a warning.
 const ELECTIONS_MAX: usize = 3;
 const ELECTIONS_WITHIN: SignedDuration = SignedDuration::from_mins(10);
-/// The cluster as a whole, among the members' names: no member has this one.
+/// Key of the whole cluster in `streaks`. No member has an empty label.
 const CLUSTER: &str = "";
 
-/// How often in a row it takes to be believed.
+/// Numbers of consecutive checks that are required to change a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
-    /// That it fails.
+    /// Failed checks before a member counts as failed.
     pub fails: u32,
-    /// That it is well again.
+    /// Successful checks before a failed member counts as healthy.
     pub well: u32,
 }
 
@@ -29,29 +30,29 @@ impl Default for Thresholds {
     }
 }
 
-/// What is believed.
+/// A member's state after the thresholds are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Fate {
-    /// It is well.
+    /// The member counts as healthy.
     #[default]
     Well,
-    /// It fails.
+    /// The member counts as failed.
     Fails,
 }
 
-/// What was seen in a row.
+/// The state of a member or cluster, with the run of checks that contradict it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Streak {
-    /// What is believed.
+    /// The current state.
     pub fate: Fate,
-    /// How often in a row it was seen otherwise.
+    /// Number of consecutive checks that contradicted `fate`.
     pub against: u32,
-    /// Since when that is believed; none where it was never otherwise.
+    /// When `fate` last changed. `None` if it has never changed.
     pub since: Option<Timestamp>,
 }
 
-/// What was seen of a cluster until now.
+/// The state that is kept between health checks of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     format: u32,
@@ -84,20 +85,21 @@ impl Streak {
 }
 
 impl History {
-    /// Reads what was written; none where it is of another version, or damaged.
+    /// Parses a state file. `None` if it is corrupt or has another format version.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let read: Self = serde_json::from_slice(bytes).ok()?;
         (read.format == FORMAT).then_some(read)
     }
 
-    /// As it is written.
+    /// Serializes the history for a state file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).unwrap_or_default()
     }
 
-    /// Takes in what was seen, adds to it what only time shows, and judges it by what is believed.
+    /// Records a check, adds findings that need several checks, and adjusts the verdict to the
+    /// thresholds.
     pub fn hear(&mut self, observed: &Observed, health: &mut Health, thresholds: Thresholds) {
         let at = observed.at;
         let has_served = self.leader.is_some();
@@ -114,7 +116,7 @@ impl History {
             let fails = health.findings.iter().any(|finding| is_bad(&finding));
             seen.insert(label, fails);
         }
-        // Who is not in the cluster any more is forgotten.
+        // Forget members that have left the cluster.
         self.streaks.retain(|name, _| seen.contains_key(name));
         for (name, fails) in seen {
             self.streaks.entry(name).or_default().hear(fails, thresholds, at);
@@ -127,7 +129,7 @@ impl History {
         health.verdict = match (fails(CLUSTER), health.verdict) {
             (_, Verdict::Unreached) => Verdict::Unreached,
             (true, _) => Verdict::NoQuorum,
-            // That nobody serves is not believed yet.
+            // The loss of quorum has not reached the failure threshold yet.
             (false, Verdict::NoQuorum) => Verdict::Degraded,
             _ if degraded || health.findings.iter().any(of_cluster) => Verdict::Degraded,
             _ => Verdict::Healthy,
@@ -154,7 +156,7 @@ impl History {
         }
     }
 
-    /// What is believed of a member, by its label.
+    /// The state of the member with this label.
     #[must_use]
     pub fn streak(&self, member: &str) -> Streak {
         self.streaks.get(member).cloned().unwrap_or_default()
@@ -162,7 +164,8 @@ impl History {
 }
 
 impl Health {
-    /// These endpoints are known to be right: what answers no more is a cluster.
+    /// Changes `Unreached` to `NoQuorum`. The endpoints answered earlier, so they are correct and
+    /// the cluster is down.
     fn they_did_answer(&mut self) {
         self.verdict = Verdict::NoQuorum;
         for finding in self.findings.iter_mut().filter(|finding| finding.name == "Unreached") {
@@ -183,7 +186,8 @@ mod tests {
         Timestamp::from_second(1_800_000_000 + minute * 60).unwrap()
     }
 
-    /// What is believed after each look at a cluster of one member: `x` where it failed, `-` where nobody served.
+    /// Checks the verdict after each check of a single-member cluster. `x` is a failed member, and
+    /// `-` is a lost quorum.
     #[track_caller]
     fn check(looks: &str, want: &str) {
         let mut history = History::default();
@@ -230,7 +234,7 @@ mod tests {
         check("xxx.", "..xx");
         check("xxx..", "..xx.");
         check("xxx.x.x..", "..xxxxxx.");
-        // That nobody serves is told of as failing until it is believed.
+        // A lost quorum is reported as degraded until it reaches the threshold.
         check("---..", "xx--.");
         check("--.--.", "xx.xx.");
     }

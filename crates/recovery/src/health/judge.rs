@@ -1,4 +1,4 @@
-//! What members say, judged: pure.
+//! Turns the members' responses into findings and a verdict. Pure.
 
 use super::observe::{Observed, ObservedMember, Seen, Unhashed};
 use jiff::{SignedDuration, Timestamp};
@@ -7,81 +7,82 @@ use rekindle_etcd::Version;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many entries of the raft log a member may not have applied yet (etcd refuses writes from 5,000 on:
-/// `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`).
+/// Maximum number of unapplied raft entries. etcd rejects writes above 5,000
+/// (`maxGapBetweenApplyAndCommitIndex` in `server/etcdserver/v3_server.go`).
 const LAG_MAX: u64 = 5000;
-/// So much of its quota a database may take, in percent, until that is told, and until it is urgent.
+/// Quota usage, in percent, that causes a warning. `QUOTA_URGENT` causes a critical finding.
 const QUOTA_WARNS: u64 = 80;
 const QUOTA_URGENT: u64 = 95;
-/// So long before its end a certificate is told of, and is urgent.
+/// Remaining certificate lifetime that causes a warning. `EXPIRES_NOW` causes a critical finding.
 const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(28 * 24);
 const EXPIRES_NOW: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// Clocks may differ by so much: what they say has whole seconds.
+/// Maximum clock difference. A member reports its time only in whole seconds.
 const SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
-/// Which of them is right nobody knows who only compares them: a majority that was emptied agrees with itself.
+/// Remedy for inconsistent members. Comparing them cannot show which is correct, because a majority
+/// that was emptied agrees with itself.
 const WHICH_IS_RIGHT: &str = "do not replace any member yet, because it may have the only complete copy. Save each member \
      first (`rekindle save FILE --endpoints URL`), then compare with the archive (`rekindle \
      archive verify --level proven`, `rekindle diff`)";
-/// A read as of now that takes longer is told of.
+/// A linearizable read that takes longer than this causes a warning.
 const READ_SLOW: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// How a cluster is.
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
-    /// All members serve, and nothing urgent is wrong with any.
+    /// All members are available, and no finding is critical.
     Healthy,
-    /// It serves, and something is wrong.
+    /// The cluster is available, but has a critical finding.
     Degraded,
-    /// Nobody serves.
+    /// No member serves linearizable reads.
     NoQuorum,
-    /// Nobody answers, and nobody ever has: whether there is a cluster is not known.
+    /// No endpoint has ever answered, so it is unknown whether a cluster exists.
     Unreached,
 }
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Severity {
-    /// It will be bad.
+    /// The problem needs attention before it becomes critical.
     Warning,
-    /// It is.
+    /// The problem is critical now.
     Urgent,
 }
 
-/// Something that is wrong.
+/// A problem found by a health check or by `doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What kind of thing it is, in a word.
+    /// Stable identifier of the kind of problem, such as `NoQuorum`.
     pub name: &'static str,
-    /// How bad it is.
+    /// The severity of the problem.
     pub severity: Severity,
-    /// Of which member, if it is of one.
+    /// Label of the affected member. `None` if the problem is not specific to a member.
     pub member: Option<String>,
-    /// What is wrong.
+    /// Description of the problem, with its evidence.
     pub what: String,
-    /// What to do now.
+    /// Advice for fixing the problem.
     pub remedy: &'static str,
 }
 
-/// What was found.
+/// The result of a health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// In a word.
+    /// The overall verdict.
     pub verdict: Verdict,
-    /// Voting members, and how many of them serve; and how many have to.
+    /// Number of voting members.
     pub voters: usize,
-    /// See there.
+    /// Number of voting members that serve linearizable reads.
     pub serving: usize,
-    /// See there.
+    /// Number of voting members that form a quorum.
     pub quorum: usize,
-    /// The leader's id, where all who see one see the same.
+    /// The leader's ID, if all members that report a leader agree.
     pub leader: Option<u64>,
-    /// The worst first.
+    /// All findings, the most severe first.
     pub findings: Vec<Finding>,
 }
 
-/// Judges it.
+/// Evaluates one observation of a cluster.
 #[must_use]
 pub fn judge(observed: &Observed) -> Health {
     let voters: Vec<_> = observed.members.iter().filter(|member| member.votes).collect();
@@ -113,7 +114,8 @@ fn statuses(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, &Stat
     observed.members.iter().filter_map(|member| Some((member, member.status()?)))
 }
 
-/// An alarm, as etcd prints it: `memberID:7 alarm:CORRUPT`; without a member where nobody knows whose data are wrong.
+/// An alarm as etcd prints it: `memberID:7 alarm:CORRUPT`. The member is absent if etcd cannot tell
+/// whose data is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Alarm<'a> {
     member: Option<u64>,
@@ -262,7 +264,7 @@ impl Judge {
         }
     }
 
-    /// Each member says the alarms of all.
+    /// Reports each alarm once, although every member lists the alarms of the whole cluster.
     fn alarms(&mut self, observed: &Observed) {
         let said = statuses(observed).flat_map(|(_, status)| &status.errors);
         let alarms: BTreeSet<_> = said.filter_map(|said| Alarm::parse(said)).collect();
@@ -311,7 +313,7 @@ impl Judge {
         }
     }
 
-    /// What can be seen only of several together.
+    /// Reports problems that only a comparison of members shows.
     fn compare(&mut self, observed: &Observed) {
         let newest = statuses(observed).map(|(_, status)| status.raft_applied_index).max();
         let newest = newest.unwrap_or_default();
@@ -347,7 +349,7 @@ impl Judge {
     }
 
     fn hashes(&mut self, observed: &Observed) {
-        // Those that can be compared, by what was hashed: what counts depends on what was compacted.
+        // Group by revision and compact revision, because the hash depends on both.
         let mut hashes = BTreeMap::<_, BTreeSet<_>>::new();
         for member in &observed.members {
             match member.best().and_then(|seen| seen.hash.as_ref()) {
@@ -355,7 +357,7 @@ impl Judge {
                     let of = (hash.revision, hash.compact_revision);
                     hashes.entry(of).or_default().insert(hash.hash);
                 }
-                // A learner is on its way there.
+                // A learner is still catching up.
                 Some(Err(Unhashed::Lacks(_))) if !member.votes => {}
                 Some(Err(Unhashed::Lacks(revision))) => {
                     let what = format!(
@@ -463,7 +465,7 @@ mod tests {
         assert!(health.findings.iter().all(|it| !it.what.is_empty() && !it.remedy.is_empty()));
     }
 
-    /// A change of what the second member says.
+    /// Changes the status of the second member.
     fn status(change: fn(&mut Status)) -> impl FnOnce(&mut Observed) {
         move |observed| change(observed.members[1].seen[0].status.as_mut().unwrap())
     }
@@ -495,7 +497,7 @@ mod tests {
         check(look(|it| it.read = Err("no answer".to_owned())), Degraded, &["NotServing"]);
         check(look(|it| it.read = Ok(Duration::from_millis(1001))), Healthy, &["Slow"]);
         check(|it| it.unlisted = Some("no answer".to_owned()), Degraded, &["Unlisted"]);
-        // Wrong endpoints are no lost quorum.
+        // Wrong endpoints are not reported as a lost quorum.
         let unreached = |observed: &mut Observed| {
             gone(observed);
             observed.unlisted = Some("refused".to_owned());
@@ -503,7 +505,7 @@ mod tests {
         check(unreached, Verdict::Unreached, &["Unreached", "Down", "Down", "Down"]);
         check(|it| it.members[1].seen.clear(), Degraded, &["NotStarted"]);
         check(look(|it| it.status = Err("wrong password".to_owned())), Degraded, &["Unasked"]);
-        // Where one of its addresses answers, it answers.
+        // A member is available if any of its endpoints answers.
         let second = |observed: &mut Observed| {
             down(&mut observed.members[1]);
             observed.members[1].seen.push(seen(2));
@@ -540,7 +542,7 @@ mod tests {
         check(status(|it| it.header.cluster_id = 8), Degraded, &["Foreign"]);
     }
 
-    /// What all members say of one of them.
+    /// Makes every member report the same alarm.
     fn alarm(text: &'static str) -> impl FnOnce(&mut Observed) {
         move |observed| {
             let seen = observed.members.iter_mut().flat_map(|member| &mut member.seen);
@@ -548,7 +550,7 @@ mod tests {
         }
     }
 
-    /// Two that were emptied agree with each other, and the third one has everything.
+    /// Two emptied members agree with each other, while the third has all the data.
     #[test]
     fn nobody_is_advised_to_replace_what_may_be_the_only_whole_copy() {
         let mut observed = cluster(3);
@@ -588,7 +590,7 @@ mod tests {
         };
         check(hashes([(1, 5), (1, 5), (1, 5)]), Healthy, &[]);
         check(hashes([(1, 5), (1, 5), (2, 5)]), Degraded, &["Hashes"]);
-        // Such hashes say nothing of each other.
+        // Hashes with different compact revisions are not comparable.
         check(hashes([(1, 5), (2, 6), (3, 7)]), Healthy, &["Unhashed"]);
         check(hashes([(1, 5), (2, 6), (3, 5)]), Degraded, &["Hashes", "Unhashed"]);
         check(look(|it| it.hash = Some(Err(Unhashed::Lacks(9)))), Degraded, &["Hashes"]);

@@ -1,4 +1,5 @@
-//! How a cluster is: what its members say, what that means, and for how long it goes on.
+//! Cluster health checks: querying the members, evaluating their responses, and tracking results
+//! over time.
 
 mod attribute;
 mod history;

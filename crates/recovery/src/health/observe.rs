@@ -1,4 +1,4 @@
-//! Asking every member of a cluster how it is, all at once.
+//! Queries all members of a cluster in parallel.
 
 use super::attribute::{Probe, attribute};
 use super::membership::Membership;
@@ -12,78 +12,81 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// A member that has not got a revision yet is asked for its hash again, so often and for so long.
+/// Interval between HashKV requests to a member that has not reached the revision yet. `CATCHES_UP`
+/// limits the total wait.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 const CATCHES_UP: Duration = Duration::from_secs(5);
-/// Hashes are taken so often where a compaction comes between them.
+/// Number of attempts to get comparable hashes if a compaction happens between the requests.
 const HASH_TRIES: usize = 3;
 
-/// A cluster, as its members have it.
+/// One observation of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// Its id; none where nobody says who is in it.
+    /// The cluster ID. `None` if no member list was obtained.
     pub cluster: Option<u64>,
-    /// Its members: those that it lists, else the remembered ones; and given endpoints that belong to none of them.
+    /// The listed or remembered members, plus given endpoints that belong to none of them.
     pub members: Vec<ObservedMember>,
-    /// Where nobody lists any: what failed.
+    /// The error of the member list request, if it failed.
     pub unlisted: Option<String>,
-    /// When it was looked at.
+    /// Time of the observation.
     pub at: Timestamp,
 }
 
-/// A member.
+/// One member in an observation.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedMember {
-    /// Its id, if it is listed or says it.
+    /// The member ID, from the member list or from the member's response.
     pub id: Option<u64>,
-    /// Its name; empty until it has started.
+    /// The member's name. Empty until the member has started.
     pub name: String,
-    /// Where the cluster says that peers reach it, and clients.
+    /// Peer URLs from the member list.
     pub peer_urls: Vec<String>,
-    /// See there.
+    /// Client URLs from the member list.
     pub client_urls: Vec<String>,
-    /// Whether it votes.
+    /// Whether the member is a voter, and not a learner.
     pub votes: bool,
-    /// What was seen at each place where it should be.
+    /// The result for each endpoint of the member.
     pub seen: Vec<Seen>,
     /// No endpoint leads to this member from this host, so its silence does not mean that it is down.
     pub unchecked: bool,
 }
 
-/// What was seen at an endpoint.
+/// The result of querying one endpoint.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Where.
+    /// The endpoint's URL.
     pub endpoint: String,
     /// The member that answered. At a discovered endpoint it may be the wrong one; `status` and `read` are then errors.
     pub identity: Option<Identity>,
-    /// What it says of itself, or why it says nothing.
+    /// The member's status, or the error of the request.
     pub status: Result<Status, String>,
-    /// How long a read as of now took, or why there was none.
+    /// Duration of a linearizable read, or the error of the request.
     pub read: Result<Duration, String>,
-    /// It did not let itself be asked, and will not: TLS, or the user. Whether it serves is not known.
+    /// Whether the request failed permanently, for example because of TLS or authentication. The
+    /// member may still be available to other clients.
     pub barred: bool,
     /// The server presented a certificate that has expired or is not valid yet.
     pub certificate_outdated: bool,
-    /// When its certificate expires; none without TLS.
+    /// Expiry time of the server's certificate. `None` without TLS.
     pub certificate: Option<Timestamp>,
-    /// Its clock is ahead of this host's by so much, give or take a second; none where it does not say.
+    /// How far the member's clock is ahead of this host's, accurate to one second. `None` if it did
+    /// not report its time.
     pub ahead: Option<SignedDuration>,
-    /// Its keyspace's hash, where that was asked for.
+    /// The member's HashKV, if it was requested.
     pub hash: Option<Result<HashKv, Unhashed>>,
 }
 
-/// Why there is no hash to compare.
+/// The reason why a member's hash is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unhashed {
-    /// The member has not got this revision, which another one has.
+    /// The member has not reached this revision, which another member has.
     Lacks(i64),
-    /// It did not say.
+    /// The request failed with this error.
     Failed(String),
 }
 
 impl Observed {
-    /// The highest revision at which a member serves; none where none does, or none says it.
+    /// The highest revision of an available member. `None` if no available member reported one.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
         let serving = self.members.iter().filter(|member| member.serves());
@@ -140,25 +143,25 @@ impl ObservedMember {
         self.seen.iter().any(Seen::answers)
     }
 
-    /// What was seen where it is best: where it answers a read, else where it answers.
+    /// The best endpoint's result: one that served a read, else one that returned a status.
     #[must_use]
     pub fn best(&self) -> Option<&Seen> {
         self.seen.iter().min_by_key(|seen| (seen.read.is_err(), seen.status.is_err()))
     }
 
-    /// What it says of itself, if it answers.
+    /// The member's status, if any endpoint returned it.
     #[must_use]
     pub fn status(&self) -> Option<&Status> {
         self.best()?.status.as_ref().ok()
     }
 
-    /// Whether it serves: it has answered a read as of now.
+    /// Whether the member served a linearizable read.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.best().is_some_and(|seen| seen.read.is_ok())
     }
 
-    /// What it is called.
+    /// The member's name, else its ID, else its endpoint.
     #[must_use]
     pub fn label(&self) -> String {
         match (&*self.name, self.id) {
@@ -169,8 +172,8 @@ impl ObservedMember {
     }
 }
 
-/// Asks each member everything, within a time for all of it. With `deep` each is asked for the hash of its keyspace, too:
-/// a member writes nothing while it reckons that.
+/// Queries all members, with `within` as the overall timeout. With `deep`, it also requests each
+/// member's HashKV, which blocks that member's writes while it runs.
 ///
 /// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
 pub async fn observe(client: &Client, within: Duration, deep: bool) -> Observed {
@@ -188,7 +191,7 @@ pub async fn observe_with(
     let at = Timestamp::now();
     let until = Instant::now() + within;
     let remembered = membership.list(client);
-    // Half of it may go by until it is known whom to ask.
+    // The member list may use half of the timeout.
     let listed = list_or_remembered(client, remembered.as_ref(), within / 2).await;
     let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
     let (mut list, unlisted) = match listed {
@@ -247,7 +250,7 @@ async fn list_or_remembered(
     lists.max_by_key(|list| (list.header.raft_term, list.members.len())).ok_or(why)
 }
 
-/// Who is in the cluster: what a quorum says, or else what any of those says that can be reached.
+/// Gets the member list from a quorum, or else from any reachable member.
 async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
     let agreed = timed(within, client.member_list());
     let known = async {
@@ -258,7 +261,7 @@ async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
         }
         let all = asked.join_all().await;
         let why = all.iter().find_map(|known| known.as_ref().err().cloned());
-        // Who knows most was there last.
+        // The longest list is presumed to be the most recent.
         let known = all.into_iter().filter_map(Result::ok).max_by_key(|list| list.members.len());
         known.ok_or_else(|| why.unwrap_or_else(|| "no endpoint was given".to_owned()))
     };
@@ -350,8 +353,8 @@ async fn timed<T, E: std::fmt::Display>(
     }
 }
 
-/// The hash of each, one after the other, and as of the newest revision that any has: as of an older one, who lacks the last
-/// ones would agree with all others.
+/// Requests each member's hash in turn, at the highest revision that any member has. At an older
+/// revision, a member that lacks the latest writes would still match.
 async fn hash_all(members: &[Member], seen: &mut [Seen], within: Duration) {
     let within = within.max(Duration::from_secs(60));
     let revisions = seen.iter().filter_map(|seen| Some(seen.status.as_ref().ok()?.header.revision));
@@ -361,7 +364,7 @@ async fn hash_all(members: &[Member], seen: &mut [Seen], within: Duration) {
         for (member, seen) in members.iter().zip(&mut *seen).filter(|(_, it)| it.status.is_ok()) {
             seen.hash = Some(hash(member, revision, within, until).await);
         }
-        // What counts depends on what was compacted.
+        // Hashes are comparable only at the same compact revision.
         let hashes = seen.iter().filter_map(|seen| seen.hash.as_ref()?.as_ref().ok());
         let compacted: BTreeSet<_> = hashes.map(|hash| hash.compact_revision).collect();
         if compacted.len() < 2 {

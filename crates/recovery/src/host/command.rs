@@ -1,4 +1,4 @@
-//! Running commands, for so long and no longer.
+//! Runs external commands with a timeout.
 
 use super::{Fault, Settings, variable};
 use std::io::Read;
@@ -7,12 +7,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// No more is told of what one has said.
+/// Maximum number of bytes of a command's standard error to include in an error.
 const SAID_MAX: u64 = 4096;
 /// Size limit of a command's output, in bytes. A unit's command line and environment must fit.
 const PRINTED_MAX: u64 = 4 << 20;
 
-/// Runs a command of the user's in a shell.
+/// Runs a user's shell command, with `settings` as `ETCD_*` variables.
 pub(super) fn shell(text: &str, settings: &Settings, within: Duration) -> Result<(), Fault> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", text]);
@@ -22,17 +22,17 @@ pub(super) fn shell(text: &str, settings: &Settings, within: Duration) -> Result
     run(command, text, within).map(drop)
 }
 
-/// Runs a command; what it has printed.
+/// Runs a command and returns its standard output. `text` names the command in errors.
 pub(super) fn run(mut command: Command, text: &str, within: Duration) -> Result<String, Fault> {
     let fault = |why: String| Fault::Command { command: text.to_owned(), why };
     let failed = |error: std::io::Error| fault(error.to_string());
-    // What it leaves running keeps what it writes to: that goes to files, and nobody waits for its end.
+    // Capture the output in files. A background process would keep a pipe open and block the read.
     let (mut said, mut printed) =
         (tempfile::tempfile().map_err(failed)?, tempfile::tempfile().map_err(failed)?);
     command.stdin(Stdio::null());
     command.stdout(printed.try_clone().map_err(failed)?);
     command.stderr(said.try_clone().map_err(failed)?);
-    // Who interrupts us does not interrupt what is half done.
+    // A separate process group lets the command finish when the user presses Ctrl-C.
     let mut child = command.process_group(0).spawn().map_err(failed)?;
     let until = Instant::now() + within;
     let status = loop {
@@ -75,7 +75,7 @@ mod tests {
         assert!(fault.contains("broken") && fault.contains('3'), "{fault}");
         let fault = shell("read x </dev/zero", &settings, Duration::from_millis(50)).unwrap_err();
         assert!(fault.to_string().contains("timed out"), "{fault}");
-        // What it leaves running is not waited for.
+        // A background process does not delay the result.
         run("sleep 5 &").unwrap();
     }
 }

@@ -1,11 +1,11 @@
-//! etcd's flags, as command lines and environments have them: by their names, without dashes.
+//! Parses etcd's flags from command lines and environment variables.
 
 use std::collections::BTreeMap;
 
-/// Flags and their values.
+/// Flag values by name, without leading dashes.
 pub type Flags = BTreeMap<String, String>;
 
-/// Those of a command line; what is no flag is passed over.
+/// Parses the flags of a command line. Other words are ignored.
 #[must_use]
 pub fn of_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
     let (mut flags, mut words) = (Flags::new(), words.into_iter().peekable());
@@ -20,7 +20,7 @@ pub fn of_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
     flags
 }
 
-/// Those of an environment's variables: `ETCD_INITIAL_CLUSTER` is `initial-cluster`.
+/// Converts `ETCD_*` variables to flags: `ETCD_INITIAL_CLUSTER` becomes `initial-cluster`.
 #[must_use]
 pub fn of_variables<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Flags {
     let of_variable = |(name, value): (&str, &str)| {
@@ -37,7 +37,7 @@ pub fn forces_new_cluster(flags: &Flags) -> bool {
     flags.get("force-new-cluster").is_some_and(is_true)
 }
 
-/// The variable that says what a flag does: `initial-cluster` is `ETCD_INITIAL_CLUSTER`.
+/// The environment variable for a flag: `initial-cluster` becomes `ETCD_INITIAL_CLUSTER`.
 #[must_use]
 pub fn variable(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))

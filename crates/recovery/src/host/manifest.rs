@@ -1,11 +1,12 @@
-//! Changing etcd's flags in a manifest as a text: comments and order stay.
+//! Edits etcd's flags in the text of a manifest, preserving comments and order.
 
 use super::Settings;
 
-/// The text with these flags: each in its own line, as kubeadm writes them.
+/// Returns the manifest with `settings` applied, one flag per line as kubeadm writes them.
 ///
 /// # Errors
-/// A flag that is there in another way, or nothing that it could be put behind.
+/// Fails if a flag is repeated or written in another form, or if there is no flag line to insert
+/// after.
 pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
     for (flag, value) in settings {
@@ -45,7 +46,7 @@ pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
     Ok(lines.concat())
 }
 
-/// What another text has instead: the lines that go, and those that come.
+/// The removed lines (`-`) and added lines (`+`) between two texts.
 pub(super) fn difference(old: &str, new: &str) -> Vec<String> {
     let only = |sign: char, one: &str, other: &str| {
         let lines = one.lines().filter(|line| !other.lines().any(|it| it == *line));
@@ -54,7 +55,7 @@ pub(super) fn difference(old: &str, new: &str) -> Vec<String> {
     [only('-', old, new), only('+', new, old)].concat()
 }
 
-/// Where the value of a flag is in a line that is its own.
+/// The byte range of the flag's value, if `line` holds exactly that flag.
 fn value_of(line: &str, flag: &str) -> Option<(usize, usize)> {
     let trimmed = line.trim_start();
     let indent = line.len() - trimmed.len();

@@ -1,4 +1,4 @@
-//! How the etcd of this host is kept from starting, stopped, told what it is to be, and started.
+//! Stops, configures and starts this host's etcd through systemd, the kubelet or custom commands.
 
 mod command;
 mod exec_start;
@@ -17,57 +17,57 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long whoever is asked to stop or to start has.
+/// Timeout for a stop or start operation.
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// What starts and stops an etcd here.
+/// The mechanism that starts and stops etcd on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
-    /// The user's own commands, for a shell; what the etcd is to be is in their environment, as etcd names it.
+    /// The user's shell commands. The start command receives etcd's settings as `ETCD_*` variables.
     Command {
-        /// Starts it, and returns.
+        /// Starts etcd in the background and returns.
         start: String,
-        /// Stops it, and keeps whatever starts it anew from that.
+        /// Stops etcd and prevents automatic restarts.
         stop: String,
     },
-    /// A unit of systemd.
+    /// A systemd unit.
     Systemd {
-        /// Its full name, with the suffix: see [`Host::systemd`].
+        /// The unit's full name, including the suffix. See [`Host::systemd`].
         unit: String,
     },
-    /// A static pod of the kubelet.
+    /// A static pod that the kubelet runs.
     StaticPod {
-        /// Its manifest, in the kubelet's directory.
+        /// Path of the pod's manifest in the kubelet's directory.
         manifest: PathBuf,
     },
 }
 
-/// What an etcd is to be when it starts: etcd's flags, by their names without dashes.
+/// The flags that etcd must start with, by name without leading dashes.
 pub type Settings = BTreeMap<&'static str, String>;
 
-/// Why a host did not do as it was told.
+/// An error from stopping, configuring or starting etcd.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// A file.
+    /// A file operation failed.
     #[error("{doing} {}: {cause}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, such as "reading".
         doing: &'static str,
-        /// With what.
+        /// The file or directory.
         path: PathBuf,
-        /// What came back.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// A command.
+    /// An external command failed.
     #[error("{command}: {why}")]
     Command {
-        /// What was run.
+        /// The command line.
         command: String,
-        /// How it ended, and what it said.
+        /// The exit status and error output, or the reason why the command did not finish.
         why: String,
     },
-    /// What is there is not as it should be.
+    /// A manifest or process is not in the expected state.
     #[error("{0}")]
     Unfit(String),
     /// etcd cannot be started with the settings that it needs. Nothing was changed.
@@ -93,10 +93,11 @@ impl Host {
         }
     }
 
-    /// Keeps the etcd from being started, and stops it. It may take a while until it has ended.
+    /// Stops etcd and prevents it from starting. The process may still be exiting when this
+    /// returns.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if a command or file operation fails, or if a static pod does not stop in time.
     pub fn stop(&self) -> Result<(), Fault> {
         match self {
             Self::Command { stop, .. } => command::shell(stop, &Settings::new(), WITHIN),
@@ -105,10 +106,11 @@ impl Host {
         }
     }
 
-    /// Lets it be started again, as what it is to be, and starts it: alone, where others would read it at once.
+    /// Allows etcd to start again, and starts it with `settings`. Components that were stopped with
+    /// it wait for [`Self::finish`].
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if the settings cannot be applied, or if a command or file operation fails.
     pub fn start(&self, settings: &Settings) -> Result<(), Fault> {
         match self {
             Self::Command { start, .. } => command::shell(start, settings, WITHIN),
@@ -117,10 +119,10 @@ impl Host {
         }
     }
 
-    /// What [`Self::start`] would change of what it is told now: lines that go, and lines that come.
+    /// The lines of the unit or manifest that [`Self::start`] would remove and add.
     ///
     /// # Errors
-    /// [`Fault`]: it cannot be told that, and could not be started.
+    /// Fails if the settings cannot be applied, in which case [`Self::start`] would fail too.
     pub fn difference(&self, settings: &Settings) -> Result<Vec<String>, Fault> {
         match self {
             Self::Command { .. } => Ok(Vec::new()),
@@ -129,10 +131,11 @@ impl Host {
         }
     }
 
-    /// Whether it is meant to run, whatever it does at this moment; none where only its process tells.
+    /// Whether the unit or manifest says that etcd should be running, even if it is down now.
+    /// `None` for custom commands.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if `systemctl` fails.
     pub fn is_to_run(&self) -> Result<Option<bool>, Fault> {
         match self {
             Self::Command { .. } => Ok(None),
@@ -141,10 +144,10 @@ impl Host {
         }
     }
 
-    /// Whether somebody has stopped it, or taken it away: it has not ended by itself. No where only its process tells.
+    /// Whether etcd was stopped deliberately instead of crashing. Always false for custom commands.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if `systemctl` fails.
     pub fn is_stopped_by_hand(&self) -> Result<bool, Fault> {
         match self {
             Self::Command { .. } => Ok(false),
@@ -153,7 +156,8 @@ impl Host {
         }
     }
 
-    /// Flags that its etcd has by its unit, as far as they can be read. `None` without a unit, or with a configuration file.
+    /// etcd's flags according to its systemd unit, as far as they can be determined. `None` without
+    /// a unit, or if etcd uses a configuration file.
     #[must_use]
     pub fn flags(&self) -> Option<Flags> {
         match self {
@@ -164,10 +168,10 @@ impl Host {
         }
     }
 
-    /// Gives a directory that was made for it, where there was none, to whom it runs as.
+    /// Changes the owner of a newly created directory to the user that the unit runs as.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if `systemctl` or `chown` fails.
     pub fn give(&self, directory: &Path) -> Result<(), Fault> {
         match self {
             Self::Systemd { unit } => systemd::give(unit, directory),
@@ -175,10 +179,10 @@ impl Host {
         }
     }
 
-    /// Takes back what [`Self::start`] has told it to be, without starting it.
+    /// Reverts the settings that [`Self::start`] applied, without starting etcd.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if the unit's drop-in or the manifest cannot be read or written.
     pub fn restore_settings(&self) -> Result<(), Fault> {
         match self {
             Self::Command { .. } => Ok(()),
@@ -187,22 +191,23 @@ impl Host {
         }
     }
 
-    /// It stays stopped, as it was before: nothing keeps others from starting it.
+    /// Leaves etcd stopped, but allows it to be started again.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if `systemctl` or a file operation fails.
     pub fn let_go(&self) -> Result<(), Fault> {
         match self {
             Self::Systemd { unit } => systemd::let_go(unit),
-            // A manifest in the kubelet's directory would start it.
+            // Moving the manifest back would start etcd.
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
         }
     }
 
-    /// It serves: whoever reads it and was stopped with it runs again, and what it was told before is forgotten.
+    /// Cleans up after etcd is available: restarts the components that were stopped with it, and
+    /// discards the saved settings.
     ///
     /// # Errors
-    /// [`Fault`].
+    /// Fails if a command or file operation fails, or if a static pod does not start in time.
     pub fn finish(&self) -> Result<(), Fault> {
         match self {
             Self::Command { .. } => Ok(()),
@@ -211,7 +216,7 @@ impl Host {
         }
     }
 
-    /// It was stopped, and [`Self::finish`] has not been since.
+    /// Whether [`Self::stop`] was called without a later [`Self::finish`].
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         match self {
@@ -221,7 +226,7 @@ impl Host {
         }
     }
 
-    /// What stops it, and what starts it, in words.
+    /// Descriptions of the stop action and the start action, for plans.
     #[must_use]
     pub fn words(&self) -> (String, String) {
         match self {

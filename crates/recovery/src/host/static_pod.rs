@@ -1,4 +1,4 @@
-//! Static pods: the kubelet runs what has a manifest in its directory, and ends what has none there any more.
+//! Stops and starts static pods by moving their manifests out of and into the kubelet's directory.
 
 use super::{Fault, Settings, WITHIN, at, patch};
 use serde::Deserialize;
@@ -7,15 +7,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Beside the kubelet's directory: what is in it does not run.
+/// Name of the directory, next to the kubelet's, that holds the manifests of stopped pods.
 const HELD: &str = "rekindle-held";
-/// What runs of a control plane beside etcd, and reads all of it.
+/// Manifests of the control-plane components that depend on etcd and are stopped with it.
 const READERS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
-/// What is said of the manifest before it was changed.
+/// Extension of the saved copy of the original manifest.
 const BEFORE: &str = "before";
-/// How often is looked whether processes have ended.
+/// Polling interval while waiting for processes to start or exit.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
@@ -36,27 +36,28 @@ struct Container {
     args: Vec<String>,
 }
 
-/// Where a manifest is while its pod is not to run.
+/// Path of a manifest while its pod is stopped.
 pub(super) fn held(manifest: &Path) -> PathBuf {
     let name = manifest.file_name().unwrap_or_default();
     let directory = manifest.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
     directory.join(HELD).join(name)
 }
 
-/// Where a manifest is now: in the kubelet's directory, or held.
+/// The manifest's current path: in the kubelet's directory, or in the directory of stopped pods.
 #[must_use]
 pub fn manifest_now(manifest: &Path) -> PathBuf {
     let held = held(manifest);
     if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
 }
 
-/// Manifests of a control plane that are held, and do not run.
+/// The control-plane manifests that are currently in the directory of stopped pods.
 #[must_use]
 pub fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
     all(manifest).iter().map(|path| held(path)).filter(|path| path.exists()).collect()
 }
 
-/// Moves the manifests away, and waits until what they have started has ended: a kube-apiserver takes its whole grace period.
+/// Moves the manifests away and waits for their processes to exit. kube-apiserver uses its whole
+/// grace period.
 pub(super) fn stop(manifest: &Path) -> Result<(), Fault> {
     let directory = held(manifest).parent().unwrap_or(Path::new("/")).to_owned();
     std::fs::create_dir_all(&directory).map_err(at("creating", &directory))?;
@@ -70,7 +71,7 @@ pub(super) fn stop(manifest: &Path) -> Result<(), Fault> {
     wait_for(&held_manifests(manifest), false, WITHIN)
 }
 
-/// etcd alone: the others come back once it serves.
+/// Starts only etcd. [`finish`] starts the other components after etcd is available.
 pub(super) fn start(manifest: &Path, settings: &Settings) -> Result<(), Fault> {
     let held = held(manifest);
     if held.exists() {
@@ -89,7 +90,7 @@ pub(super) fn start(manifest: &Path, settings: &Settings) -> Result<(), Fault> {
     }
 }
 
-/// It is to be what it was before.
+/// Restores the original text of the manifest.
 pub(super) fn restore_settings(manifest: &Path) -> Result<(), Fault> {
     let before = before(manifest);
     match std::fs::read_to_string(&before) {
@@ -107,7 +108,7 @@ pub(super) fn difference(manifest: &Path, settings: &Settings) -> Result<Vec<Str
     Ok(super::manifest::difference(&text, &patched))
 }
 
-/// All the others run again, and nothing is remembered.
+/// Starts the remaining components, and deletes the saved copy of the manifest.
 pub(super) fn finish(manifest: &Path) -> Result<(), Fault> {
     let back: Vec<_> = all(manifest).into_iter().filter(|path| held(path).exists()).collect();
     back.iter().try_for_each(|path| put_back(path))?;
@@ -137,14 +138,14 @@ fn before(manifest: &Path) -> PathBuf {
     held(manifest).with_added_extension(BEFORE)
 }
 
-/// What was kept already is what was there before anything was changed.
+/// Saves a copy of the manifest. An existing copy is kept, because it predates all changes.
 fn keep_before(manifest: &Path) -> Result<(), Fault> {
     let (now, before) = (manifest_now(manifest), before(manifest));
     if before.exists() || !now.exists() {
         return Ok(());
     }
     let part = before.with_added_extension("part");
-    // With its mode.
+    // `copy` preserves the file mode.
     std::fs::copy(&now, &part).map_err(at("copying", &now))?;
     std::fs::rename(&part, &before).map_err(at("writing", &before))
 }
@@ -154,7 +155,8 @@ fn all(manifest: &Path) -> Vec<PathBuf> {
     std::iter::once(manifest.to_owned()).chain(beside).collect()
 }
 
-/// The command line of each container. A manifest that cannot be read is the kubelet's matter.
+/// The command line of each container. An invalid manifest yields none, and is left for the kubelet
+/// to report.
 fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
     let pod = std::fs::read_to_string(manifest).ok();
     let pod: Option<Pod> = pod.and_then(|text| serde_saphyr::from_str(&text).ok());
@@ -163,8 +165,8 @@ fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
     lines.filter(|line| !line.is_empty()).collect()
 }
 
-/// Waits until what manifests start runs, or has ended. Processes, not what a container runtime lists: that forgets one before
-/// it has ended.
+/// Waits until the manifests' processes are running, or have exited. It checks processes because a
+/// container runtime stops listing a container before it exits.
 fn wait_for(manifests: &[PathBuf], to_run: bool, within: Duration) -> Result<(), Fault> {
     let until = Instant::now() + within;
     for manifest in manifests {
@@ -193,7 +195,7 @@ fn wait_for(manifests: &[PathBuf], to_run: bool, within: Duration) -> Result<(),
     Ok(())
 }
 
-/// One that was started with these words.
+/// The ID of a process with this command line.
 fn process_of(line: &[String]) -> Option<u32> {
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
     processes
@@ -202,7 +204,8 @@ fn process_of(line: &[String]) -> Option<u32> {
         .map(|(pid, _)| pid)
 }
 
-/// One whose first thread has ended has none there, and is not over while others end.
+/// Reads a process's command line. It is empty after the main thread exits, so the remaining
+/// threads are tried too.
 fn command_line(process: &Path) -> Vec<u8> {
     let read = |path: &Path| std::fs::read(path.join("cmdline")).unwrap_or_default();
     let own = read(process);
@@ -213,7 +216,7 @@ fn command_line(process: &Path) -> Vec<u8> {
     threads.map(|thread| read(&thread.path())).find(|found| !found.is_empty()).unwrap_or_default()
 }
 
-/// Words with a variable in them may have become any.
+/// Compares command lines. An argument with a `$(VARIABLE)` reference matches any value.
 fn is_started_so(found: &[u8], line: &[String]) -> bool {
     let found: Vec<_> =
         found.strip_suffix(b"\0").unwrap_or(found).split(|byte| *byte == 0).collect();
@@ -221,10 +224,11 @@ fn is_started_so(found: &[u8], line: &[String]) -> bool {
     found.len() == line.len() && found.iter().zip(line).all(is_same)
 }
 
-/// With the owner and mode of before.
+/// Replaces a manifest atomically, preserving its mode.
 fn replace(path: &Path, text: &str) -> Result<(), Fault> {
     let found = std::fs::metadata(path).map_err(at("inspecting", path))?;
-    // The kubelet takes whatever lies in its directory for a manifest.
+    // Write the temporary file elsewhere, because the kubelet treats every file in its directory as
+    // a manifest.
     let directory = path.parent().and_then(Path::parent).unwrap_or(Path::new("/")).join(HELD);
     let name = path.file_name().unwrap_or_default();
     let part = directory.join(name).with_added_extension("part");
@@ -262,13 +266,13 @@ mod tests {
         start(&etcd, &Settings::new()).unwrap();
         let text = std::fs::read_to_string(&etcd).unwrap();
         assert_eq!(text, "    - --initial-cluster-state=existing # as it was\n");
-        // Whoever reads etcd waits until it serves.
+        // etcd's clients stay stopped until it is available.
         assert_eq!((api.exists(), held_manifests(&etcd).len()), (false, 1));
         assert_eq!(manifest_now(&api), held(&api));
         finish(&etcd).unwrap();
         assert_eq!(std::fs::read_to_string(&api).unwrap(), "api");
         assert_eq!(manifest_now(&api), api);
-        // Forgotten: this is how it is now.
+        // `finish` discarded the saved copy, so the change is permanent.
         restore_settings(&etcd).unwrap();
         assert_ne!(std::fs::read_to_string(&etcd).unwrap(), was);
     }
@@ -291,10 +295,10 @@ mod tests {
         finish(&etcd).unwrap();
         assert_eq!(std::fs::read_to_string(&etcd).unwrap(), was);
         let left = std::fs::read_dir(&manifests).unwrap().count();
-        assert_eq!(left, 1, "the kubelet runs whatever lies there");
+        assert_eq!(left, 1, "the kubelet would run any leftover file");
     }
 
-    /// A kube-apiserver takes its grace period, and serves meanwhile.
+    /// kube-apiserver keeps serving during its grace period.
     #[test]
     fn whoever_still_runs_is_waited_for() {
         let directory = tempfile::tempdir().unwrap();

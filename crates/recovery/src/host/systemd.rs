@@ -1,4 +1,5 @@
-//! Units of systemd. A drop-in keeps one from starting: `mask` does not where the unit's file is in `/etc`.
+//! Stops, configures and starts etcd's systemd unit. A drop-in blocks the start, because `mask`
+//! does not work on a unit file in `/etc`.
 
 use super::exec_start::{ExecStart, Launch};
 use super::manifest::difference as lines_of;
@@ -8,13 +9,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where administrators have their units.
+/// Directory for the administrator's units and drop-ins.
 const UNITS: &str = "/etc/systemd/system";
-/// Keeps it from starting, and says why.
+/// Name of the drop-in that prevents the unit from starting.
 const HELD: &str = "90-rekindle-held.conf";
-/// What it is to be.
+/// Name of the drop-in that sets etcd's flags.
 const SETTINGS: &str = "80-rekindle.conf";
-/// What it was to be before; systemd reads no such file. An empty one says that nothing was said.
+/// Name of the saved copy of [`SETTINGS`], which systemd ignores. It is empty if that drop-in did
+/// not exist.
 const BEFORE: &str = "80-rekindle.conf.before";
 /// The suffixes of unit names (systemd.unit(5)).
 const UNIT_TYPES: [&str; 11] = [
@@ -62,7 +64,7 @@ pub(super) fn start(unit: &str, settings: &Settings) -> Result<(), Fault> {
     }
     remove(&drop_in(unit, HELD))?;
     systemctl(&["daemon-reload"])?;
-    // It may have been tried too often meanwhile.
+    // The unit may have hit its start rate limit.
     let _ = systemctl(&["reset-failed", unit]);
     systemctl(&["start", "--no-block", unit]).map(drop)
 }
@@ -137,19 +139,21 @@ pub(super) fn is_to_run(unit: &str) -> Result<bool, Fault> {
     Ok(["active", "activating", "reloading"].contains(&state.trim()))
 }
 
-/// One that ends by itself with an error is failed, or about to be started again (systemd.unit(5)).
+/// A unit that crashed is `failed` or about to restart, so `inactive` means a deliberate stop
+/// (systemd.unit(5)).
 pub(super) fn is_stopped_by_hand(unit: &str) -> Result<bool, Fault> {
     Ok(show(unit, "ActiveState")?.trim() == "inactive")
 }
 
-/// Those of its command line, of its environment, and of files with more of that.
+/// etcd's flags from the unit's command line, environment and environment files.
 pub(super) fn flags(unit: &str) -> Flags {
     let words = ["show", "--property=ExecStart,Environment,EnvironmentFiles", unit];
     let shown = systemctl(&words).unwrap_or_default();
     flags_of(&shown, read_or_empty)
 }
 
-/// Later ones win: files over the unit's own environment, the command line over both.
+/// Merges the flags. Environment files override the unit's environment, and the command line
+/// overrides both.
 fn flags_of(shown: &str, read: impl Fn(&str) -> String) -> Flags {
     let named = |name: &'static str| {
         shown.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
@@ -185,18 +189,19 @@ pub(super) fn give(unit: &str, directory: &Path) -> Result<(), Fault> {
         return Ok(());
     }
     let mut command = Command::new("chown");
-    // Without a group behind it a colon means that of the user.
+    // With an empty group, `chown` uses the user's login group.
     command.arg("-R").arg(format!("{user}:{group}")).arg(directory);
     let text = format!("chown -R {user}:{group} {}", directory.display());
     command::run(command, &text, WITHIN).map(drop)
 }
 
-/// It is to be what it was before.
+/// Restores the settings drop-in to its original state.
 pub(super) fn restore_settings(unit: &str) -> Result<(), Fault> {
     restore(&drop_in(unit, SETTINGS), &drop_in(unit, BEFORE))
 }
 
-/// An etcd that has data heeds none of what it was told, and a drop-in would hide what is changed in the unit later.
+/// Removes the temporary settings. An etcd with data ignores them, and the drop-in would hide later
+/// changes to the unit.
 pub(super) fn finish(unit: &str) -> Result<(), Fault> {
     if !is_unfinished(unit) {
         return Ok(());
@@ -215,7 +220,7 @@ pub(super) fn is_unfinished(unit: &str) -> bool {
     drop_in(unit, BEFORE).exists()
 }
 
-/// What was kept already is what was there before anything was changed.
+/// Saves a copy of the settings drop-in. An existing copy is kept, because it predates all changes.
 fn keep_before(settings: &Path, before: &Path) -> Result<(), Fault> {
     if before.exists() {
         return Ok(());
@@ -245,8 +250,8 @@ fn remove(path: &Path) -> Result<(), Fault> {
     }
 }
 
-/// What it starts, with these flags instead of those that it has. An etcd that finds one in its environment as well ends at
-/// once (etcd `pkg/flags/flag.go`).
+/// Builds a drop-in that runs `argv` with `settings` replacing its flags. The matching variables
+/// are unset, because etcd exits if a flag is also set in its environment (`pkg/flags/flag.go`).
 fn settings_text(argv: &str, settings: &Settings) -> String {
     let mut words = argv.split_whitespace().peekable();
     let mut kept = Vec::new();

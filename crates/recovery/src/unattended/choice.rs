@@ -1,29 +1,30 @@
-//! What votes make.
+//! Derives a recovery decision from the hosts' votes.
 
 use super::{Data, Plan, Round, Seen, Source};
 use std::collections::BTreeSet;
 
-/// What the votes of an epoch make.
+/// The outcome of an epoch's votes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Choice<N: Ord> {
-    /// A quorum of disks is good: started, they lose nothing.
+    /// A quorum of members has intact data, so restarting them loses nothing.
     Resume,
-    /// The cluster is restored.
+    /// The cluster must be restored with this plan.
     Plan(Plan<N>),
-    /// These have to vote, or be declared dead.
+    /// These hosts must still vote or be declared dead.
     Missing(BTreeSet<N>),
-    /// There is nothing to restore from, or members that nobody knows.
+    /// No plan is possible: there is no source, or the data has unknown members or conflicts with
+    /// the archive.
     Nothing,
 }
 
-/// Chooses what loses least, once everybody has voted.
+/// Chooses the outcome that loses the least data.
 ///
-/// A disk that is gone cannot tell of memberships that only it has known, so a quorum of votes is not enough for a plan:
-/// elsewhere the cluster may have gone on without these hosts.
+/// A plan needs the votes of all hosts, not just a quorum. A lost disk may have held the only
+/// record of a membership change, so the cluster may be running elsewhere without these hosts.
 #[must_use]
 pub fn choose<N: Ord + Clone>(seen: &Seen<N>, round: &Round<N>) -> Choice<N> {
     let newest = seen.plan().map(|(epoch, ..)| epoch);
-    // What is of a cluster from before the last plan tells nothing of this one.
+    // Data from before the last plan belongs to a replaced cluster, and is ignored.
     let of_it = |data: &&Data<N>| data.plan == newest;
     let votes = round.votes.iter();
     let readable: Vec<(&N, &Data<N>)> =

@@ -1,12 +1,12 @@
-//! Bringing a cluster back while nobody is awake, and never as a second history. Pure.
+//! The protocol for automatic recovery, which never creates a second history. Pure.
 //!
-//! Each host's agent reads what all of them have written into one store ([`Seen`]), looks at its own etcd ([`Own`]), and asks
-//! [`next`] what to do. That is one step; whoever is killed between two of them, or sleeps for hours, asks anew. Objects of the
-//! store are created once and never changed. `docs/recovery-protocol.md` has the argument, and `tests/unattended` an explorer
-//! that tries every order of steps, crashes and losses.
+//! Each host's agent reads the shared ledger ([`Seen`]), inspects its own member ([`Own`]), and
+//! calls [`next`] for one step. After a crash or a long pause, it simply does so again. Ledger
+//! objects are created once and never changed. `docs/recovery-protocol.md` explains why this is
+//! safe, and `tests/unattended` explores every order of steps, crashes and disk losses.
 //!
-//! What may never happen here: a plan while any etcd of the cluster may run; a plan that leaves out what a quorum of disks
-//! has; a way back once there is a plan.
+//! Invariants: no plan is decided while any member of the cluster may be running. A plan never
+//! discards data that a quorum of disks has. A decided plan is never rolled back.
 
 mod choice;
 mod patience;
@@ -16,77 +16,78 @@ pub use patience::{Patience, Sight};
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the ids of the fences begin with that hosts put up for it.
+/// Prefix of the fence IDs that automatic recovery creates.
 pub const FENCE: &str = "unattended-";
 
-/// One attempt, from the first suspicion to a decision; counted from 0.
+/// One recovery attempt, from the first suspicion to a decision. Epochs are numbered from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u16);
 
-/// What tells one restore of a host from the next: chance, kept beside the data.
+/// A random value, stored with the data, that distinguishes one restore on a host from the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark(pub u64);
 
-/// What a member's disk holds, read after its etcd was fenced.
+/// Summary of a member's data, read after the member was fenced.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Data<N: Ord> {
-    /// The plan that has begun the cluster that it is of; none where no plan did.
+    /// Epoch of the plan that created the data's cluster. `None` if no plan created it.
     pub plan: Option<Epoch>,
-    /// Term and index of the last entry of its log.
+    /// Term and index of the last WAL entry.
     pub last: (u64, u64),
-    /// The revision up to which its database and log go.
+    /// The highest revision in the database and the WAL.
     pub revision: i64,
-    /// It tells another history than the archive.
+    /// Whether the data's history conflicts with the archive's.
     pub contradicts: bool,
-    /// The voters of every membership in its database and log, also of changes that were never committed.
+    /// The voters of every membership in the database and the WAL, including uncommitted changes.
     pub memberships: BTreeSet<BTreeSet<N>>,
 }
 
-/// What a cluster is restored from.
+/// The source that a plan restores from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source<N> {
-    /// The newest point of the archive that is proven.
+    /// The newest verified restore point in the archive.
     Archive,
-    /// What this member had, which lies in the archive by now.
+    /// This member's data, after it has been saved to the archive.
     Member(N),
-    /// A human has brought it back by hand, and it serves: who has no data of it is replaced.
+    /// A cluster that an administrator recovered manually. Hosts without its data must be replaced.
     Human,
 }
 
-/// How a cluster is brought back.
+/// A plan for restoring the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Plan<N: Ord> {
-    /// From what.
+    /// The source to restore from.
     pub source: Source<N>,
-    /// Who is in it.
+    /// The members of the restored cluster.
     pub members: BTreeSet<N>,
 }
 
-/// What becomes of an epoch. It is decided once.
+/// The outcome of an epoch. Each epoch is decided exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Decision<N: Ord> {
-    /// All are restored.
+    /// All members are restored with this plan.
     Plan(Plan<N>),
-    /// All go on with what they have, which is a quorum and good.
+    /// A quorum of members has intact data, so all members restart with their existing data.
     Resume,
-    /// Not everybody has voted in time: all go on with what they have, and may begin anew.
+    /// The attempt timed out. All members restart with their existing data, and a new attempt may
+    /// follow.
     GiveUp,
 }
 
-/// What the store has of an epoch.
+/// The ledger's contents for one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round<N: Ord> {
-    /// Whose etcd has no leader, and moves no more.
+    /// Hosts that report a cluster without a leader and without progress.
     pub suspects: BTreeSet<N>,
-    /// Who is fenced, and what its disk holds; none where that is gone, damaged, or not known.
+    /// The fenced hosts and their data. `None` if a host's data is lost, corrupt or unknown.
     pub votes: BTreeMap<N, Option<Data<N>>>,
-    /// Hosts of which a human has said, while they were off, that they are dead.
+    /// Hosts that an administrator declared dead while they were off.
     pub dead: BTreeSet<N>,
-    /// Members whose data were brought into the archive.
+    /// Members whose data has been saved to the archive.
     pub published: BTreeSet<N>,
-    /// What was decided.
+    /// The epoch's decision, once it exists.
     pub decision: Option<Decision<N>>,
-    /// Who has begun in the new cluster, with which restore.
+    /// Hosts that have joined the restored cluster, each with the marker of its restore.
     pub begun: BTreeMap<N, Mark>,
 }
 
@@ -98,81 +99,83 @@ impl<N: Ord> Default for Round<N> {
     }
 }
 
-/// What is known of all hosts.
+/// The shared state that a host reads from the ledger and the archive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seen<N: Ord> {
-    /// Every host on which an etcd of the cluster may be, by the configuration. After a plan, who joins creates what
-    /// [`Step::Begin`] does before its etcd starts.
+    /// All configured hosts that may run a member. A host that joins after a plan records
+    /// [`Step::Begin`] before its etcd starts.
     pub roster: BTreeSet<N>,
-    /// Each epoch; all but the last are decided.
+    /// The state of each epoch. All but the last are decided.
     pub rounds: Vec<Round<N>>,
-    /// The revision of the newest point of the archive that is proven.
+    /// Revision of the newest verified restore point in the archive.
     pub archived: Option<i64>,
 }
 
-/// What a host knows of itself.
+/// A host's local state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Own<N: Ord> {
-    /// Its name.
+    /// The host's name.
     pub name: N,
-    /// What its disk holds.
+    /// The member's data, if it has any.
     pub data: Option<Data<N>>,
-    /// Which restore has made that.
+    /// Marker of the restore that created the data.
     pub mark: Option<Mark>,
-    /// Its etcd is fenced, since this epoch.
+    /// The epoch in which the member was fenced, if it is fenced.
     pub fenced: Option<Epoch>,
-    /// Its etcd has had no leader, and its commit index has not moved, for long enough.
+    /// Whether the cluster has had no leader and no new commits for the leaderless timeout.
     pub is_stuck: bool,
-    /// It has waited for others for too long.
+    /// Whether the host has waited for the others longer than the coordination timeout.
     pub is_late: bool,
-    /// Its etcd has served since the last decision.
+    /// Whether the cluster has had a leader since the last decision.
     pub has_served: bool,
 }
 
-/// What a host does next. Each may be done again; what it creates may be there already.
+/// A host's next action. Every step is safe to repeat, even if its object already exists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step<N: Ord> {
-    /// Nothing: all is well, or others have to go on.
+    /// Do nothing: the cluster is healthy, or other hosts must act first.
     Wait,
-    /// Say in the store that its etcd is stuck.
+    /// Record in the ledger that the cluster has no leader.
     Suspect(Epoch),
-    /// Take that back.
+    /// Withdraw this host's suspicion.
     Withdraw(Epoch),
-    /// Stop its etcd, and see to it that it cannot start.
+    /// Stop etcd and prevent it from starting.
     Fence(Epoch),
-    /// Say in the store what its disk holds.
+    /// Record the state of this host's data in the ledger.
     Vote(Epoch),
-    /// Bring its data into the archive.
+    /// Save this host's data to the archive.
     Publish(Epoch),
-    /// Create the decision.
+    /// Record the decision in the ledger.
     Decide(Epoch, Decision<N>),
-    /// Lift the fence, and start its etcd with what it has.
+    /// Lift the fence, and start etcd with its existing data.
     Release,
-    /// Put what was decided in the place of its data, which stay beside it; the fence stays.
+    /// Restore the plan's source next to the old data, and keep the fence.
     Restore(Epoch),
-    /// Say in the store which restore its etcd begins with: only one ever may.
+    /// Record which restore this member starts from. Only one restore per host may ever start.
     Begin(Epoch),
-    /// Lift the fence, and start its etcd in the new cluster.
+    /// Lift the fence, and start etcd in the restored cluster.
     Start,
-    /// It has no part in the cluster that there is: `replace` brings it in.
+    /// The member is not part of the current cluster, and must be added with `rekindle replace`.
     Join,
-    /// Only a human can go on.
+    /// An administrator must decide how to continue.
     Ask(Question<N>),
 }
 
-/// What a human is asked.
+/// A problem that needs an administrator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Question<N> {
-    /// A quorum of disks is good, and was started, and yet it does not serve: certificates, addresses, the network.
+    /// A quorum with intact data was restarted but has no leader. Certificates, addresses or the
+    /// network may be at fault.
     WhyItDoesNotServe,
-    /// These have not said that they are stuck: do they serve without this host, or are they off for good?
+    /// These hosts have not reported a suspicion. They may be serving without this host, or be
+    /// permanently off.
     WhereAre(BTreeSet<N>),
-    /// Nothing is there to restore from, or what there is contradicts itself.
+    /// No source is available, or the available sources conflict.
     FromWhat,
 }
 
 impl<N: Ord> Seen<N> {
-    /// The newest plan.
+    /// The newest plan, with its epoch and round.
     #[must_use]
     pub fn plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
         let plans =
@@ -183,7 +186,8 @@ impl<N: Ord> Seen<N> {
         plans.last()
     }
 
-    /// Every host whose etcd may have a say: after a plan those that it names, and who has begun there since.
+    /// The hosts whose votes are required: the newest plan's members and those that joined later,
+    /// or the roster if there is no plan.
     #[must_use]
     pub fn bound(&self) -> BTreeSet<N>
     where
@@ -197,15 +201,15 @@ impl<N: Ord> Seen<N> {
         }
     }
 
-    /// The epoch that is not decided yet.
+    /// The first epoch without a decision.
     #[must_use]
     pub fn open(&self) -> Epoch {
         let decided = self.rounds.iter().take_while(|round| round.decision.is_some()).count();
         Epoch(u16::try_from(decided).unwrap_or(u16::MAX))
     }
 
-    /// Those with a say who have not said, in the epoch that is open, that their etcd is stuck, and of whom nobody has said
-    /// that they are dead.
+    /// The required hosts that have neither reported a suspicion in the open epoch nor been
+    /// declared dead.
     #[must_use]
     pub fn unheard(&self) -> BTreeSet<N>
     where
@@ -218,8 +222,9 @@ impl<N: Ord> Seen<N> {
         unheard
     }
 
-    /// The last attempt has ended with disks that are good, and this host was stopped for it: it has seen what came of that.
-    /// One that ran on may have read of it late, and does not know whether somebody has led since.
+    /// Whether the last decision was [`Decision::Resume`] and this host voted in it, and so
+    /// observed the restart. A host that kept running may read the decision late, and cannot know
+    /// whether there has been a leader since.
     fn was_resumed(&self, name: &N) -> bool {
         let decided = self.rounds.iter().filter(|round| round.decision.is_some());
         decided.last().is_some_and(|round| {
@@ -232,7 +237,7 @@ impl<N: Ord> Seen<N> {
     }
 }
 
-/// What a host does next.
+/// Computes a host's next step from its local state and the ledger.
 #[must_use]
 pub fn next<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>) -> Step<N> {
     if let Some((epoch, plan, round)) = seen.plan()
@@ -242,21 +247,21 @@ pub fn next<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>) -> Step<N> {
     }
     let open = seen.open();
     match own.fenced {
-        // What it was fenced for was decided, and there was no plan.
+        // The fence's epoch was decided without a plan.
         Some(epoch) if epoch < open => Step::Release,
         Some(_) => fenced(own, seen, open),
         None => running(own, seen, open),
     }
 }
 
-/// Whether the etcd of a host may be started: asked once after each boot of it, before anything starts.
+/// Whether a host's etcd may start. This is checked after each boot, before etcd starts.
 #[must_use]
 pub fn may_start<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>) -> bool {
     let is_free = own.data.is_some() && own.fenced.is_none();
     is_free && !matches!(next(own, seen), Step::Fence(_) | Step::Begin(_) | Step::Join)
 }
 
-/// The way into the cluster of a plan; none for who is in it already.
+/// The host's next step towards joining the plan's cluster. `None` if it has already joined.
 fn carry_out<N: Ord + Clone>(
     own: &Own<N>,
     epoch: Epoch,
@@ -268,7 +273,7 @@ fn carry_out<N: Ord + Clone>(
     match (is_of_it, round.begun.get(&own.name)) {
         (true, None) => Some(Step::Begin(epoch)),
         (true, Some(mark)) if is_on_its_way && own.mark == Some(*mark) => Some(Step::Start),
-        // It had begun before, and has said things there that it does not know any more.
+        // The member started from another restore before, and has lost what it acknowledged then.
         (true, Some(_)) if is_on_its_way => Some(Step::Join),
         (true, Some(_)) => None,
         (false, _) if own.fenced.is_none() && own.data.is_some() => Some(Step::Fence(epoch)),
@@ -276,17 +281,18 @@ fn carry_out<N: Ord + Clone>(
             Some(Step::Restore(epoch))
         }
         (false, None) => Some(Step::Join),
-        // Its disk is gone once more: that is a matter of the new cluster. What a fence has set aside never comes back there.
+        // The host lost its data again after joining, which a new epoch handles. Data that a fence
+        // moved aside never returns to this cluster.
         (false, Some(_)) if own.data.is_none() && !is_on_its_way => None,
         (false, Some(_)) => Some(Step::Join),
     }
 }
 
-/// What a host does whose etcd may run.
+/// The next step of a host that is not fenced.
 fn running<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> {
     let none = Round::default();
     let round = seen.round(open).unwrap_or(&none);
-    // It was declared dead, and is back before it was decided.
+    // The host was declared dead, but returned before the decision.
     if round.dead.contains(&own.name) && own.data.is_some() {
         return Step::Fence(open);
     }
@@ -298,7 +304,7 @@ fn running<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N>
             Step::Ask(Question::WhyItDoesNotServe)
         }
         (true, false) => Step::Suspect(open),
-        // A plan wants everybody's vote, so nobody is stopped for less.
+        // A plan needs every host's vote, so no member is stopped until all hosts suspect.
         (true, true) if missing.is_empty() => Step::Fence(open),
         (true, true) if own.is_late && own.data.is_none() => Step::Join,
         (true, true) if own.is_late => Step::Ask(Question::WhereAre(missing)),
@@ -306,7 +312,7 @@ fn running<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N>
     }
 }
 
-/// What a host does whose etcd is fenced for the epoch that is open.
+/// The next step of a host that is fenced in the open epoch.
 fn fenced<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> {
     let Some(round) = seen.round(open).filter(|round| round.votes.contains_key(&own.name)) else {
         return Step::Vote(open);
@@ -321,7 +327,7 @@ fn fenced<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> 
             },
             _ => Step::Decide(open, Decision::Plan(plan)),
         },
-        // Who is fenced serves nobody, and cannot be brought back by hand either.
+        // Give up, because fenced members serve no clients and cannot be recovered manually.
         Choice::Missing(_) | Choice::Nothing if own.is_late => Step::Decide(open, Decision::GiveUp),
         Choice::Missing(_) => Step::Wait,
         Choice::Nothing => Step::Ask(Question::FromWhat),
@@ -332,8 +338,8 @@ fn fenced<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> 
 mod tests {
     use super::*;
 
-    /// It ran on while the others were stopped and started again, read of that a minute later, when nobody led any more, and
-    /// asked a human why they do not serve. They had served.
+    /// A host that kept running may read the resume decision only after the leader is lost again.
+    /// It must not alert that the cluster never came up.
     #[test]
     fn a_host_that_ran_on_does_not_judge_whether_the_others_have_served() {
         let round = Round {

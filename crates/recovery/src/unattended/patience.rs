@@ -1,43 +1,45 @@
-//! When an etcd that has no leader is believed to have none.
+//! Decides when a cluster has been without a leader for long enough to recover it.
 
 use std::time::Duration;
 
-/// So often in a row has to be seen that nobody leads.
+/// Minimum number of consecutive checks that must find no leader.
 const TIMES_MIN: u32 = 10;
 
-/// What a host sees of its cluster at a moment.
+/// The result of one leader check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Somebody answers, and does not let himself be asked: it may serve all others well.
+    /// The check is inconclusive, for example because a member rejects the query. The cluster may
+    /// be serving other clients.
     Barred,
-    /// What those say that answer; where nobody does, there is no leader either.
+    /// The combined status of the members that answered. If none answered, there is no leader.
     Seen {
-        /// One of them knows a leader.
+        /// Whether any member reports a leader.
         is_led: bool,
-        /// The highest term, and the newest entry that any knows to be committed.
+        /// The highest raft term that any member reports.
         term: u64,
-        /// See there.
+        /// The highest commit index that any member reports.
         index: u64,
     },
 }
 
-/// Counts how long nobody leads. A cluster in which anything moves is never stuck, however slow it is.
+/// Measures how long a cluster has had no leader. A cluster that still commits entries is never
+/// stuck, however slow it is.
 #[derive(Clone, Debug)]
 pub struct Patience {
     after: Duration,
-    /// Since when, and how often it was seen since.
+    /// Start of the current leaderless period, and the number of checks in it.
     still: Option<(Duration, u32)>,
     last: (u64, u64),
 }
 
 impl Patience {
-    /// It lasts so long.
+    /// Creates a tracker with the leaderless timeout `after`.
     #[must_use]
     pub fn new(after: Duration) -> Self {
         Self { after, still: None, last: (0, 0) }
     }
 
-    /// Takes in what is seen at a moment of a clock that is never set; whether the cluster is stuck.
+    /// Records a check at the monotonic time `at`, and returns whether the cluster is stuck.
     pub fn look(&mut self, at: Duration, sight: Sight) -> bool {
         let Sight::Seen { is_led, term, index } = sight else {
             self.still = None;
@@ -45,7 +47,7 @@ impl Patience {
         };
         let (last_term, last_index) = self.last;
         self.last = (term.max(last_term), index.max(last_index));
-        // Leaders that come and go, and get nothing done, are none.
+        // A succession of leaders that commit nothing counts as no leader.
         let gets_nowhere = term > last_term && last_term > 0 && index <= last_index;
         if (is_led && !gets_nowhere) || (index > last_index && last_index > 0) {
             self.still = None;
@@ -56,12 +58,12 @@ impl Patience {
         times >= TIMES_MIN && at.saturating_sub(since) >= self.after
     }
 
-    /// The etcd of this host was started at that moment: it has as long again.
+    /// Restarts the timeout at `at`, because this host's etcd was just started.
     pub fn begin_anew(&mut self, at: Duration) {
         self.still = Some((at, 0));
     }
 
-    /// For how long nobody has led, at that moment.
+    /// Length of the current leaderless period at the time `at`.
     #[must_use]
     pub fn still_for(&self, at: Duration) -> Duration {
         self.still.map_or(Duration::ZERO, |(since, _)| at.saturating_sub(since))
@@ -78,7 +80,7 @@ mod tests {
         Sight::Seen { is_led, term, index }
     }
 
-    /// The second at which it is believed, where a look is taken each second.
+    /// The second at which the cluster first counts as stuck, with one check per second.
     fn believed(sights: impl Iterator<Item = Sight>) -> Option<usize> {
         let mut patience = Patience::new(Duration::from_secs(30));
         let mut at = 0..;
@@ -91,7 +93,7 @@ mod tests {
     fn only_what_stands_still_for_long_is_stuck() {
         assert_eq!(believed(std::iter::repeat(NOBODY)), Some(30));
         assert_eq!(believed((0..).map(|at| seen(false, 5 + at, 9))), Some(30));
-        // Each is elected, and gets nothing done.
+        // Leaders are elected, but commit nothing.
         assert_eq!(believed((0..).map(|at| seen(at % 2 == 0, 5 + at, 9))), Some(31));
         assert_eq!(believed(std::iter::repeat(seen(true, 5, 9))), None);
         assert_eq!(believed((0..).map(|at| seen(false, 5, 9 + at / 20))), None);
@@ -101,7 +103,8 @@ mod tests {
         assert_eq!(believed(barred), None);
     }
 
-    /// Once it was said right after each start that the cluster does not serve, and that its disks are not to blame.
+    /// Without a new timeout, every restart would at once raise the alert that the cluster has no
+    /// leader despite intact data.
     #[test]
     fn an_etcd_that_was_just_started_has_time_to_find_the_others() {
         let mut patience = Patience::new(Duration::from_secs(30));
