@@ -1,4 +1,4 @@
-//! An archive as a whole: what makes a place one, and what it holds.
+//! Creates, opens and lists an archive, and manages its keys and timelines.
 
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An archive in a store.
+/// An open archive: its store, its ID and the keys available to this process.
 #[derive(Clone, Debug)]
 pub struct Archive {
     store: Store,
@@ -26,17 +26,17 @@ pub struct Archive {
     keys: Arc<Keys>,
 }
 
-/// The version of the JSON files.
+/// The format version of the archive's JSON files.
 pub(crate) const FORMAT: u16 = 1;
-/// Most bytes of a JSON file.
+/// Maximum size of a JSON file, in bytes.
 pub(crate) const JSON_MAX: u64 = 1 << 20;
 
-/// `archive.json`. Fields that this version does not know say nothing that it has to know.
+/// The contents of `archive.json`. Unknown fields are ignored.
 #[derive(Debug, Serialize, Deserialize)]
 struct ArchiveFile {
-    /// It is read before the rest, which may be another then.
+    /// The format version. Checked first, because another version may have different fields.
     format: u16,
-    /// What a reader has to know of it. That nothing in it is sealed was said aloud when it was made.
+    /// Features that a reader must support. An unencrypted archive lists that explicitly.
     requires: Vec<String>,
     archive: String,
     created: String,
@@ -45,7 +45,7 @@ struct ArchiveFile {
 }
 
 impl ArchiveFile {
-    /// Reads the file of the archive that a place holds; its id, too.
+    /// Reads `archive.json` from a store, and parses the archive ID in it.
     fn read(store: &Store) -> Result<(Self, ArchiveId), Error> {
         let bytes = match store.read(names::ARCHIVE, JSON_MAX) {
             Err(fault) if fault.kind == StoreFaultKind::NotFound => {
@@ -62,17 +62,17 @@ impl ArchiveFile {
     }
 }
 
-/// `timeline.json`.
+/// The contents of `timeline.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TimelineFile {
     format: u16,
     requires: Vec<String>,
     timeline: String,
     cluster: String,
-    /// The timeline that it went on from, if that is known. To be there it has to say null.
+    /// The ID of the parent timeline, if known. The field is required, but may be null.
     #[serde(deserialize_with = "Option::deserialize")]
     parent: Option<String>,
-    /// The last revision that both have; 0 where that is not known.
+    /// The last revision shared with the parent timeline, or 0 if unknown.
     fork: i64,
     began: String,
     pub reason: String,
@@ -85,28 +85,30 @@ impl TimelineFile {
     }
 }
 
-/// A base that was listed.
+/// A base backup as listed in the archive, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseEntry {
-    /// The object's name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Bytes of the object.
+    /// The size of the object in bytes.
     pub bytes: u64,
-    /// Its header.
+    /// The object's parsed header.
     pub header: Header,
 }
 
-/// The bases of an archive.
+/// The base backups of an archive.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// In the order of time; those of a timeline as raft has them, whatever clocks said.
+    /// The readable base backups, oldest first. Within a timeline, raft order takes precedence over
+    /// clocks.
     pub bases: Vec<BaseEntry>,
-    /// Objects that stand among them and cannot be read, with the reason.
+    /// One error for each base backup whose header cannot be read.
     pub unreadable: Vec<Error>,
 }
 
 impl Listing {
-    /// Those that cannot be read and are not known by their names to be of the same history as a base, and older.
+    /// The errors of unreadable base backups, except those whose names show that they are older
+    /// than `base` in the same timeline.
     pub fn unreadable_beside<'a>(&'a self, base: &'a BaseEntry) -> impl Iterator<Item = &'a Error> {
         let own = format!("{}/", names::bases(base.header.facts.timeline));
         let is_older = move |error: &Error| {
@@ -116,7 +118,7 @@ impl Listing {
         self.unreadable.iter().filter(move |error| !is_older(error))
     }
 
-    /// Those that cannot be read and may be of this revision: their names tell.
+    /// The errors of unreadable base backups that may have this revision, judging by their names.
     pub fn unreadable_at(&self, revision: Revision) -> impl Iterator<Item = &Error> {
         let is_other = move |error: &&Error| {
             error.object().and_then(names::parse_base).is_some_and(|last| last != revision)
@@ -126,7 +128,7 @@ impl Listing {
 }
 
 impl Archive {
-    /// Makes an archive of an empty place. What it will hold is not encrypted.
+    /// Creates an unencrypted archive in an empty location.
     ///
     /// # Errors
     /// [`Error::IsArchive`], [`Error::NotEmpty`], [`Error::Store`].
@@ -135,8 +137,8 @@ impl Archive {
         Self::init(store, created, &protection)
     }
 
-    /// Makes an archive of an empty place. The secret of its keys is nowhere but in the store, sealed to
-    /// its owners; the archive that is returned holds none.
+    /// Creates an archive in an empty location. The archive's secret key exists only in the store,
+    /// encrypted to the recipients. The returned archive has only the public keys.
     ///
     /// # Errors
     /// [`Error::IsArchive`], [`Error::NotEmpty`], [`Error::NoRecipients`], [`Error::Store`].
@@ -160,7 +162,7 @@ impl Archive {
         };
         let identity = secret.as_ref().map(|secret| &secret.identity);
         let public = Public::of(id, None, identity, &protection.signers);
-        // The key is there before anything is sealed to it.
+        // Store the secret key before anything can be encrypted to it.
         let seal = |secret| keys::create_key_object(&store, id, Generation::FIRST, secret);
         let key_object = secret.as_ref().map(seal).transpose()?;
         let file = ArchiveFile {
@@ -172,7 +174,7 @@ impl Archive {
         };
         match store.create(names::ARCHIVE, to_json(&file)) {
             Err(fault) if fault.kind == StoreFaultKind::Exists => {
-                // It opens nothing: what cannot be removed does no harm.
+                // The unused key decrypts nothing, so a failure to remove it is harmless.
                 key_object.into_iter().for_each(|name| drop(store.remove(&name)));
                 Err(Error::IsArchive { place })
             }
@@ -183,8 +185,8 @@ impl Archive {
         }
     }
 
-    /// Whether an archive can begin there: nothing is there, or sealed keys alone, which an archive has
-    /// left that was to begin and was cut off. They open nothing.
+    /// Whether an archive can be created in the store. The store must be empty, or contain only the
+    /// unused key files of an interrupted initialisation.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -193,7 +195,7 @@ impl Archive {
         Ok(store.has_only(is_key)?)
     }
 
-    /// Whether a place has histories of an archive; without an `archive.json` that one has lost it.
+    /// Whether the store contains timelines. If it has no `archive.json`, that file was lost.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -201,12 +203,13 @@ impl Archive {
         Ok(!store.list(names::TIMELINES)?.is_empty())
     }
 
-    /// Opens the archive that a place holds, with its public keys only: for listing and writing, and for
-    /// reading where it is not encrypted.
+    /// Opens an archive with its public keys only. That is enough to list and write, and to read an
+    /// unencrypted archive.
     ///
     /// # Errors
-    /// [`Error::NoArchive`] only where the store says that no `archive.json` is there;
-    /// [`Error::TooNew`]; [`Error::Requires`]; [`Error::Json`]; [`Error::Unendorsed`]; [`Error::Store`].
+    /// [`Error::NoArchive`] only if the store reports that `archive.json` does not exist;
+    /// [`Error::TooNew`]; [`Error::Requires`]; [`Error::Json`]; [`Error::Unendorsed`];
+    /// [`Error::Store`].
     pub fn open(store: Store) -> Result<Self, Error> {
         let (file, id) = ArchiveFile::read(&store)?;
         let object = store.full_name(names::ARCHIVE);
@@ -218,18 +221,19 @@ impl Archive {
         Ok(Self { store, id, keys: Arc::new(Keys::new(first, later)) })
     }
 
-    /// The same, with what these identities open of its keys. An archive that is not encrypted needs
-    /// none.
+    /// Decrypts the archive's secret keys with these private keys. Does nothing if the archive is
+    /// unencrypted.
     ///
     /// # Errors
-    /// [`Error::WrongIdentity`]; [`Error::KeysGone`]; [`Error::KeyObject`], [`Error::SwappedKey`],
-    /// [`Error::Stranger`] where nothing else opens; [`Error::Store`].
+    /// [`Error::WrongIdentity`]; [`Error::KeysGone`]; [`Error::KeyObject`], [`Error::SwappedKey`]
+    /// or [`Error::Stranger`] if no other key file can be decrypted; [`Error::Store`].
     pub fn with_identities(self, identities: &[Identity]) -> Result<Self, Error> {
         let own = self.store.clone();
         self.opened(&[&own], identities)
     }
 
-    /// The same, where sealed keys may be lost that a copy of the archive still has.
+    /// Like [`Self::with_identities`], but also reads the key files of a copy, in case this archive
+    /// has lost its own.
     ///
     /// # Errors
     /// As [`Self::with_identities`].
@@ -242,7 +246,7 @@ impl Archive {
         self.opened(&[&own, copy], identities)
     }
 
-    /// With what these identities open of the sealed keys in these stores.
+    /// Adds the secret keys that `identities` can decrypt from the key files in `stores`.
     fn opened(self, stores: &[&Store], identities: &[Identity]) -> Result<Self, Error> {
         if !self.keys.is_sealed() {
             return Ok(self);
@@ -253,7 +257,7 @@ impl Archive {
         Ok(Self { keys: Arc::new(keys), ..self })
     }
 
-    /// The same, with the key that signs what is written into it. An archive without signers needs none.
+    /// Sets the key that signs new objects. Does nothing if the archive has no signers.
     ///
     /// # Errors
     /// [`Error::ForeignSigningKey`].
@@ -271,7 +275,7 @@ impl Archive {
         Ok(Self { keys: Arc::new(keys), ..self })
     }
 
-    /// Whether everything is at hand that writing needs.
+    /// Checks that a signing key is set if the archive requires signatures.
     ///
     /// # Errors
     /// [`Error::NoSigningKey`].
@@ -282,8 +286,9 @@ impl Archive {
         }
     }
 
-    /// Whether somebody will be able to open what is saved now, and nobody who was removed: a sealed key of the newest
-    /// generation is there and was not changed, and no newer generation is.
+    /// Checks that new objects will be readable by the current recipients and by no removed
+    /// recipient. An intact key file must exist for this generation, and no newer generation may
+    /// exist.
     ///
     /// # Errors
     /// [`Error::KeysGone`]; [`Error::KeysChanged`]; [`Error::Store`].
@@ -301,7 +306,7 @@ impl Archive {
                 }
                 Some(KeyName::Object(generation, _)) if generation == newest && found.is_err() => {
                     found = match self.store.read(&key.name, JSON_MAX) {
-                        // Whoever only saves need not be able to read it.
+                        // A client that only writes backups may lack permission to read key files.
                         Err(fault) if fault.kind == StoreFaultKind::Denied => Ok(()),
                         sealed => {
                             keys::check_key_object(&self.store.full_name(&key.name), &sealed?)
@@ -314,7 +319,7 @@ impl Archive {
         found
     }
 
-    /// Whether what is sealed now is sealed to the keys that the archive has now: a single request.
+    /// Checks with a single request that no newer key generation exists.
     ///
     /// # Errors
     /// [`Error::KeysChanged`]; [`Error::Store`].
@@ -329,7 +334,8 @@ impl Archive {
         }
     }
 
-    /// Whether the place is still this archive's: a mount may be gone, and what lies below it takes its name.
+    /// Checks that the location still holds this archive. After an unmount, the same path refers to
+    /// the directory under the mount point.
     ///
     /// # Errors
     /// [`Error::NoArchive`]; [`Error::Stranger`]; [`Error::Json`]; [`Error::Store`].
@@ -345,51 +351,53 @@ impl Archive {
         }
     }
 
-    /// Whether what is written now can be read here.
+    /// Whether this process can read objects written with the newest key generation.
     pub(crate) fn can_open(&self) -> bool {
         !self.is_sealed() || self.keys.secret("", self.generation()).is_ok()
     }
 
-    /// Whether reading what it holds needs an identity.
+    /// Whether the archive is encrypted, so that reading requires a private key.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         self.keys.is_sealed()
     }
 
-    /// Whose signatures it demands of what is written now; where there are none, nothing is signed.
+    /// The public keys that may sign new objects. Empty if the archive is unsigned.
     #[must_use]
     pub fn signers(&self) -> &[Signer] {
         &self.keys.newest().signers
     }
 
-    /// What tells its public keys, all generations of them, from all others.
+    /// The fingerprint that identifies the archive's public keys, including all earlier
+    /// generations.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.keys.newest().fingerprint
     }
 
-    /// Whether its keys once were, or are, those with this fingerprint: the ones now were endorsed by
-    /// whoever held those.
+    /// Whether the current or an earlier key generation has this fingerprint. If so, the current
+    /// keys were endorsed by a holder of that generation's secret key.
     #[must_use]
     pub fn has_had(&self, fingerprint: &Fingerprint) -> bool {
         self.keys.generations().any(|public| public.fingerprint == *fingerprint)
     }
 
-    /// The generation of keys that new objects are sealed to; of an archive that is not encrypted the
-    /// first.
+    /// The key generation that new objects are encrypted to. Always the first if the archive is
+    /// unencrypted.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.keys.newest().keys.generation
     }
 
-    /// Who can read what is written now; empty where no identity at hand opens it.
+    /// The recipients who can read new objects. Empty if no given private key decrypts the newest
+    /// generation.
     #[must_use]
     pub fn recipients(&self) -> &[Recipient] {
         let newest = self.keys.secrets.get(self.generation());
         newest.map_or(&[], |secret| &secret.recipients)
     }
 
-    /// Decides what a change of its keys does; needs an identity that opens the newest ones.
+    /// Plans a key change. Requires a private key that decrypts the newest generation.
     ///
     /// # Errors
     /// [`Error::Rekey`]; [`Error::Closed`].
@@ -397,11 +405,11 @@ impl Archive {
         keys::plan(&self.keys, self.store.place(), request)
     }
 
-    /// Does what the plan says. The archive that is returned is opened anew, with public keys only.
+    /// Executes a key change, and returns the archive reopened with public keys only.
     ///
     /// # Errors
-    /// [`RekeyFault::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]; the newest keys are
-    /// what they were then, or what the plan says.
+    /// [`RekeyFault::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]. After an error,
+    /// the newest keys are either unchanged or as planned.
     pub fn rekey(&self, plan: &RekeyPlan, now: Moment) -> Result<Self, Error> {
         keys::execute(&self.store, self.id, &self.keys, plan, now)?;
         Self::open(self.store.clone())
@@ -411,19 +419,18 @@ impl Archive {
         &self.keys
     }
 
-    /// Begins a copy of the archive in an empty place, with its very id; or opens the copy that is
-    /// there.
+    /// Creates a copy with the same archive ID in an empty location, or opens an existing copy.
     ///
     /// # Errors
-    /// [`Error::NotEmpty`]; [`Error::Stranger`] where another archive is there; those of
-    /// [`Self::open`].
+    /// [`Error::NotEmpty`]; [`Error::Stranger`] if the location holds another archive; the errors
+    /// of [`Self::open`].
     pub fn begin_copy(&self, store: Store) -> Result<Self, Error> {
         let there = match Self::open(store.clone()) {
             Err(Error::NoArchive { place }) => {
                 if !Self::can_begin(&store)? {
                     return Err(Error::NotEmpty { place });
                 }
-                // As when it was made: its key is there before the archive is.
+                // As in `init`, the key files are written before `archive.json`.
                 self.copy_keys(&store, |name| !name.ends_with(".json"))?;
                 let file = self.store.read(names::ARCHIVE, JSON_MAX)?;
                 store.create(names::ARCHIVE, file.into())?;
@@ -438,18 +445,19 @@ impl Archive {
                 want: format!("archive {}", self.id),
             });
         }
-        // Secrets come before the public keys that something may be sealed to.
+        // Copy the secret keys first: once a public key exists, data may be encrypted to it.
         self.copy_keys(&store, |name| !name.ends_with(".json"))?;
         self.copy_keys(&store, |name| name.ends_with(".json"))?;
         Self::open(store)
     }
 
-    /// The same archive in another place, opened by the same keys.
+    /// This archive with its keys, but accessed through another store.
     pub(crate) fn elsewhere(&self, store: Store) -> Self {
         Self { store, ..self.clone() }
     }
 
-    /// Whether public keys are lost: a secret is there of a generation that nothing states.
+    /// Whether public keys were lost: a key file exists for a generation later than the newest
+    /// known one.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -460,11 +468,13 @@ impl Archive {
         Ok(keys.any(|key| matches!(key, KeyName::Object(it, _) if it > newest)))
     }
 
-    /// Brings public keys over into a place of the same archive that does not open because they are lost or damaged there; how
-    /// many. Nothing else is replaced, and what does not fit there goes again.
+    /// Restores missing or corrupt public key files in `place`, a copy of this archive, and returns
+    /// their number. Valid files are not replaced, and a replacement that does not validate is
+    /// undone.
     ///
     /// # Errors
-    /// [`Error::Stranger`] where it is another archive; why it does not open even with these.
+    /// [`Error::Stranger`] if `place` holds another archive; the error from opening `place` if a
+    /// restored file does not validate.
     pub fn mend_public_keys(&self, place: &Store) -> Result<usize, Error> {
         let (_, there) = ArchiveFile::read(place)?;
         if there != self.id {
@@ -503,7 +513,8 @@ impl Archive {
         Ok(mended)
     }
 
-    /// Damage does not come over: [`Transfer`](crate::Transfer) says so.
+    /// Copies the selected key files. Corrupt files are skipped here and reported by
+    /// [`Transfer`](crate::Transfer).
     fn copy_keys(&self, to: &Store, wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
         for key in self.store.list(names::KEYS)?.into_iter().filter(|found| wanted(&found.name)) {
             let bytes = self.store.read(&key.name, JSON_MAX)?;
@@ -515,28 +526,29 @@ impl Archive {
         Ok(())
     }
 
-    /// Its id.
+    /// The archive's ID, which its copies share.
     #[must_use]
     pub fn id(&self) -> ArchiveId {
         self.id
     }
 
-    /// Where its objects are.
+    /// The store that holds the archive's objects.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// All bases, by their headers alone.
+    /// Lists all base backups, reading only their headers.
     ///
     /// # Errors
-    /// [`Error::Store`] where the store cannot be listed. What cannot be read of it goes into the
+    /// [`Error::Store`] if the store cannot be listed. Unreadable base backups are reported in the
     /// listing.
     pub fn list(&self) -> Result<Listing, Error> {
         self.list_of(self.bases_by_name()?)
     }
 
-    /// Those of its bases that have these names: who has listed them before needs to read only the new ones.
+    /// Reads the headers of the given base backups only, so that a caller can skip those it already
+    /// knows.
     ///
     /// # Errors
     /// As [`Self::list`].
@@ -555,7 +567,8 @@ impl Archive {
             }
         }
         if !gone.is_empty() {
-            // A prune took them meanwhile, unless they are listed still.
+            // A base backup that is no longer listed was pruned concurrently, which is not an
+            // error.
             let there = self.bases_by_name()?;
             gone.retain(|(found, _)| there.contains(found));
             listing.unreadable.extend(gone.into_iter().map(|(_, fault)| fault.into()));
@@ -564,7 +577,7 @@ impl Archive {
         Ok(listing)
     }
 
-    /// The names of all bases; nothing is read.
+    /// The names and sizes of all base backups. No object is read.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -574,8 +587,8 @@ impl Archive {
         Ok(found)
     }
 
-    /// The highest revision that any of its histories has reached, whichever cluster that is of: by names alone, as nothing is
-    /// restored from it.
+    /// The highest revision in any timeline of any cluster. Taken from object names, which is
+    /// sufficient because no data is restored from it.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -604,7 +617,7 @@ impl Archive {
         Ok(BaseEntry { name: found.name, bytes: found.bytes, header })
     }
 
-    /// What there is in these timelines to make bases of, by names alone.
+    /// Lists the packs and segments of these timelines without reading them.
     pub(crate) fn stock(
         &self,
         timelines: impl Iterator<Item = TimelineId>,
@@ -617,8 +630,9 @@ impl Archive {
         Ok(Stock::of(listed))
     }
 
-    /// Locks what a base needs, as far as it is there already and `wanted`, as long as what is created
-    /// now; its keys and what says what it is, too: without them nothing opens.
+    /// Extends the object lock of the existing `wanted` objects that a base backup depends on, to
+    /// match that of a new object. Includes `archive.json`, the timeline files and the keys,
+    /// without which nothing can be read.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -643,8 +657,8 @@ impl Archive {
         Ok(self.store.lock_for_longer(&names)?)
     }
 
-    /// The history that a cluster is in: the newest one from which no other with a base goes on. Clocks alone
-    /// do not say it.
+    /// The cluster's current timeline: the newest one that is not the parent of another timeline
+    /// with a base backup. Clocks alone cannot determine it.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -668,7 +682,7 @@ impl Archive {
             .or(of_cluster().next_back()))
     }
 
-    /// What a timeline goes on from, and the last revision that both have; none where that is not known.
+    /// A timeline's parent and the last revision that they share. `None` if unknown.
     pub(crate) fn parent_of(
         &self,
         timeline: TimelineId,
@@ -676,7 +690,8 @@ impl Archive {
         Ok(self.timeline_file(timeline)?.and_then(|file| file.parent()))
     }
 
-    /// When the first base of a timeline was begun, though a prune may have taken that; none where that is not known.
+    /// The start time of a timeline's first base backup, even if that backup was pruned. `None` if
+    /// unknown.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -686,7 +701,8 @@ impl Archive {
         Ok(began.map(|began| Moment(began.as_millisecond())))
     }
 
-    /// None where it cannot be read, which a verification names.
+    /// Reads `timeline.json`. Returns `None` if the file is missing or invalid, which verification
+    /// reports.
     pub(crate) fn timeline_file(
         &self,
         timeline: TimelineId,
@@ -703,10 +719,11 @@ impl Archive {
         Ok(from_json(&self.store.full_name(&name), &bytes).ok())
     }
 
-    /// Checks that a timeline's file says what its id follows from.
+    /// Checks that the fields of a `timeline.json` produce the timeline's ID.
     ///
     /// # Errors
-    /// [`Error::Json`], [`Error::Stranger`]; what only a later version of this program knows.
+    /// [`Error::Json`], [`Error::Stranger`]; [`Error::TooNew`] or [`Error::Requires`] if a later
+    /// version wrote the file.
     pub(crate) fn check_timeline(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let object = self.store.full_name(name);
         let file: TimelineFile = from_json(&object, bytes)?;
@@ -732,7 +749,8 @@ impl Archive {
         }
     }
 
-    /// The timeline of a cluster that begins so; it is made if it is not there.
+    /// Returns the ID of the cluster's timeline with this origin, and creates the timeline if
+    /// necessary.
     ///
     /// # Errors
     /// [`Error::Store`], [`Error::Json`].
@@ -773,16 +791,16 @@ impl Archive {
     }
 }
 
-/// Packs and segments that were listed.
+/// A listing of packs and segments.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stock {
-    /// Bytes of packs, by their names.
+    /// The size of each pack in bytes, by object name.
     pub packs: BTreeMap<String, u64>,
     logs: BTreeMap<TimelineId, Vec<SegmentEntry>>,
 }
 
 impl Stock {
-    /// What of it was listed.
+    /// Collects the packs and segments among listed objects.
     pub(crate) fn of(listed: impl IntoIterator<Item = Listed>) -> Self {
         let mut stock = Self::default();
         for Listed { name, bytes } in listed {
@@ -797,7 +815,7 @@ impl Stock {
         stock
     }
 
-    /// Segments that have any of a part of a base.
+    /// The segments that overlap the revisions of a base backup's part.
     pub(crate) fn touching(&self, part: &Part) -> impl Iterator<Item = &SegmentEntry> {
         let (first, last) = (part.first.revision, part.last.revision);
         let log = self.log(part.timeline).iter().filter(|it| !it.is_empty());
@@ -809,17 +827,18 @@ impl Stock {
         self.logs.get(&timeline).map_or(&[], Vec::as_slice)
     }
 
-    /// The timelines that have a log.
+    /// The timelines that have a change log.
     pub(crate) fn timelines(&self) -> impl Iterator<Item = TimelineId> {
         self.logs.keys().copied()
     }
 
-    /// All segments.
+    /// The segments of all timelines.
     pub(crate) fn segments(&self) -> impl Iterator<Item = &SegmentEntry> {
         self.logs.values().flatten()
     }
 
-    /// Names of segments of which a merged one of the same turn has everything and is not going itself.
+    /// The names of segments that are contained in an intact merged segment of the same epoch that
+    /// is not being deleted.
     pub(crate) fn superseded(
         &self,
         going: impl Fn(&str) -> bool,
@@ -828,7 +847,8 @@ impl Stock {
         let mut names = BTreeSet::new();
         for log in self.logs.values() {
             let mut staying: Vec<_> = log.iter().filter(|it| !going(&it.name)).cloned().collect();
-            // One that is damaged stands for none; then others may have to stand for what it was made of.
+            // A corrupt merged segment replaces nothing, so repeat without it: other merged
+            // segments may contain its inputs.
             let (mut whole, mut damaged) = (BTreeSet::new(), BTreeSet::new());
             loop {
                 let before = damaged.len();
@@ -848,21 +868,21 @@ impl Stock {
         Ok(names)
     }
 
-    /// The segments that a part of a base needs. Fails with the first revision that none has.
+    /// The segments needed to read a base backup's part. Fails with the first missing revision.
     pub(crate) fn cover(&self, part: &Part) -> Result<Vec<Piece<'_>>, Revision> {
         let whole = self.log(part.timeline).iter().filter(|segment| !segment.is_redacted());
         cover_earliest(whole, part.first.revision, part.last.revision)
     }
 }
 
-/// Where a timeline's history begins.
+/// The start of a timeline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimelineOrigin {
-    /// What it goes on from.
+    /// The parent timeline, if any.
     pub parent: Option<TimelineId>,
-    /// The last revision that both have; 0 where that is not known.
+    /// The last revision shared with the parent, or 0 if unknown.
     pub fork: Revision,
-    /// Why, for people.
+    /// A human-readable reason why the timeline started.
     pub reason: &'static str,
 }
 
@@ -878,13 +898,14 @@ impl TimelineOrigin {
 }
 
 pub(crate) fn to_json(file: &impl Serialize) -> Vec<u8> {
-    // Structs of text and numbers always become JSON.
+    // Serializing a struct of strings and numbers cannot fail.
     let mut bytes = serde_json::to_vec_pretty(file).unwrap_or_default();
     bytes.push(b'\n');
     bytes
 }
 
-/// Reads a JSON file; one of a later format is named as such before anything else is said of it.
+/// Parses a JSON file of the archive. An unsupported version or feature is reported before any
+/// other error.
 pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
     object: &str,
     bytes: &[u8],
@@ -916,19 +937,19 @@ pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
     serde_json::from_slice(bytes).map_err(json)
 }
 
-/// The clock of this host.
+/// The current time by this host's clock.
 pub(crate) fn now() -> Moment {
     Moment(jiff::Timestamp::now().as_millisecond())
 }
 
-/// Whether only a clock that was ahead can have told this moment.
+/// Whether `moment` is so far in the future that the clock that recorded it must have been wrong.
 pub(crate) fn is_to_come(moment: Moment) -> bool {
-    /// So many milliseconds clocks differ.
+    /// The tolerated clock skew between hosts, in milliseconds.
     const DIFFER: i64 = 5 * 60_000;
     moment.0 > now().0.saturating_add(DIFFER)
 }
 
-/// A moment as text, for the JSON files.
+/// Formats a time as RFC 3339 for the JSON files.
 pub(crate) fn shown(moment: Moment) -> String {
     jiff::Timestamp::from_millisecond(moment.0).map_or_else(|_| String::new(), |at| at.to_string())
 }

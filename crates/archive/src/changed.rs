@@ -1,4 +1,4 @@
-//! What the log says of keys behind a revision: what going back to that costs.
+//! Summarises the key changes after a revision, which a restore to that revision would lose.
 
 use crate::error::Error;
 use crate::format::FormatFault;
@@ -6,11 +6,12 @@ use crate::tail::Following;
 use rekindle_etcd::{Changed, Changes, KeyValue, Revision};
 
 impl Following<'_> {
-    /// What the log changes behind a revision that it has, or that is the base's; none where more than so
-    /// many bytes of segments would have to be read for it.
+    /// Summarises the logged changes after `revision`, which must be in the log or be the base
+    /// backup's revision. Returns `None` if more than `bytes_max` bytes of segments would have to
+    /// be read.
     ///
     /// # Errors
-    /// A segment cannot be read.
+    /// Fails if a segment cannot be read.
     pub fn changed_behind(
         &self,
         revision: Revision,
@@ -22,7 +23,7 @@ impl Following<'_> {
     fn find_changed(&self, revision: Revision, bytes_max: u64) -> Result<Option<Changed>, Error> {
         let segments: Vec<_> = self.segments().iter().filter(|it| it.last > revision).collect();
         let behind = (revision.later(1).unwrap_or(revision), Revision::MAX);
-        // Of the first one little may be needed.
+        // Only a small part of the first segment may be needed, so it is measured by blocks below.
         let later =
             segments.iter().skip(1).map(|segment| segment.bytes).fold(0, u64::saturating_add);
         let Some(mut left) = bytes_max.checked_sub(later).map(Some) else { return Ok(None) };

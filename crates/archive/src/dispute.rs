@@ -1,6 +1,7 @@
-//! Logs that the next snapshot has contradicted, though their cluster was watched all the time.
+//! Change logs that the next snapshot contradicted, although the watch was never interrupted.
 //!
-//! Either the watch has left something out, or the cluster has changed what it should have kept. Nobody can say from here which.
+//! Either the watch missed events or the cluster changed its stored history. The archive cannot
+//! show which.
 
 use crate::archive::{Archive, Listing};
 use crate::error::Error;
@@ -9,17 +10,18 @@ use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The reason of a timeline that began so. It is part of the format.
+/// The `reason` in `timeline.json` that marks the parent's log as disputed. The text is part of the
+/// format.
 pub(crate) const DISPUTES: &str = "the cluster contradicts the log that was followed";
 
-/// The end of a log that may be what the cluster never had.
+/// The end of a change log that may not match the cluster's real history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dispute {
-    /// Whose log.
+    /// The timeline whose log is disputed.
     pub timeline: TimelineId,
-    /// From this revision on.
+    /// The first disputed revision.
     pub first: Revision,
-    /// The timeline that began with that snapshot.
+    /// The timeline that the contradicting snapshot started.
     pub by: TimelineId,
 }
 
@@ -36,7 +38,7 @@ impl fmt::Display for Dispute {
 }
 
 impl Archive {
-    /// All logs of these bases that are disputed.
+    /// Finds the disputed logs among the timelines of the listed base backups.
     ///
     /// # Errors
     /// [`Error::Store`].

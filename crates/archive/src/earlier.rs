@@ -1,8 +1,8 @@
-//! What a later base has of an earlier revision.
+//! Derives an earlier revision from a later base backup.
 //!
-//! A base has every record from behind the revision at which it was compacted, and of those before it what that
-//! compaction has left. So its records up to any revision from that one to its own are the keyspace of then,
-//! compacted at the same.
+//! A base backup has every record after its compact revision, plus the older records that
+//! compaction kept. For any revision R from the compact revision to its own, its records up to R
+//! are therefore the keyspace at R, with the same compact revision.
 
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
@@ -19,46 +19,48 @@ use crate::stand_in::open_piece;
 use crate::tail::{Erased, TailPiece, known_at};
 use rekindle_etcd::{RecordKey, Revision, schema};
 
-/// A base as of an earlier revision.
+/// A base backup truncated to an earlier revision.
 #[derive(Clone, Debug)]
 pub struct Earlier {
-    /// The later base's, with what holds of the earlier revision in its facts, as far as that is known.
+    /// The later base backup's entry, with its header fields adjusted to the earlier revision where
+    /// they are known.
     pub entry: BaseEntry,
-    /// What brings it back. Its HashKV is that of the later one.
+    /// The parts and frame to restore. The HashKV is still that of the later base backup.
     pub base: Base,
-    /// Nobody saw when the cluster was there.
+    /// Whether the time of the revision was estimated rather than observed.
     pub reckoned: bool,
 }
 
-/// What parts have of a revision.
+/// The data found for the target revision in all parts.
 #[derive(Default)]
 struct Found {
-    /// Its last record, and the place of the part that has it.
+    /// The index of the part that holds the revision's last record, and that record.
     last: Option<(usize, Last)>,
-    /// When the cluster was there, where a part tells.
+    /// The time of the revision, if recorded.
     at: Option<Instant>,
 }
 
-/// The number of a record in its part, its key and its value.
+/// A record's index within its part, its key and its value.
 type Last = (u64, RecordKey, Vec<u8>);
 
-/// What a part has of a revision and of those before.
+/// The contents of one part up to and including the target revision.
 #[derive(Default)]
 struct UpTo {
-    /// So many records, those that are dead among them.
+    /// The number of records, including dead ones.
     records: u64,
-    /// The last record of that very revision, and its number in the part.
+    /// The last record of the target revision, if this part holds it.
     last: Option<Last>,
-    /// When the cluster was there, where the part tells.
+    /// The time of the revision, if recorded.
     at: Option<Instant>,
 }
 
 impl Archive {
-    /// What a base has of a revision before its own. Users, roles, passwords and alarms are those of `before`, the
-    /// newest base from before that revision, if there is one.
+    /// Truncates a base backup to the earlier revision `to`. Users, roles, passwords and alarms are
+    /// taken from `before`, the newest base backup before that revision, if there is one.
     ///
     /// # Errors
-    /// [`Error::LogMissing`] for a revision that it has not all records of; an object cannot be read.
+    /// [`Error::LogMissing`] if the base backup lacks records of that revision. Also fails if an
+    /// object cannot be read.
     pub fn as_of(
         &self,
         entry: &BaseEntry,
@@ -88,7 +90,8 @@ impl Archive {
             found.at = self.told_behind(entry, &base, to)?;
         }
         let (part, (number, key, value)) = found.last.ok_or_else(missing)?;
-        // It tells the revision: where it was erased, it stays with nothing in it.
+        // etcd reads its revision from the last record, so that record stays live even if it was
+        // erased.
         if let (Some(part), Ok(number)) = (parts.get_mut(part), u32::try_from(number)) {
             part.dead.remove(number);
         }
@@ -115,11 +118,11 @@ impl Archive {
         Ok(Earlier { entry: BaseEntry { header, ..entry.clone() }, base, reckoned: at.reckoned })
     }
 
-    /// What the log that a base is made of knows of where the cluster was at a moment. Only revisions count of which the
-    /// base has all records.
+    /// Finds the cluster's revision at `moment` from the segments that a base backup refers to.
+    /// Only revisions that the base backup can restore are considered.
     ///
     /// # Errors
-    /// [`Error::LogMissing`]; an object cannot be read.
+    /// [`Error::LogMissing`]. Also fails if an object cannot be read.
     pub fn seen_before(&self, entry: &BaseEntry, moment: Moment) -> Result<AtMoment, Error> {
         let (base, facts) = (read_base(self, entry)?, &entry.header.facts);
         let mut segments: Vec<SegmentEntry> = Vec::new();
@@ -138,7 +141,8 @@ impl Archive {
         let has_all =
             |it: &Instant| it.revision <= facts.last && Some(it.revision) >= facts.compact;
         let seen = seen.filter(has_all);
-        // Where a pack goes on from there, nobody saw when what it has came.
+        // Packs have no timestamps, so any revision in a pack that follows may also precede the
+        // moment.
         let next = seen.and_then(|seen| seen.revision.later(1));
         let is_next = |part: &&Part| {
             matches!(part.what, PartKind::Pack { .. })
@@ -149,7 +153,7 @@ impl Archive {
         Ok(AtMoment { seen, perhaps: perhaps.max(unseen.filter(|_| next.is_some())) })
     }
 
-    /// When the cluster was at a revision, where the log that goes on from there tells.
+    /// The time of revision `to`, if the segment that starts right after it records that time.
     fn told_behind(
         &self,
         entry: &BaseEntry,
@@ -199,7 +203,7 @@ impl Archive {
 }
 
 impl UpTo {
-    /// With the records of a run from one revision to another, behind those before.
+    /// Adds the records of a run from revision `first` to `last`. Runs must be added in order.
     fn add(
         mut self,
         opened: &OpenedRun,
@@ -217,7 +221,8 @@ impl UpTo {
     }
 }
 
-/// When the cluster was at a revision, if all came as fast.
+/// Estimates the time of revision `to`, assuming a constant write rate between the two base
+/// backups.
 fn reckoned(before: Option<&BaseEntry>, later: &Facts, to: Revision) -> Instant {
     let (from, since) = before.map_or((later.last, later.state), |before| {
         (before.header.facts.last, before.header.facts.state)

@@ -1,4 +1,4 @@
-//! What can go wrong with an archive.
+//! The error type of archive operations.
 
 use crate::format::{FormatFault, Generation};
 use crate::keys::{Closed, RekeyFault};
@@ -6,370 +6,372 @@ use crate::store::{StoreFault, StoreFaultKind};
 use crate::write::Contradiction;
 use rekindle_etcd::Revision;
 
-/// Why an archive did not do what it was asked.
+/// The failure of an archive operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The store failed.
+    /// A storage request failed.
     #[error(transparent)]
     Store(#[from] StoreFault),
-    /// An object is damaged, or none of ours.
+    /// An object is corrupt, or is not in a supported format.
     #[error("cannot read {object}: {fault}")]
     Damaged {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
-        /// What is wrong with it.
+        /// The defect that was found.
         fault: FormatFault,
     },
-    /// A place that should be an archive holds no `archive.json`.
+    /// The location has no `archive.json`.
     #[error("no archive found at {place}")]
     NoArchive {
-        /// The place.
+        /// The archive's location.
         place: String,
     },
-    /// A place that should become an archive is one.
+    /// An archive cannot be created because the location already holds one.
     #[error("an archive already exists at {place}")]
     IsArchive {
-        /// The place.
+        /// The archive's location.
         place: String,
     },
-    /// A place that should become an archive holds something else.
+    /// An archive cannot be created because the location holds other data.
     #[error("cannot create an archive at {place}: the location is not empty")]
     NotEmpty {
-        /// The place.
+        /// The archive's location.
         place: String,
     },
-    /// The archive was written by a later version of this program.
+    /// A file has a format version from a later release.
     #[error(
         "unsupported format version {got} in {object}: this version of rekindle supports format \
          versions up to {newest}"
     )]
     TooNew {
-        /// Where it says so.
+        /// The file's full path or URL.
         object: String,
-        /// What it says.
+        /// The file's format version.
         got: u16,
-        /// What this program knows.
+        /// The newest format version that this release supports.
         newest: u16,
     },
-    /// The archive needs something that only a later version of this program has.
+    /// A file requires a feature from a later release.
     #[error(
         "unsupported archive feature \"{what}\": {object} requires a newer version of rekindle"
     )]
     Requires {
-        /// Where it says so.
+        /// The file's full path or URL.
         object: String,
-        /// What it needs.
+        /// The name of the unsupported feature.
         what: String,
     },
-    /// A JSON file that is not what it should be.
+    /// A JSON file of the archive is invalid.
     #[error("invalid file {object}: {fault}")]
     Json {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
-        /// What is wrong with it.
+        /// The defect that was found.
         fault: String,
     },
-    /// An object says that it belongs to something else.
+    /// An object's contents belong to another archive, timeline or object name.
     #[error("misplaced object {object}: its contents belong to {got}, not to {want}")]
     Stranger {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
-        /// What it says.
+        /// The archive, timeline or name that the contents belong to.
         got: String,
-        /// What it should say.
+        /// The expected archive, timeline or name.
         want: String,
     },
-    /// An object's key is not at hand.
+    /// The secret key that decrypts an object is unavailable.
     #[error("cannot decrypt {object} (key generation {generation}): {why}")]
     Closed {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
-        /// Whose secret would open it.
+        /// The key generation that the object is encrypted to.
         generation: Generation,
-        /// Why that is not at hand.
+        /// The reason why the secret key is unavailable.
         why: Closed,
     },
-    /// The identities that were given open none of the archive's keys.
+    /// None of the given private keys decrypts any of the archive's key files.
     #[error(
         "cannot decrypt archive {place}: none of the private keys (--identity) matches its \
          recipients"
     )]
     WrongIdentity {
-        /// The archive.
+        /// The archive's location.
         place: String,
     },
-    /// No sealed key is there.
+    /// The archive is encrypted, but the key file with its secret key is missing.
     #[error(
         "missing encryption key: archive {place} is encrypted, but its key file is missing from \
          keys/"
     )]
     KeysGone {
-        /// The archive.
+        /// The archive's location.
         place: String,
     },
-    /// Whoever writes knows older keys than the archive has.
+    /// The archive's keys were rotated after the writer opened it.
     #[error(
         "the keys of archive {place} have changed: data written with the old keys could be \
              read by a removed recipient"
     )]
     KeysChanged {
-        /// The archive.
+        /// The archive's location.
         place: String,
     },
-    /// A sealed key that was damaged, or is not what its place says.
+    /// A key file is corrupt or does not match its name.
     #[error("invalid key file {object}: {fault}")]
     KeyObject {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
-        /// What is wrong with it.
+        /// The defect that was found.
         fault: String,
     },
-    /// The archive states another public key than the one whose secret its owners hold.
+    /// The archive's public key does not match the secret key in its key file.
     #[error(
         "key mismatch: the archive's public key for generation {generation} does not match \
              the secret key in {object}; an attacker may have replaced the public key"
     )]
     SwappedKey {
-        /// Where the secret lies.
+        /// The key file's full path or URL.
         object: String,
-        /// Of which generation.
+        /// The affected key generation.
         generation: Generation,
     },
-    /// Public keys that nobody who held the secret of the generation before has endorsed.
+    /// A generation's public keys are not endorsed by the previous generation.
     #[error(
         "untrusted keys in {object}: the new keys are not signed by the archive's previous \
              key; an attacker may have added them"
     )]
     Unendorsed {
-        /// Where they stand.
+        /// The full path or URL of the public key file.
         object: String,
     },
-    /// An object is not sealed, though the archive is.
+    /// An encrypted archive contains an unencrypted object.
     #[error("unencrypted object in an encrypted archive: {object} does not belong to this archive")]
     NotSealed {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
     },
-    /// An object is not signed, though the archive demands it.
+    /// An archive that requires signatures contains an unsigned object.
     #[error(
         "unsigned object in an archive that requires signatures: {object} does not belong to this \
          archive"
     )]
     Unsigned {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
     },
-    /// An object's signature is by none of those whom the archive trusts.
+    /// An object's signature does not match any of the archive's signers.
     #[error(
         "invalid signature on {object}: the object was not signed by any of the archive's signers"
     )]
     WrongSignature {
-        /// Where it lies.
+        /// The object's full path or URL.
         object: String,
     },
-    /// The archive wants signatures, and there is nothing to make them with.
+    /// The archive requires signatures, but no signing key was given.
     #[error(
         "signing key required: archive {place} accepts only signed objects, and no signing key \
          was given"
     )]
     NoSigningKey {
-        /// The archive.
+        /// The archive's location.
         place: String,
     },
-    /// A signing key that the archive does not trust.
+    /// The given signing key is not one of the archive's signers.
     #[error("untrusted signing key: {signer} is not a signer of archive {place}")]
     ForeignSigningKey {
-        /// The archive.
+        /// The archive's location.
         place: String,
-        /// Its public key.
+        /// The public half of the signing key.
         signer: String,
     },
-    /// Something should be sealed, and to nobody.
+    /// Encryption was requested without any recipient.
     #[error("no recipients given: an encrypted archive requires at least one public key")]
     NoRecipients,
-    /// Files of a host are kept in encrypted archives only.
+    /// Host files can be saved only to an encrypted archive.
     #[error(
         "cannot save host files to {place}: the archive is not encrypted, and host files contain \
          private keys"
     )]
     FilesUnsealed {
-        /// The place.
+        /// The archive's location.
         place: String,
     },
-    /// Too much for files of a host.
+    /// The host files exceed the size limit.
     #[error("the host files exceed the size limit of {} MiB", max >> 20)]
     FilesTooLarge {
-        /// Most bytes.
+        /// The limit in bytes.
         max: usize,
     },
-    /// A host that cannot be called so.
+    /// A host name cannot be used in an object name.
     #[error("invalid host name \"{host}\"")]
     NoHost {
-        /// What it is called.
+        /// The invalid host name.
         host: String,
     },
-    /// A change of keys that makes no sense.
+    /// A requested key change is invalid or could not be applied.
     #[error(transparent)]
     Rekey(#[from] RekeyFault),
-    /// Something could not be sealed.
+    /// Encryption failed.
     #[error("cannot encrypt {what}: {cause}")]
     Sealing {
-        /// What it is.
+        /// A description of the data that was being encrypted.
         what: &'static str,
-        /// What age said.
+        /// The error message from age.
         cause: String,
     },
-    /// The snapshot cannot be read as a keyspace.
+    /// The snapshot is not a valid etcd database.
     #[error(transparent)]
     Source(#[from] rekindle_etcd::Error),
-    /// The frame of small buckets cannot be written.
+    /// The frame, which holds every bucket except the records, cannot be written.
     #[error("cannot write etcd's metadata buckets (members, leases, users): {0}")]
     Frame(#[from] rekindle_bolt::BulkError),
-    /// A small bucket has grown out of all proportion.
+    /// The buckets other than `key` exceed the size limit of a frame.
     #[error(
         "invalid snapshot: etcd's metadata buckets (members, leases, users) exceed the limit of \
          {max} bytes"
     )]
     FrameTooLarge {
-        /// The most that is archived.
+        /// The limit in bytes.
         max: usize,
     },
-    /// A record that no block takes.
+    /// A record cannot be stored in a block.
     #[error("cannot store key version {record}: {fault}")]
     Record {
-        /// Its revision.
+        /// The record's position, or a description of where it is.
         record: String,
-        /// What is wrong with it.
+        /// The reason why the record was rejected.
         fault: FormatFault,
     },
-    /// The machine gives no randomness, threads or the like.
+    /// The operating system did not provide a resource, such as random bytes or a thread.
     #[error("{what}: {cause}")]
     Machine {
-        /// What was wanted.
+        /// The operation that failed.
         what: &'static str,
-        /// What the machine said.
+        /// The operating system's error message.
         cause: String,
     },
-    /// A thread of ours has panicked.
+    /// A worker thread panicked, or an internal invariant was violated.
     #[error("internal error: a worker thread panicked; this is a bug in rekindle")]
     Panicked,
-    /// An object that a base needs is not there.
+    /// An object that a base backup depends on is missing.
     #[error("missing object {object}: a base backup requires this object")]
     Missing {
-        /// Where it should lie.
+        /// The full path or URL of the missing object.
         object: String,
     },
-    /// A range of the log that a base needs is not there.
+    /// A range of the change log that a restore depends on is missing.
     #[error(
         "gap in the change log: no segment contains revision {missing}, which is required by {base}"
     )]
     LogMissing {
-        /// The base.
+        /// The name of the affected base backup.
         base: String,
-        /// The first revision that is missing.
+        /// The first missing revision.
         missing: Revision,
     },
-    /// Records were erased from a base, and another one stands for it.
+    /// An erasure replaced a base backup with a rewritten one.
     #[error("base backup {base} was replaced by {by} when keys were erased from the archive")]
     Replaced {
-        /// The base.
+        /// The name of the original base backup.
         base: String,
-        /// The other one.
+        /// The name of its replacement.
         by: String,
     },
-    /// Two segments of the log have a revision in different ways.
+    /// Two objects of one timeline have different records for the same revision.
     #[error("conflicting histories in one timeline: {} and {} differ at revision {revision}", objects[0], objects[1])]
     Forked {
-        /// Both of them.
+        /// The names of the two objects.
         objects: [String; 2],
-        /// The first revision of which they differ.
+        /// The first revision at which they differ.
         revision: Revision,
     },
-    /// The records of a part are not those that a base means.
+    /// A range of the change log does not match the digest in a base backup.
     #[error(
         "change log mismatch: revisions {first} to {last} in the archive differ from the data \
              that base backup {base} was created from"
     )]
     Log {
-        /// The base.
+        /// The name of the affected base backup.
         base: String,
-        /// The first revision.
+        /// The first revision of the range.
         first: Revision,
-        /// The last one.
+        /// The last revision of the range.
         last: Revision,
     },
-    /// The snapshot contradicts the cluster's last base.
+    /// The snapshot contradicts the cluster's last base backup.
     #[error("the snapshot contradicts the last base backup: {0}")]
     Contradiction(Contradiction),
-    /// The snapshot is older than what the archive has, and nothing says that the cluster went back.
+    /// The snapshot is older than the newest base backup, and there is no evidence that the cluster
+    /// was rolled back.
     #[error(
         "the snapshot is older than the newest base backup: without a linearizable read, \
              rekindle cannot determine whether the cluster was rolled back or this member is \
              lagging"
     )]
     Lagging,
-    /// The base took so long that what it shares with older ones may have been pruned.
+    /// Writing the base backup took so long that the objects it reuses may have been pruned.
     #[error("the base backup exceeded the time limit of 12 hours")]
     TooLate,
-    /// What the base shares with an older one was pruned meanwhile, or something was erased that the base may still have.
+    /// While a base backup or merged segment was being written, data that it depends on was pruned
+    /// or erased.
     #[error(
         "cannot complete the backup: {object} was pruned or erased while the backup was being \
          written"
     )]
     Vanished {
-        /// What is gone.
+        /// The name of the pruned or erased object.
         object: String,
     },
-    /// What is old cannot be told.
+    /// This host's clock is too far ahead of the store's to determine the age of objects.
     #[error("clock skew: this host's clock is {} minutes ahead of the storage clock at {place}, \
              so nothing was deleted", ahead / 60_000)]
     ClockAhead {
-        /// The archive.
+        /// The archive's location.
         place: String,
-        /// By so many milliseconds.
+        /// The clock difference in milliseconds.
         ahead: i64,
     },
-    /// Another one writes the log now.
+    /// Another writer has claimed the change log.
     #[error("another writer is active: the change log of {place} is now written by {host}")]
     Overtaken {
-        /// The archive.
+        /// The archive's location.
         place: String,
-        /// On which host.
+        /// The host name of that writer.
         host: String,
     },
-    /// What says whose turn it is to write the log is not there any more.
+    /// This writer's claim on the change log no longer exists.
     #[error(
         "missing writer claim {object}: the file was deleted, or the location now points to \
          different storage"
     )]
     ClaimGone {
-        /// Where it should lie.
+        /// The full path or URL of the missing object.
         object: String,
     },
-    /// What was followed cannot be read where it was put, in the journal of this host or in the archive.
+    /// Captured changes cannot be read from this host's journal or from the archive.
     #[error("cannot read the captured changes at {path}: {cause}")]
     Journal {
-        /// The file.
+        /// The file, object or revision that cannot be read.
         path: String,
-        /// Why.
+        /// The underlying error message.
         cause: String,
     },
-    /// A file of the spool cannot be read or written.
+    /// A file in the spool cannot be read or written.
     #[error("{path}: {cause}")]
     Spool {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What the system says.
+        /// The operating system's error message.
         cause: String,
     },
-    /// Whoever asked has asked to stop.
+    /// The caller asked the operation to stop.
     #[error("interrupted")]
     Stopped,
 }
 
 impl Error {
-    /// The object that it is about, with its place, if it is about one.
+    /// The full path or URL of the object that the error is about, if any.
     pub(crate) fn object(&self) -> Option<&str> {
         match self {
             Self::Store(StoreFault { object, .. })
@@ -388,9 +390,9 @@ impl Error {
         }
     }
 
-    /// Whether an object is gone, or is not what it was, or the key that it was sealed to is lost; whoever has the same
-    /// may stand in for it. Nothing else fails of that kind: a store that is away, or what only a later version of this
-    /// program knows.
+    /// Whether an object is missing or corrupt, or its encryption key is lost, so that another
+    /// object with the same data may be used instead. False for unreachable storage and for formats
+    /// of later releases.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { fault, .. } => !fault.is_too_new(),
@@ -407,7 +409,7 @@ impl Error {
         }
     }
 
-    /// Of reading an object that a base needs.
+    /// Converts a failure to read an object that a base backup depends on.
     pub(crate) fn reading(fault: StoreFault) -> Self {
         match fault.kind {
             StoreFaultKind::NotFound => Self::Missing { object: fault.object },

@@ -1,7 +1,7 @@
-//! Segments that have the same revisions: whether they tell the same of them.
+//! Checks that segments with overlapping revisions hold the same records.
 //!
-//! Writers that took turns, and merging, leave such behind. Where they differ, two histories were written as
-//! one, and nobody can say which of them is the cluster's.
+//! Overlaps result from a change of writer and from merging. If they differ, two histories were
+//! written to one timeline, and the archive cannot show which one is the cluster's.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -11,12 +11,12 @@ use crate::object::OpenedRun;
 use crate::plan::cover::SegmentEntry;
 use rekindle_etcd::Revision;
 
-/// Two segments that tell different things.
+/// Two segments with different records for the same revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fork {
-    /// The names of both.
+    /// The object names of the two segments.
     pub objects: [String; 2],
-    /// Of the first revision of which they differ.
+    /// The first revision at which they differ.
     pub revision: Revision,
 }
 
@@ -27,11 +27,11 @@ impl Fork {
     }
 }
 
-/// Compares all segments of a timeline that share revisions. What was erased from some is no difference, and
-/// what cannot be read is left out.
+/// Compares all overlapping segments of a timeline. Erased records do not count as differences, and
+/// unreadable segments are skipped.
 ///
 /// # Errors
-/// [`Error::Store`]; those of `go_on`, which is asked before each of them.
+/// [`Error::Store`]; the errors of `go_on`, which is called before each segment.
 pub(crate) fn find(
     archive: &Archive,
     mut segments: Vec<&SegmentEntry>,
@@ -40,8 +40,8 @@ pub(crate) fn find(
     segments.retain(|segment| !segment.is_empty());
     segments.sort_by_key(|segment| (segment.first, segment.last));
     let mut forks = Vec::new();
-    // The readable one that reaches farthest so far. Whatever shares revisions with any before shares them with
-    // it, so that all are compared, one through the other.
+    // The readable segment with the highest last revision so far. Any segment that overlaps an
+    // earlier one also overlaps this one, so all are compared transitively.
     let mut farthest: Option<(&SegmentEntry, Option<Side>)> = None;
     for segment in segments {
         go_on()?;
@@ -70,14 +70,15 @@ pub(crate) fn find(
     Ok(forks)
 }
 
-/// A segment that is compared, with the slice that was read last: many small ones come to the same.
+/// A segment under comparison. Caches the last slice read, because many small segments fall into
+/// the same slice.
 struct Side {
     indexed: Indexed,
     last: Option<(Clip, Option<OpenedRun>)>,
 }
 
 impl Side {
-    /// The slice that has a revision, unless it is damaged, and where it ends.
+    /// The slice that contains `revision` (`None` if corrupt), and the slice's last revision.
     fn at(&mut self, revision: Revision) -> Result<(Option<&OpenedRun>, Revision), Error> {
         let known = self.last.take().filter(|((from, to), _)| (*from..=*to).contains(&revision));
         let slice = match known {
@@ -105,7 +106,8 @@ fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// The first of some revisions in which they differ. What is damaged is passed over: whoever reads it is told so.
+/// The first revision in the range at which two segments differ. Corrupt slices are skipped,
+/// because reading them reports the corruption.
 fn compare(
     one: &mut Side,
     other: &mut Side,
@@ -125,7 +127,7 @@ fn compare(
     Ok(None)
 }
 
-/// The first of some revisions of which two runs have different records.
+/// The first revision in the range at which two runs have different records.
 fn first_difference(
     one: &OpenedRun,
     other: &OpenedRun,
@@ -133,7 +135,7 @@ fn first_difference(
 ) -> Result<Option<Revision>, FormatFault> {
     let erased = [one, other].map(|run| run.header.facts.erased);
     let (mut one, mut other) = (one.within(first, last), other.within(first, last));
-    // What was erased from one of them is empty there.
+    // An erased record has an empty value.
     let is_blank = |value: &[u8], erased: bool| erased && value.is_empty();
     loop {
         let differ = match (one.advance()?, other.advance()?) {

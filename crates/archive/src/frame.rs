@@ -1,4 +1,5 @@
-//! The frame of a base: all buckets of a snapshot but for the records, of which it has the last.
+//! The frame of a base backup: all buckets of the snapshot, with only the last record in the `key`
+//! bucket.
 
 use crate::error::Error;
 use crate::format::base::FRAME_MAX;
@@ -7,13 +8,13 @@ use rekindle_etcd::schema;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Most bytes of keys and values.
+/// Maximum total size of a frame's keys and values, in bytes.
 const BYTES_MAX: usize = FRAME_MAX / 2;
 
-/// Keys and values.
+/// The key-value pairs of a bucket, sorted by key.
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The buckets.
+/// The buckets of a frame, held in memory.
 #[derive(Default)]
 pub(crate) struct Frame {
     buckets: BTreeMap<Vec<u8>, Pairs>,
@@ -21,10 +22,10 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Reads a frame that was written by [`Self::to_file`], and its page size.
+    /// Parses a file written by [`Self::to_file`], and returns the frame and its page size.
     ///
     /// # Errors
-    /// It is damaged.
+    /// Fails if the file is corrupt.
     pub(crate) fn parse(file: &[u8]) -> Result<(Self, usize), Error> {
         let db = Db::open(file).map_err(rekindle_etcd::Error::from)?;
         let mut reading = Reading { frame: Self::default(), bucket: Vec::new() };
@@ -35,12 +36,12 @@ impl Frame {
         Ok((reading.frame, db.page_size()))
     }
 
-    /// A bucket is there, if only an empty one.
+    /// Creates an empty bucket unless it exists.
     pub(crate) fn bucket(&mut self, name: &[u8]) {
         self.buckets.entry(name.to_vec()).or_default();
     }
 
-    /// Adds a pair to a bucket; they come in order.
+    /// Appends a pair to a bucket. Pairs must be added in key order.
     ///
     /// # Errors
     /// [`Error::FrameTooLarge`].
@@ -54,7 +55,7 @@ impl Frame {
         Ok(())
     }
 
-    /// This is the last record, and not the one before: a restore tells the revision by it.
+    /// Replaces the single record in the `key` bucket, from which a restore reads the revision.
     pub(crate) fn set_last_record(&mut self, key: &[u8], value: &[u8]) {
         let pairs = self.buckets.entry(schema::KEY.to_vec()).or_default();
         match pairs.first_mut() {
@@ -68,7 +69,7 @@ impl Frame {
         }
     }
 
-    /// Takes over the pairs of a bucket of another frame whose keys this one has not.
+    /// Copies the pairs of `bucket` from `other` whose keys this frame lacks.
     ///
     /// # Errors
     /// [`Error::FrameTooLarge`].
@@ -88,20 +89,20 @@ impl Frame {
         }
     }
 
-    /// What a bucket has, in the order of keys; nothing where there is none.
+    /// The pairs of a bucket in key order. Empty if the bucket does not exist.
     pub(crate) fn pairs(&self, bucket: &[u8]) -> &[(Vec<u8>, Vec<u8>)] {
         self.buckets.get(bucket).map_or(&[], Vec::as_slice)
     }
 
-    /// What a bucket has now, in the order of keys.
+    /// Replaces the contents of a bucket. `pairs` must be sorted by key.
     pub(crate) fn replace(&mut self, bucket: &[u8], pairs: Pairs) {
         self.buckets.insert(bucket.to_vec(), pairs);
     }
 
-    /// A bbolt file of them.
+    /// Encodes the frame as a bbolt file.
     ///
     /// # Errors
-    /// [`Error::Source`] where bbolt has no such page size, or cannot hold a pair.
+    /// [`Error::Source`] if bbolt does not support the page size or cannot store a pair.
     pub(crate) fn to_file(&self, page_size: usize) -> Result<Vec<u8>, Error> {
         let layout = Layout::new(page_size, page_size).ok_or(rekindle_etcd::Error::NotEtcd)?;
         let mut writer = BulkWriter::new(Vec::new(), layout)?;
@@ -120,7 +121,7 @@ impl Frame {
     }
 }
 
-/// A frame that is being read.
+/// A visitor that builds a frame from a bbolt file.
 struct Reading {
     frame: Frame,
     bucket: Vec<u8>,
@@ -137,7 +138,7 @@ impl Visit for Reading {
 
     fn pair(&mut self, pair: Pair<'_>) -> Result<(), Error> {
         if self.bucket == schema::KEY {
-            // It counts for nothing, as when it was written.
+            // As on writing, the last record does not count towards the size limit.
             self.frame.set_last_record(pair.key, pair.value);
             return Ok(());
         }
@@ -149,10 +150,11 @@ impl Visit for Reading {
     }
 }
 
-/// What is archived has no damage in its content.
+/// Rejects corruption of a database's contents. Corrupt bookkeeping, such as the freelist, is
+/// tolerated.
 ///
 /// # Errors
-/// [`Error::Source`] for such damage.
+/// [`Error::Source`] if the contents are corrupt.
 pub(crate) fn refuse(part: Part, damage: &Damage) -> Result<(), Error> {
     match part {
         Part::Bookkeeping => Ok(()),

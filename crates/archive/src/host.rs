@@ -1,4 +1,4 @@
-//! Files of hosts, kept beside the timelines: always sealed.
+//! Backups of host files. They are stored outside the timelines and are always encrypted.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -11,31 +11,32 @@ use crate::store::Listed;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
 use std::collections::BTreeMap;
 
-/// How they are compressed: a host has few.
+/// The zstd level. It can be high because host files are small.
 const LEVEL: i32 = 9;
 
-/// What was kept of a host at some time.
+/// One backup of a host's files, as listed in the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FilesEntry {
-    /// The object's name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Bytes of the object.
+    /// The size of the object in bytes.
     pub bytes: u64,
-    /// The host, as the name says; the content says it, too.
+    /// The host name, taken from the object name. The contents repeat it.
     pub host: String,
-    /// When it was so.
+    /// The time when the files were saved.
     pub at: Moment,
-    /// Files, directories and links.
+    /// The number of files, directories and links.
     pub count: u64,
-    /// Bytes before compression.
+    /// The uncompressed size in bytes.
     pub logical_bytes: u64,
 }
 
 impl Archive {
-    /// Keeps what there is of a host; the object's name.
+    /// Saves a host's files, and returns the object name.
     ///
     /// # Errors
-    /// [`Error::FilesUnsealed`] where the archive is not encrypted; [`Error::FilesTooLarge`]; [`Error::Store`].
+    /// [`Error::FilesUnsealed`] if the archive is not encrypted; [`Error::FilesTooLarge`];
+    /// [`Error::Store`].
     pub fn add_files(&self, files: &Files, now: Moment) -> Result<String, Error> {
         if !self.is_sealed() {
             return Err(Error::FilesUnsealed { place: self.store().place().to_owned() });
@@ -44,7 +45,7 @@ impl Archive {
             return Err(Error::NoHost { host: files.host.clone() });
         }
         let raw = files.encode();
-        // What nobody could read is not written.
+        // Never write an object that a reader would reject.
         Files::parse(&raw).map_err(|fault| Error::damaged("the host file backup", fault))?;
         if raw.len() > FILES_MAX {
             return Err(Error::FilesTooLarge { max: FILES_MAX });
@@ -76,7 +77,7 @@ impl Archive {
         Ok(name)
     }
 
-    /// What was kept of hosts, by host and time, and names of what of it cannot be read.
+    /// Lists the host file backups, sorted by host and time, and the names of the unreadable ones.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -104,10 +105,10 @@ impl Archive {
         Ok((found, unreadable))
     }
 
-    /// Reads what was kept; that needs an identity.
+    /// Reads a host file backup. Requires a private key.
     ///
     /// # Errors
-    /// [`Error::Damaged`]; [`Error::Store`]; what is wrong with the keys.
+    /// [`Error::Damaged`]; [`Error::Store`]; [`Error::Closed`] if the key is unavailable.
     pub fn read_files(&self, entry: &FilesEntry) -> Result<Files, Error> {
         let bytes = self.store().read(&entry.name, entry.bytes)?;
         check(self, &entry.name, bytes)
@@ -126,7 +127,7 @@ fn compressed(raw: &[u8]) -> Result<Vec<u8>, Error> {
     Ok(content)
 }
 
-/// Checks an object, and reads it.
+/// Verifies and parses a host file backup.
 pub(crate) fn check(archive: &Archive, name: &str, bytes: bytes::Bytes) -> Result<Files, Error> {
     let full_name = archive.store().full_name(name);
     let damaged = |fault| Error::damaged(&full_name, fault);
@@ -154,8 +155,9 @@ fn parse(content: &[u8]) -> Result<Files, FormatFault> {
     }
 }
 
-/// Those that nothing speaks for any more: of each host all that are older than the newest one that was there when
-/// the oldest restore point was, which is `oldest`; where there is none, all stay. The newest of a host always stays.
+/// The host file backups that prune may delete. For each host, these are the backups before the
+/// last one saved at or before `oldest`, the time of the oldest restore point. A host's newest
+/// backup is always kept, and all are kept if there is no restore point.
 pub(crate) fn unneeded(listed: &[Listed], oldest: Option<Moment>) -> Vec<Listed> {
     let Some(oldest) = oldest else { return Vec::new() };
     let mut hosts: BTreeMap<&str, Vec<(Moment, &Listed)>> = BTreeMap::new();

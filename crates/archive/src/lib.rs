@@ -1,14 +1,14 @@
-//! The archive: every record of a cluster's history kept once, proven, in any store.
+//! The archive stores each record of a cluster's history once, verifiably, in any storage backend.
 //!
-//! - [`mod@format`]: the bytes of its objects. Pure.
-//! - [`Store`]: where objects are kept; each is created once and never changed.
-//! - [`Protection`]: whether it is sealed and signed; [`Identity`] opens, [`SigningKey`] signs.
-//! - [`Archive`]: what a store holds: bases, and where everything has its name.
-//! - [`prepare_base`] makes a base of a snapshot, [`BaseRecords`] reads one for a restore.
-//! - [`Verification`] says which bases can be brought back, and what is wrong with the others.
+//! - [`mod@format`]: the encoding of objects, without I/O.
+//! - [`Store`]: the storage backend. Objects are created once and never modified.
+//! - [`Protection`]: encryption and signing. An [`Identity`] decrypts, a [`SigningKey`] signs.
+//! - [`Archive`]: the layout of objects in a store, and the listing of base backups.
+//! - [`prepare_base`] writes a snapshot as a base backup, and [`BaseRecords`] reads one.
+//! - [`Verification`] reports which base backups are restorable, and why the others are not.
 //!
-//! What may never happen here: an object that is changed; a base that names what is not there yet;
-//! records handed out that were not compared with their digests.
+//! Invariants: an object is never modified, a base backup is published only after the objects that
+//! it refers to, and records are returned only after their digests were verified.
 
 mod archive;
 mod changed;

@@ -1,7 +1,8 @@
-//! Looking for a few keys in an archive, or for what came between two revisions, without reading the rest.
+//! Looks up individual keys, or the changes between two revisions, without reading the whole
+//! archive.
 //!
-//! Blocks say which keys they may hold ([`crate::format::filter`]); only such are read. What is handed out was compared
-//! with its digests.
+//! Each block has a Bloom filter of its keys ([`crate::format::filter`]), and only matching blocks
+//! are read. All returned records were verified against their digests.
 
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
@@ -22,36 +23,36 @@ use crate::verify::proof::of_fault;
 use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A record that was found, as etcd has it.
+/// A record found by a lookup, exactly as etcd stored it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundRecord {
-    /// Its place.
+    /// The record's revision, sub-revision and tombstone flag.
     pub key: RecordKey,
-    /// Its `KeyValue` bytes.
+    /// The record's encoded `KeyValue`.
     pub value: Vec<u8>,
 }
 
-/// When something came.
+/// The time at which a record was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// It was seen then.
+    /// The write was observed at this time.
     Seen(Moment),
-    /// Nobody saw it: it is reckoned from what was seen before and afterwards.
+    /// The time is estimated from observations before and after the write.
     Reckoned(Moment),
-    /// It was there already then, and nothing else is known.
+    /// The record already existed at this time. Nothing more is known.
     NotAfter(Moment),
 }
 
-/// The versions of a key, and what keeps them from being all, or the only ones.
+/// The versions of a key, with any reasons why the list may be incomplete or ambiguous.
 #[derive(Debug, Default)]
 pub struct Versions {
-    /// In the order of their revisions.
+    /// The versions and their times, in revision order.
     pub found: Vec<(FoundRecord, When)>,
-    /// Why an object could not be read, or which two tell of different histories.
+    /// Errors for objects that could not be read, and for conflicting histories.
     pub doubts: Vec<Error>,
 }
 
-/// Keys that are looked for.
+/// The keys to look up, with their hashes.
 struct Sought(BTreeMap<Vec<u8>, KeyHash>);
 
 impl Sought {
@@ -64,21 +65,21 @@ impl Sought {
     }
 }
 
-/// What was found in a part of a base: the newest record of each key that belongs to it.
+/// The lookup state within one part of a base backup: the newest live record of each key so far.
 #[derive(Default)]
 struct InPart {
     part: usize,
-    /// Records that were passed.
+    /// The number of the part's records passed so far.
     records: u64,
     newest: BTreeMap<Vec<u8>, FoundRecord>,
 }
 
 impl Archive {
-    /// The newest record of each of some keys in a base and what the log has behind it, in the order of revisions.
-    /// Of a key that does not exist there is none.
+    /// Finds the newest record of each key in a base backup and the log after it, sorted by
+    /// revision. Keys that do not exist are omitted.
     ///
     /// # Errors
-    /// [`Error::LogMissing`]; an object cannot be read.
+    /// [`Error::LogMissing`]. Also fails if an object cannot be read.
     pub fn find(
         &self,
         entry: &BaseEntry,
@@ -87,17 +88,18 @@ impl Archive {
         keys: &BTreeSet<Vec<u8>>,
     ) -> Result<Vec<FoundRecord>, Error> {
         if self.was_found_damaged(&entry.name) {
-            // Where only another history is left of its log, that shows when all is compared.
+            // If only segments of another history remain, only a full read detects that through the
+            // digests.
             return self.find_by_reading(entry, base, tail, keys);
         }
         match self.find_by_index(entry, base, tail, keys) {
-            // Others may stand in for it, as in a restore.
+            // As in a restore, a full read can substitute other segments for a corrupt one.
             Err(fault) if fault.is_damage() => self.find_by_reading(entry, base, tail, keys),
             found => found,
         }
     }
 
-    /// The same by going through all records.
+    /// Like [`Self::find`], but reads all records instead of using the indexes.
     fn find_by_reading(
         &self,
         entry: &BaseEntry,
@@ -130,7 +132,8 @@ impl Archive {
     ) -> Result<Vec<FoundRecord>, Error> {
         let parts = Wanted::of(base, tail);
         let mut sources = sources(self, entry, &parts)?;
-        // The newest part first, and each from its beginning on: dead records are numbered from there.
+        // Search the newest part first. Each part is read from its start, because dead records are
+        // indexed from there.
         sources.sort_by_key(|source| std::cmp::Reverse(source.part));
         let objects = sources.into_iter().map(|it| {
             let listed = Listed { name: it.name.clone(), bytes: it.bytes };
@@ -158,11 +161,11 @@ impl Archive {
         Ok(found)
     }
 
-    /// All versions of a key in the history of a timeline, and in those that it goes on from, up to a revision.
+    /// Finds all versions of a key up to revision `to`, in a timeline and its ancestors.
     ///
     /// # Errors
-    /// [`Error::Store`] where the store fails. What is damaged, does not open, or is contradicted is named beside what was
-    /// found.
+    /// [`Error::Store`] if a storage request fails. Corrupt, undecryptable or conflicting objects
+    /// are reported in [`Versions::doubts`].
     pub fn versions(
         &self,
         timeline: TimelineId,
@@ -182,7 +185,7 @@ impl Archive {
                 let looked =
                     opened.and_then(|opened| versions_in(&opened, to, &sought, &mut found));
                 match looked {
-                    // A prune took it meanwhile.
+                    // The object was pruned concurrently.
                     Err(Error::Store(fault)) if fault.kind == StoreFaultKind::NotFound => {}
                     Err(Error::Missing { .. }) => {}
                     Err(Error::Store(fault)) => return Err(fault.into()),
@@ -204,7 +207,8 @@ impl Archive {
         Ok(Versions { found: found.collect(), doubts })
     }
 
-    /// The packs and segments of a timeline, but for what was erased, or was merged.
+    /// The packs and segments of a timeline, except erased objects and segments contained in a
+    /// merged one.
     fn all_records_of(
         &self,
         timeline: TimelineId,
@@ -222,7 +226,7 @@ impl Archive {
         Ok((packs.collect(), log))
     }
 
-    /// Segments that tell something else of a revision that was found, or of one before it.
+    /// Reports segments that conflict at or before the revision of a version that was found.
     fn contradicted(
         &self,
         log: &[SegmentEntry],
@@ -240,11 +244,11 @@ impl Archive {
         Ok(forks.map(|fork| fork.into_error(self)).collect())
     }
 
-    /// Shows the records of the log behind a revision, up to another, in their order. False where the log does not have
-    /// all of them, or a base backup contradicts them: then none is shown.
+    /// Calls `show` for each logged record after revision `after` up to `to`, in order. Returns
+    /// false without calling it if the log is incomplete or a base backup contradicts it.
     ///
     /// # Errors
-    /// A segment cannot be read; whatever `show` fails with.
+    /// Fails if a segment cannot be read or `show` fails.
     pub fn between<E: From<Error>>(
         &self,
         timeline: TimelineId,
@@ -283,7 +287,8 @@ impl Archive {
     }
 }
 
-/// Shows what a segment has of some revisions, behind the record that was shown last. The inner error is that of `show`.
+/// Calls `show` for a segment's records in `clip` that come after the record `shown`. The inner
+/// error is from `show`.
 fn show_piece<E>(
     opened: &Indexed,
     clip: Clip,
@@ -306,7 +311,7 @@ fn show_piece<E>(
 }
 
 impl Sought {
-    /// What was found is not looked for any more. Of what was deleted there is nothing to tell.
+    /// Moves the records to `found`, except tombstones, and stops searching for their keys.
     fn take(&mut self, newest: BTreeMap<Vec<u8>, FoundRecord>, found: &mut Vec<FoundRecord>) {
         for (key, record) in newest {
             self.0.remove(&key);
@@ -390,7 +395,7 @@ fn versions_in(
 }
 
 impl When {
-    /// The one that says more.
+    /// Returns the more precise of two times.
     fn or(self, other: Self) -> Self {
         match (self, other) {
             (Self::Seen(_), _) | (Self::Reckoned(_), Self::Reckoned(_) | Self::NotAfter(_)) => self,
@@ -400,7 +405,7 @@ impl When {
     }
 }
 
-/// The key that a record is about; none of an erased one.
+/// The etcd key of a record. Empty for an erased record.
 fn name_of<'a>(opened: &Indexed, value: &'a [u8]) -> Result<&'a [u8], Error> {
     let kv = KeyValue::parse(value);
     kv.map(|kv| kv.key).map_err(|_| opened.damaged(FormatFault::Senseless { what: "a record" }))

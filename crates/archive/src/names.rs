@@ -1,34 +1,34 @@
-//! Where every object has its name.
+//! Builds and parses the names of an archive's objects.
 //!
 //! ```text
-//! archive.json                                              what the archive is
-//! keys/<generation>.json                                    public keys, from generation 2 on
-//! keys/<generation>-<id>.age                                the secret of a generation, sealed to its owners
-//! timelines/<id>/timeline.json                              what the timeline is
-//! timelines/<id>/packs/<id>.pack                            records written in bulk
-//! timelines/<id>/writers/<epoch>.json                       a claim: who writes its log
-//! timelines/<id>/writers/<epoch>-<id>.alive                 a sign of life of who writes it
-//! timelines/<id>/log/<level>/<epoch>-<first>-<last>-<id>.seg   a part of the log
-//! timelines/<id>/bases/<revision>-<raft index>-<id>.base    the state at one revision
-//! timelines/<id>/witnesses/<revision>-<id>.witness          what a member has said of its keyspace
-//! host/<host>/<time>-<id>.files                             files of a host
-//! prune/<id>.json                                           what nobody needs
-//! verified/<id>.json                                        what verifications have found
+//! archive.json                                                the archive's format, ID and first keys
+//! keys/<generation>.json                                      public keys, from generation 2 on
+//! keys/<generation>-<id>.age                                  a generation's encrypted secret key
+//! timelines/<id>/timeline.json                                a timeline's cluster and parent
+//! timelines/<id>/packs/<id>.pack                              records written in bulk
+//! timelines/<id>/writers/<epoch>.json                         a writer's claim on the log
+//! timelines/<id>/writers/<epoch>-<id>.alive                   that writer's liveness marker
+//! timelines/<id>/log/<level>/<epoch>-<first>-<last>-<id>.seg  a segment of the change log
+//! timelines/<id>/bases/<revision>-<raft index>-<id>.base      a base backup
+//! timelines/<id>/witnesses/<revision>-<id>.witness            a member hash
+//! host/<host>/<time>-<id>.files                               host files
+//! prune/<id>.json                                             a deletion mark
+//! verified/<id>.json                                          verification results
 //! ```
 //!
-//! Numbers but for levels have 20 digits, so that names sort like them. They are there for people and for order:
-//! what counts stands in the header.
+//! Numbers other than levels have 20 digits, so that names sort numerically. Names exist for people
+//! and for ordering. The object's header is authoritative.
 
 use crate::format::files::is_host;
 use crate::format::header::Moment;
 use crate::format::{Generation, ObjectId, TimelineId};
 use rekindle_etcd::{RaftIndex, Revision};
 
-/// The file that makes a place an archive.
+/// The file that identifies a location as an archive.
 pub(crate) const ARCHIVE: &str = "archive.json";
-/// Where the keys are.
+/// The directory of the archive's keys.
 pub(crate) const KEYS: &str = "keys";
-/// Where the timelines are.
+/// The directory of the timelines.
 pub(crate) const TIMELINES: &str = "timelines";
 
 pub(crate) fn public_keys(generation: Generation) -> String {
@@ -39,14 +39,14 @@ pub(crate) fn key_object(generation: Generation, id: ObjectId) -> String {
     format!("{KEYS}/{:020}-{id}.age", generation.0)
 }
 
-/// What lies among the keys.
+/// The parsed name of a file in the keys directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyName {
     Public(Generation),
     Object(Generation, ObjectId),
 }
 
-/// Reads what [`public_keys`] and [`key_object`] write.
+/// Parses a name built by [`public_keys`] or [`key_object`].
 pub(crate) fn parse_key(name: &str) -> Option<KeyName> {
     let stem = name.strip_prefix(KEYS)?.strip_prefix('/')?;
     let number = |text: &str| text.parse().ok().map(Generation);
@@ -73,7 +73,7 @@ pub(crate) fn timeline_of(name: &str) -> Option<TimelineId> {
     TimelineId::parse(name.strip_prefix(TIMELINES)?.strip_prefix('/')?.split('/').next()?)
 }
 
-/// Where the packs of a timeline are.
+/// The directory of a timeline's packs.
 pub(crate) fn packs(timeline: TimelineId) -> String {
     format!("{TIMELINES}/{timeline}/packs")
 }
@@ -82,34 +82,35 @@ pub(crate) fn pack(timeline: TimelineId, id: ObjectId) -> String {
     format!("{}/{id}.pack", packs(timeline))
 }
 
-/// What nobody needs is written down here.
+/// The directory of deletion marks.
 pub(crate) const PRUNE: &str = "prune";
 
 pub(crate) fn mark(id: ObjectId) -> String {
     format!("{PRUNE}/{id}.json")
 }
 
-/// What verifications have found is written down here.
+/// The directory of verification results.
 pub(crate) const VERIFIED: &str = "verified";
 
 pub(crate) fn verified(id: ObjectId) -> String {
     format!("{VERIFIED}/{id}.json")
 }
 
-/// Where the log of a timeline is.
+/// The directory of a timeline's change log.
 pub(crate) fn log(timeline: TimelineId) -> String {
     format!("{TIMELINES}/{timeline}/log")
 }
 
-/// Whose turn it is to write the log of a timeline: each claim is one higher than the last.
+/// The sequence number of a writer's claim on a timeline's log. Each claim is one higher than the
+/// last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// Of what was written by nobody who follows the cluster.
+    /// The epoch of segments that were written with a base backup instead of by `capture`.
     pub const NONE: Self = Self(0);
 
-    /// The next one; none where there is none.
+    /// The following epoch, or `None` on overflow.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
@@ -122,18 +123,19 @@ impl std::fmt::Display for Epoch {
     }
 }
 
-/// A sign that whoever has the turn is there, though he writes no segment now.
+/// The name of a liveness marker, which shows that the writer is running while it writes no
+/// segments.
 pub(crate) fn sign(timeline: TimelineId, epoch: Epoch, id: ObjectId) -> String {
     format!("{}/{:020}-{id}.alive", claims(timeline), epoch.0)
 }
 
-/// The epoch of what [`sign`] writes.
+/// Parses the epoch from a name built by [`sign`].
 pub(crate) fn parse_sign(name: &str) -> Option<Epoch> {
     let (_, stem) = name.strip_suffix(".alive")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Epoch)
 }
 
-/// Where the claims to a timeline's log are.
+/// The directory of the writer claims on a timeline's log.
 pub(crate) fn claims(timeline: TimelineId) -> String {
     format!("{TIMELINES}/{timeline}/writers")
 }
@@ -142,7 +144,7 @@ pub(crate) fn claim(timeline: TimelineId, epoch: Epoch) -> String {
     format!("{}/{:020}.json", claims(timeline), epoch.0)
 }
 
-/// Reads what [`claim`] writes.
+/// Parses the epoch from a name built by [`claim`].
 pub(crate) fn parse_claim(name: &str) -> Option<Epoch> {
     let (rest, stem) = name.strip_suffix(".json")?.rsplit_once('/')?;
     let epoch = Epoch(stem.parse().ok().filter(|epoch| *epoch > 0)?);
@@ -150,40 +152,41 @@ pub(crate) fn parse_claim(name: &str) -> Option<Epoch> {
     is_own.then_some(epoch)
 }
 
-/// Where a segment lies.
+/// The object name of a segment.
 pub(crate) fn segment(timeline: TimelineId, name: SegmentName, id: ObjectId) -> String {
     let SegmentName { level, epoch, first, last } = name;
     let (log, epoch, first, last) = (log(timeline), epoch.0, first.get(), last.get());
     format!("{log}/{level}/{epoch:020}-{first:020}-{last:020}-{id}.seg")
 }
 
-/// Where segments lie as they are written, before they are merged.
+/// The directory of a timeline's unmerged (level 0) segments.
 pub(crate) fn written(timeline: TimelineId) -> String {
     format!("{}/0", log(timeline))
 }
 
-/// The names sort behind this of all segments that were written in a turn from a revision on.
+/// A name that sorts just before all unmerged segments of `epoch` that start at revision `first` or
+/// later.
 pub(crate) fn written_before(timeline: TimelineId, epoch: Epoch, first: Revision) -> String {
     format!("{}/{:020}-{:020}", written(timeline), epoch.0, first.get())
 }
 
-/// The level of segments from which records were erased: no base takes any of them.
+/// The level of segments rewritten by an erasure. No base backup refers to such a segment.
 pub(crate) const REDACTED: u8 = u8::MAX;
 
-/// What the name of a segment tells.
+/// The fields encoded in a segment's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentName {
-    /// How often what it holds was merged.
+    /// The merge level, which is 0 for an unmerged segment.
     pub level: u8,
-    /// Whose turn it was.
+    /// The epoch of the writer that captured the records.
     pub epoch: Epoch,
-    /// The first revision that it has all records of; the one behind the last where it has none.
+    /// The first revision, or `last` + 1 if the segment is empty.
     pub first: Revision,
-    /// The last one.
+    /// The last revision.
     pub last: Revision,
 }
 
-/// Reads what [`segment`] writes.
+/// Parses a name built by [`segment`].
 pub(crate) fn parse_segment(name: &str) -> Option<SegmentName> {
     let (folder, stem) = name.strip_suffix(".seg")?.rsplit_once('/')?;
     let parts: Vec<_> = stem.split('-').collect();
@@ -206,12 +209,12 @@ pub(crate) fn base(
     format!("{}/{:020}-{:020}-{id}.base", bases(timeline), revision.get(), index.0)
 }
 
-/// Where the bases of a timeline are.
+/// The directory of a timeline's base backups.
 pub(crate) fn bases(timeline: TimelineId) -> String {
     format!("{TIMELINES}/{timeline}/bases")
 }
 
-/// The revision of what [`base`] writes.
+/// Parses the revision from a name built by [`base`].
 pub(crate) fn parse_base(name: &str) -> Option<Revision> {
     let (_, stem) = name.strip_suffix(".base")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().and_then(Revision::new)
@@ -221,20 +224,20 @@ pub(crate) fn witness(timeline: TimelineId, revision: Revision, id: ObjectId) ->
     format!("{TIMELINES}/{timeline}/witnesses/{:020}-{id}.witness", revision.get())
 }
 
-/// The revision of what [`witness`] writes.
+/// Parses the revision from a name built by [`witness`].
 pub(crate) fn parse_witness(name: &str) -> Option<Revision> {
     let (_, stem) = name.strip_suffix(".witness")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().and_then(Revision::new)
 }
 
-/// Where files of hosts are.
+/// The directory of host file backups.
 pub(crate) const HOSTS: &str = "host";
 
 pub(crate) fn files(host: &str, at: Moment, id: ObjectId) -> String {
     format!("{HOSTS}/{host}/{:020}-{id}.files", at.0.max(0))
 }
 
-/// The host of what [`files`] writes.
+/// Parses the host name from a name built by [`files`].
 pub(crate) fn parse_files(name: &str) -> Option<&str> {
     let (host, stem) = name.strip_prefix(HOSTS)?.strip_prefix('/')?.split_once('/')?;
     let (time, id) = stem.strip_suffix(".files")?.split_once('-')?;
@@ -242,7 +245,7 @@ pub(crate) fn parse_files(name: &str) -> Option<&str> {
     (is_host(host) && files(host, at, ObjectId::parse(id)?) == name).then_some(host)
 }
 
-/// The time of what [`files`] writes.
+/// Parses the time from a name built by [`files`].
 pub(crate) fn time_of_files(name: &str) -> Option<Moment> {
     let (_, stem) = name.strip_suffix(".files")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Moment)

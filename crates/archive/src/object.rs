@@ -1,4 +1,4 @@
-//! Whole objects: a header and its body, put together and taken apart.
+//! Builds and opens complete objects, each a header followed by a body.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -13,35 +13,35 @@ use rekindle_etcd::{RecordKey, Revision};
 use std::iter;
 use std::ops::Range;
 
-/// What is sealed has some more bytes: at most one in so many, and a head.
+/// Encryption adds at most one byte per this many bytes, plus the header size below.
 const SEALED_SHARE: usize = 1024;
 const SEALED_HEAD: usize = 1024;
 
-/// An object that was put together.
+/// An encoded object that is ready to be stored.
 pub(crate) struct Built {
     pub bytes: Vec<u8>,
     pub body_digest: [u8; DIGEST],
 }
 
-/// An object that was read and whose digests were compared.
+/// An object that was read, verified against its digests and decrypted.
 pub(crate) struct Opened {
     pub header: Header,
     pub content: Bytes,
 }
 
-/// The bytes of an object of this archive with this content, which may come in pieces, sealed and signed as the archive's are.
-/// That takes public keys only, and a signing key where signatures are demanded.
+/// Builds an object from the concatenated `content`, encrypted and signed as the archive requires.
+/// Needs only the public keys, plus a signing key if the archive has signers.
 pub(crate) fn build(archive: &Archive, facts: &Facts, content: &[&[u8]]) -> Result<Built, Error> {
     let before = before_content(archive, facts);
     let len = before.len() + content.iter().map(|piece| piece.len()).sum::<usize>();
-    // It is put where it belongs at once: it may have many megabytes.
+    // Allocate the final size at once, because an object may be many megabytes.
     let mut bytes = archive.store().room_for(len + len / SEALED_SHARE + SEALED_HEAD);
     bytes.extend_from_slice(&before);
     content.iter().for_each(|piece| bytes.extend_from_slice(piece));
     finish(archive, facts, bytes)
 }
 
-/// The same in the memory of the content, of which there is no second copy where that has some room left.
+/// Like [`build`], but reuses the buffer of `content`. No copy is made if it has spare capacity.
 pub(crate) fn build_in_place(
     archive: &Archive,
     facts: &Facts,
@@ -51,13 +51,13 @@ pub(crate) fn build_in_place(
     finish(archive, facts, content)
 }
 
-/// Room for a header, and what a body begins with.
+/// A placeholder for the header, followed by the digest that starts the body.
 fn before_content(archive: &Archive, facts: &Facts) -> Vec<u8> {
     let (flags, generation) = archive.keys().marks();
     iter::repeat_n(0, header::size(flags)).chain(facts.digest(flags, generation)).collect()
 }
 
-/// Seals the body, and fills in the header.
+/// Encrypts the body if required, and fills in the header.
 fn finish(archive: &Archive, facts: &Facts, mut bytes: Vec<u8>) -> Result<Built, Error> {
     archive.check_writable()?;
     let keys = archive.keys();
@@ -78,8 +78,8 @@ fn finish(archive: &Archive, facts: &Facts, mut bytes: Vec<u8>) -> Result<Built,
     Ok(Built { bytes, body_digest })
 }
 
-/// Reads the object that lies at `name` (with its place), which must be of this kind and archive. Bytes
-/// that nobody else has are unsealed where they lie.
+/// Verifies and decrypts an object, which must have the kind `want` and belong to this archive.
+/// `name` is its full path or URL. If `bytes` is not shared, it is decrypted in place.
 pub(crate) fn open(
     archive: &Archive,
     name: &str,
@@ -98,18 +98,18 @@ pub(crate) fn open(
     Ok(Opened { header, content })
 }
 
-/// A pack or a segment that was opened.
+/// A pack or segment that was verified and decrypted.
 pub(crate) struct OpenedRun {
     pub header: Header,
-    /// Of a segment.
+    /// The sections of a segment. Empty for a pack.
     pub notes: Notes,
     pub run: Run,
-    /// Of the run.
+    /// The encoded blocks and index of the run.
     pub content: Bytes,
 }
 
 impl OpenedRun {
-    /// The records of one of its blocks.
+    /// Decompresses one block into its records.
     pub(crate) fn records(
         &self,
         range: &Range<usize>,
@@ -118,14 +118,14 @@ impl OpenedRun {
         Run::open(&self.content, range, entry)
     }
 
-    /// The records of some of its revisions, in their order.
+    /// Iterates in order over the records from revision `first` to `last`.
     pub(crate) fn within(&self, first: Revision, last: Revision) -> Within<'_> {
         let blocks = self.run.blocks().collect::<Vec<_>>().into_iter();
         Within { opened: self, blocks, current: None, first, last }
     }
 }
 
-/// The records of some revisions of a run.
+/// A cursor over a run's records within a range of revisions.
 pub(crate) struct Within<'a> {
     opened: &'a OpenedRun,
     blocks: std::vec::IntoIter<(Range<usize>, &'a Entry)>,
@@ -135,7 +135,7 @@ pub(crate) struct Within<'a> {
 }
 
 impl Within<'_> {
-    /// The next one; its value is [`Self::value`].
+    /// Moves to the next record and returns its key. [`Self::value`] returns its value.
     pub(crate) fn advance(&mut self) -> Result<Option<RecordKey>, FormatFault> {
         loop {
             if let Some(key) = self.current.as_mut().and_then(block::Records::advance) {
@@ -151,13 +151,13 @@ impl Within<'_> {
         }
     }
 
-    /// Of the record that was told last.
+    /// The value of the current record.
     pub(crate) fn value(&self) -> &[u8] {
         self.current.as_ref().map(block::Records::value).unwrap_or_default()
     }
 }
 
-/// Reads the pack or the segment that lies at `name` (with its place).
+/// Verifies, decrypts and parses a pack or segment. `name` is its full path or URL.
 pub(crate) fn open_run(
     archive: &Archive,
     name: &str,
@@ -177,7 +177,7 @@ pub(crate) fn open_run(
     Ok(OpenedRun { header, notes, run, content })
 }
 
-/// Reads the segment with this name in the archive, which has so many bytes.
+/// Fetches and opens a segment, given its name within the archive and its size.
 pub(crate) fn read_segment(archive: &Archive, name: &str, bytes: u64) -> Result<OpenedRun, Error> {
     let store = archive.store();
     let read = store.read(name, bytes)?;
@@ -189,7 +189,7 @@ fn unsealed(archive: &Archive, name: &str, header: &Header, body: Bytes) -> Resu
     keys::unseal_body(identity, body).map_err(|why| unopened(name, why))
 }
 
-/// The body of the object that lies at `name` does not open.
+/// The error for an object whose body cannot be decrypted.
 pub(crate) fn unopened(name: &str, why: Unopened) -> Error {
     let cause = match why {
         Unopened::NotOurs => "the object is encrypted with a different key".to_owned(),
@@ -198,8 +198,8 @@ pub(crate) fn unopened(name: &str, why: Unopened) -> Error {
     Error::damaged(name, FormatFault::Sealed { cause })
 }
 
-/// The header of the object that lies at `name`, which must be of this kind and archive, and sealed and
-/// signed as the archive's are. `bytes` are the first of the object: header and signature at least.
+/// Parses an object's header and checks its kind, archive, encryption and signature. `bytes` is the
+/// start of the object, and must include the header and the signature.
 pub(crate) fn parse(
     archive: &Archive,
     name: &str,
@@ -231,7 +231,7 @@ pub(crate) fn parse(
     Ok(header)
 }
 
-/// A name that nothing else has.
+/// Generates a random object ID.
 pub(crate) fn random_id() -> Result<ObjectId, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Error::Machine {

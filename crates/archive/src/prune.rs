@@ -1,14 +1,17 @@
-//! Pruning: bases that nothing keeps go, and later what they alone needed.
+//! Prunes an archive: deletes the base backups that retention does not keep, and later the objects
+//! that only they needed.
 //!
-//! A writer makes use of what a base needs that it has listed, and has at most half of the grace for
-//! it. So data go in two steps: what no base needs is written into `prune/`, and goes when it has
-//! stood there for the whole grace, by the store's clock and by this machine's, and still no base
-//! needs it.
+//! A writer reuses objects of a base backup that it has listed, and must finish within half of the
+//! grace period. Data is therefore deleted in two steps. First, unneeded objects are listed in a
+//! mark in `prune/`. They are deleted once the mark is as old as the grace period, by both the
+//! store's clock and this host's, and no base backup needs them.
 //!
-//! What may never happen here: the newest base of a cluster taken away, the newest one that was proven, that of a
-//! history that got further, or the newest one of which nothing is missing;
-//! data taken away that a base needs, or that one may be being made of; anything while a base cannot be read, for
-//! nobody knows what it needs.
+//! Invariants:
+//!
+//! - The backups that retention always keeps are never deleted: a cluster's newest, its newest
+//!   verified, its newest complete, and the newest of a timeline that reached a higher revision.
+//! - Data that an existing or unfinished base backup may need is never deleted.
+//! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
 
 use crate::archive::{Archive, BaseEntry, Listing, Stock, from_json, shown, to_json};
 use crate::error::Error;
@@ -33,84 +36,85 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-/// How long what nobody needs stays, in milliseconds.
+/// The grace period between marking an unneeded object and deleting it, in milliseconds.
 pub const GRACE: i64 = 24 * 60 * 60 * 1000;
-/// So many milliseconds the clock of whoever prunes may be ahead of the store's.
+/// The maximum time by which the pruning host's clock may be ahead of the store's, in milliseconds.
 const AHEAD_MAX: i64 = 60 * 60 * 1000;
-/// Most bytes of a mark.
+/// Maximum size of a deletion mark, in bytes.
 const MARK_MAX: u64 = 256 << 20;
-/// The version of marks.
+/// The format version of deletion marks.
 const FORMAT: u16 = 1;
 
-/// What a prune is to do.
+/// The parameters of a prune.
 #[derive(Clone, Debug)]
 pub struct PruneRequest {
-    /// What stays.
+    /// The retention rules and limits.
     pub policy: Policy,
-    /// The most bases that go at once; the oldest go first.
+    /// The maximum number of base backups to delete in one run. The oldest are deleted first.
     pub bases_max: usize,
-    /// How long what nobody needs stays, in milliseconds: [`GRACE`], but for tests.
+    /// The grace period in milliseconds. Always [`GRACE`], except in tests.
     pub grace: i64,
-    /// The clock.
+    /// The current time by this host's clock.
     pub now: Moment,
 }
 
-/// What a prune would do.
+/// The changes that a prune will make.
 #[derive(Clone, Debug)]
 pub struct PrunePlan {
-    /// Every base, in the order of time, and why it stays or goes.
+    /// Every base backup, oldest first, with the reason to keep or delete it.
     pub bases: Vec<(BaseEntry, Reason)>,
-    /// Bases that would go and wait for the next time.
+    /// The number of base backups whose deletion is postponed to the next prune.
     pub postponed: usize,
-    /// What no base will need: it is marked now, and goes after the grace.
+    /// The objects that will be marked now and deleted after the grace period.
     pub marked: Vec<Listed>,
-    /// What was marked before, for so long that it goes now.
+    /// The marked objects whose grace period has ended, and that will be deleted now.
     pub collected: Vec<Listed>,
-    /// Revisions of the log that are in no segment any more afterwards.
+    /// The revisions that will no longer be restorable.
     pub log: Vec<LogRange>,
-    /// Revisions that a later base has, and of which nobody knows any more when they came.
+    /// The revisions that a later base backup can still restore, but whose timestamps will be lost.
     pub undated: Vec<LogRange>,
-    /// Files of hosts that no restore point is as old as.
+    /// The host file backups that will be deleted because they predate all restore points.
     pub files: Vec<Listed>,
-    /// Files in a directory that somebody began before the grace and never finished.
+    /// The number of unfinished files in a directory store that are older than the grace period.
     pub staged: usize,
-    /// What was needed by any base when it was made.
+    /// The objects that any base backup needed when the plan was created.
     before: BTreeSet<String>,
-    /// Marks that name any of that.
+    /// The marks that list any of those objects, and are therefore void.
     void: Vec<Mark>,
     parts: Parts,
     request: PruneRequest,
 }
 
-/// What a prune did.
+/// The result of a prune.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pruned {
-    /// Bases that went.
+    /// The number of base backups deleted.
     pub bases: usize,
-    /// Objects that are marked now.
+    /// The number of objects newly marked for deletion.
     pub marked: usize,
-    /// Objects that went.
+    /// The number of other objects deleted.
     pub collected: usize,
-    /// Their bytes.
+    /// The total size of those objects in bytes.
     pub collected_bytes: u64,
-    /// Files that somebody began and never finished.
+    /// The number of unfinished files deleted.
     pub staged: usize,
-    /// What the store does not let go, with its reason.
+    /// The objects that the store refused to delete, with its reason.
     pub held: Vec<(String, String)>,
 }
 
-/// `prune/<id>.json`.
+/// The contents of a deletion mark, `prune/<id>.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct MarkFile {
     format: u16,
     requires: Vec<String>,
-    /// When, by the clock of who marked.
+    /// The time of marking, by the marking host's clock.
     marked: String,
     objects: Vec<String>,
-    /// They hold what was to be erased: no rule that keeps the log keeps them.
+    /// Whether the objects contain erased records. Log retention never keeps such objects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     erased: bool,
-    /// Of all this: what is erased by a mark would come back with a letter of it that has changed.
+    /// A digest of the fields above. Without it, one changed character in a name would make erased
+    /// data readable again.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     digest: String,
 }
@@ -123,28 +127,29 @@ impl MarkFile {
     }
 }
 
-/// What was marked before.
+/// A deletion mark that was read from the archive.
 #[derive(Clone, Debug)]
 struct Mark {
     name: String,
-    /// By the clock of who marked, and by the store's.
+    /// The time of marking by the marking host's clock, and by the store's clock.
     marked: (Moment, Moment),
     objects: BTreeSet<String>,
     erased: bool,
 }
 
 impl Mark {
-    /// Half of the grace is over: who saves now may need more than the other half.
+    /// Whether half of the grace period has passed, so that a save that starts now may outlast the
+    /// rest.
     fn is_old(&self, now: Moment) -> bool {
         let (own, stores) = self.marked;
         age(now, own).max(age(now, stores)) >= GRACE / 2
     }
 }
 
-/// Plans a prune. Touches nothing.
+/// Plans a prune, without changing the archive.
 ///
 /// # Errors
-/// What of the archive cannot be read: nothing is removed then.
+/// Fails if any base backup or deletion mark cannot be read.
 pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
     let look = Look::at(archive, request, Parts::new())?;
     let mut reasons = retain(&look.bases, &request.policy, &look.known, request.now);
@@ -171,7 +176,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
     let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.stays());
     let needed_later = look.needed(stays);
     let before = look.needed(|_| true);
-    // What the store's clock says of it shows when it goes.
+    // The plan uses this host's clock only. The store's clock is checked on execution.
     let is_ripe = |mark: &Mark| age(request.now, mark.marked.0) >= request.grace;
     let (ripe, marked) = look.marked(&before, is_ripe);
     let unneeded = |found: &&Listed| !needed_later.contains(&found.name);
@@ -214,7 +219,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
 }
 
 impl PrunePlan {
-    /// Whether nothing would be done.
+    /// Whether the prune has nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.going().next().is_none()
@@ -224,19 +229,20 @@ impl PrunePlan {
             && self.staged == 0
     }
 
-    /// The bases that go.
+    /// The base backups that will be deleted.
     pub fn going(&self) -> impl Iterator<Item = &BaseEntry> {
         self.bases.iter().filter(|(_, reason)| !reason.stays()).map(|(base, _)| base)
     }
 
-    /// Carries it out. What is there is looked at once more, so that what has come meanwhile counts.
+    /// Executes the plan. The archive is listed again, so that backups written since planning are
+    /// respected.
     ///
     /// # Errors
-    /// [`Error::ClockAhead`], and nothing is removed. What of the archive cannot be read: what went is gone, and the next
-    /// prune goes on.
+    /// [`Error::ClockAhead`], in which case nothing is deleted. Also fails if the archive cannot be
+    /// read; completed deletions remain, and the next prune resumes the work.
     pub fn carry_out(self, archive: &Archive) -> Result<Pruned, Error> {
         let mut done = Pruned::default();
-        // The time before the look: what takes long does not make a mark older.
+        // Read the store's time before listing, so that a slow listing does not age the marks.
         let told = store_time(archive.store(), self.request.now);
         let is_full =
             matches!(&told, Err(Error::Store(fault)) if fault.kind == StoreFaultKind::Full);
@@ -244,7 +250,8 @@ impl PrunePlan {
             Err(full) if is_full => self.time_of_full(archive, full)?,
             told => told?,
         };
-        // Once their bases are gone, nothing shows that these marks have begun too early.
+        // Remove void marks first: once the base backups are deleted, nothing shows that these
+        // marks were premature.
         for mark in &self.void {
             void(archive, mark, &self.before, self.request.now)?;
         }
@@ -264,7 +271,7 @@ impl PrunePlan {
             }
         }
         if !is_full {
-            // A verification that had still seen them may have said so meanwhile.
+            // A concurrent verification may have recorded the deleted backups again.
             archive.leave_out(&going)?;
         }
         for found in &self.files {
@@ -279,18 +286,19 @@ impl PrunePlan {
         let Self { parts, request, before, .. } = self;
         let look = Look::at(archive, &request, parts)?;
         let needed = look.needed(|_| true);
-        // A mark says that nobody needed any of it since then; where somebody did, it begins again.
+        // A mark asserts that none of its objects was needed since. If one was, the grace period
+        // restarts.
         let before: BTreeSet<_> = before.union(&needed).cloned().collect();
         let (_, still) = look.marked(&before, |_| false);
         let is_new = |it: &&Listed| !needed.contains(&it.name) && !still.contains(&it.name);
         let fresh: Vec<_> = look.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
         look.remove_ripe(archive, &before, (request.now, store_now, request.grace), &mut done)?;
         look.remove_marks(archive, &before)?;
-        // By now there is room.
+        // The deletions have freed space by now.
         if is_full {
             archive.leave_out(&going)?;
         }
-        // Last of all: a store that is full has room for it by now.
+        // Write the new mark last, when a full store has space for it.
         done.marked = fresh.len();
         if !fresh.is_empty() {
             write_mark(archive, fresh, false, request.now)?;
@@ -302,8 +310,9 @@ impl PrunePlan {
         Ok(done)
     }
 
-    /// One that is full takes nothing that would tell its time, and no base either that could need what goes. This host's clock
-    /// is believed as long as it is no more than a day behind the last base: of one that was ahead all might be old.
+    /// Substitutes for the time of a full store, which accepts neither a probe object nor a new
+    /// base backup that could need pruned data. This host's clock is trusted up to one day after
+    /// the last base backup. A clock that is further ahead could make every backup look old.
     fn time_of_full(&self, archive: &Archive, full: Error) -> Result<Moment, Error> {
         let newest = self.bases.iter().max_by_key(|(base, _)| base.header.facts.ended);
         let Some((newest, _)) = newest else { return Err(full) };
@@ -314,17 +323,17 @@ impl PrunePlan {
     }
 }
 
-/// Whether nobody will take a base away again that he has made of another one: it is there for the
-/// grace, by the clock that says `now`.
+/// Whether a rewritten base backup has existed for the grace period at `now`, so that the erasure
+/// that wrote it can no longer withdraw it.
 fn is_settled(archive: &Archive, base: &str, now: Moment, grace: i64) -> Result<bool, Error> {
     match archive.store().modified(base) {
         Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(false),
-        // Clocks differ, and nothing is younger than nothing.
+        // Clock skew can make the age negative.
         made => Ok(age(now, made?).max(0) >= grace),
     }
 }
 
-/// Whether two bases of which all facts are the same bring back the same.
+/// Whether two base backups with equal header fields also restore the same data.
 fn is_same(archive: &Archive, one: &BaseEntry, other: Option<&BaseEntry>) -> Result<bool, Error> {
     let Some(other) = other else { return Ok(false) };
     let (one, other) = (read_base(archive, one)?, read_base(archive, other)?);
@@ -332,7 +341,8 @@ fn is_same(archive: &Archive, one: &BaseEntry, other: Option<&BaseEntry>) -> Res
     Ok(content(&one) == content(&other) && one.frame == other.frame)
 }
 
-/// Files that were begun before the grace: no save takes that long. By the clock of files.
+/// The unfinished files older than the grace period, by file modification time. No save takes that
+/// long.
 fn staged(archive: &Archive, request: &PruneRequest) -> Result<Vec<PathBuf>, Error> {
     let grace = Duration::from_millis(request.grace.unsigned_abs());
     let before = SystemTime::now().checked_sub(grace);
@@ -343,7 +353,7 @@ fn age(now: Moment, at: Moment) -> i64 {
     now.0.saturating_sub(at.0)
 }
 
-/// Removes an object. Tells why the store does not let it go, where it may not.
+/// Deletes an object. Returns the store's reason if it denies the deletion.
 pub(crate) fn remove(archive: &Archive, name: &str) -> Result<Option<String>, Error> {
     match archive.store().remove(name) {
         Err(fault) if fault.kind == StoreFaultKind::Denied => Ok(Some(fault.cause)),
@@ -351,7 +361,7 @@ pub(crate) fn remove(archive: &Archive, name: &str) -> Result<Option<String>, Er
     }
 }
 
-/// Writes down what nobody needs; the mark's name.
+/// Writes a deletion mark for `objects`, and returns the mark's name.
 pub(crate) fn write_mark(
     archive: &Archive,
     objects: Vec<String>,
@@ -367,13 +377,13 @@ pub(crate) fn write_mark(
     Ok(name)
 }
 
-/// Names of all that waits for the grace.
+/// The names of all objects marked for deletion.
 pub(crate) fn marked_objects(archive: &Archive) -> Result<BTreeSet<String>, Error> {
     Ok(marks(archive)?.into_iter().flat_map(|mark| mark.objects).collect())
 }
 
-/// Names of what a prune may take before a base that comes now counts: it has waited for half of the grace, and no base needs
-/// anything of its mark.
+/// The names of the objects that a prune may delete before a base backup started now is published.
+/// Their mark is older than half the grace period and lists nothing in `needed`.
 pub(crate) fn about_to_go(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -383,8 +393,8 @@ pub(crate) fn about_to_go(
     Ok(marks(archive)?.into_iter().filter(is_so).flat_map(|mark| mark.objects).collect())
 }
 
-/// Names of what waits for the grace because it holds what was to be erased; and of what else a prune may take before a base
-/// that comes now counts.
+/// The names of the objects marked by an erasure, and of the other objects that a prune may delete
+/// before a base backup started now is published.
 pub(crate) fn erased_and_going(
     archive: &Archive,
     now: Moment,
@@ -396,13 +406,14 @@ pub(crate) fn erased_and_going(
     Ok([erased, going].map(objects))
 }
 
-/// Names of what waits for the grace because it holds what was to be erased.
+/// The names of the objects marked for deletion because they contain erased records.
 pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Error> {
     let erased = marks(archive)?.into_iter().filter(|mark| mark.erased);
     Ok(erased.flat_map(|mark| mark.objects).collect())
 }
 
-/// Removes marks of what a base needs that is about to go: nobody needed it is what they say.
+/// Removes the marks that list any object in `needed`. Call this before deleting the base backup
+/// that needs them, which is the only evidence that those marks are void.
 pub(crate) fn void_marks(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -414,8 +425,8 @@ pub(crate) fn void_marks(
     Ok(())
 }
 
-/// Removes a mark. What it names beside is waiting from now on; that it holds what was erased stays
-/// known.
+/// Removes a void mark. If an erasure wrote it, its unneeded objects are marked again, so that they
+/// stay flagged as erased.
 fn void(
     archive: &Archive,
     mark: &Mark,
@@ -429,11 +440,11 @@ fn void(
     remove(archive, &mark.name).map(drop)
 }
 
-/// The store's time, by an empty object. To be asked before anything is removed by its age.
+/// Reads the store's clock by creating an empty object. Call this before deleting anything by age.
 ///
 /// # Errors
-/// [`Error::ClockAhead`] where `now` is more than an hour later: by the clock that is wrong all may be old.
-/// [`Error::Store`].
+/// [`Error::ClockAhead`] if `now` is more than an hour later, because a wrong clock could make
+/// every backup look old; [`Error::Store`].
 pub fn store_time(store: &Store, now: Moment) -> Result<Moment, Error> {
     let name = format!("probe/{}", object::random_id()?);
     store.create(&name, Vec::new())?;
@@ -446,30 +457,32 @@ pub fn store_time(store: &Store, now: Moment) -> Result<Moment, Error> {
     }
 }
 
-/// What bases are made of, by their names: that never changes. Which segments have it does, when they are merged.
+/// The parts of each base backup, by name. Parts never change and can be cached, unlike the
+/// segments that hold them, which are merged.
 type Parts = BTreeMap<String, Vec<Part>>;
 
-/// What there is.
+/// The state of the archive as a prune sees it.
 struct Look {
     bases: Vec<BaseEntry>,
     parts: Parts,
-    /// What each of them needs, by its name.
+    /// The objects that each base backup needs, by the backup's name.
     needs: BTreeMap<String, BTreeSet<String>>,
-    /// Packs and segments.
+    /// All packs, segments and member hashes.
     data: Vec<Listed>,
-    /// Of them what the kept log has, and what it takes to bring it back.
+    /// The segments within the point-in-time recovery window, and those needed to restore them.
     log: BTreeSet<String>,
     known: Known,
-    /// Of each base behind which no other of its timeline comes, or none of which nothing is missing: what the log has
-    /// behind it. It is as new as nothing else, and stays as long as that base does.
+    /// The segments after the last base backup of each timeline and after the newest complete one,
+    /// by the backup's name. They hold the newest data, so they are kept as long as that backup.
     tails: BTreeMap<String, BTreeSet<String>>,
     marks: Vec<Mark>,
 }
 
 impl Look {
-    /// Looks, and reads the bases of which is not known what they are made of.
+    /// Lists the archive, and reads the base backups whose parts are not in `known`.
     fn at(archive: &Archive, request: &PruneRequest, mut known: Parts) -> Result<Self, Error> {
-        // Data before bases: what is named by a base that comes meanwhile is not listed.
+        // List data before base backups, so that the objects of a backup that starts in between are
+        // not listed.
         let listed = archive.store().list(names::TIMELINES)?;
         let data: Vec<_> = listed.into_iter().filter(|it| is_data_name(&it.name)).collect();
         let mut listing = archive.list()?;
@@ -500,7 +513,8 @@ impl Look {
         let (proven, read) = (found(&|it| it == Some(Level::Proven)), found(&|it| it.is_some()));
         let lost = found(&|it| it.is_none());
         let not_lost = |base: &&BaseEntry| !lost.contains(&base.name);
-        // Anybody may have written that one is lost: what would stay without that stays, too.
+        // Verification results are unsigned, so also keep the backups that would be kept without
+        // them.
         let mut whole = newest_whole(archive, &listing.bases, &current, (&stock, |_| true))?;
         whole.extend(newest_whole(archive, &listing.bases, &current, (&stock, not_lost))?);
         let mut tails = tails(&listing.bases, &whole, &current, &stock);
@@ -509,7 +523,7 @@ impl Look {
         let logs = tails.values_mut().chain([&mut log]);
         logs.for_each(|names| names.retain(|name| !is_erased(name)));
         let superseded = stock.superseded(is_erased, |merged| is_whole(archive, merged))?;
-        // What a kept log stands on is looked for in what will be there.
+        // Determine the retained log's dependencies among the segments that will remain.
         let lives = |it: &&Listed| !is_erased(&it.name) && !superseded.contains(&it.name);
         let living = Stock::of(data.iter().filter(lives).cloned());
         let good: Vec<_> = listing.bases.iter().filter(not_lost).cloned().collect();
@@ -522,22 +536,23 @@ impl Look {
         Ok(Self { bases: listing.bases, parts, needs, data, log, known, tails, marks })
     }
 
-    /// What the bases of these names need, and the kept log.
+    /// The objects needed by the `wanted` base backups and by the retained log.
     fn needed(&self, wanted: impl Fn(&String) -> bool) -> BTreeSet<String> {
         let needs = self.needs.iter().chain(&self.tails);
         let of_bases = needs.filter(|(name, _)| wanted(name)).flat_map(|(_, it)| it);
         let bases = self.bases.iter().filter(|base| wanted(&base.name));
         let oldest = oldest_of_timelines(bases);
         let witnesses = self.data.iter().map(|it| &it.name).filter(|name| {
-            // It speaks of a restore point that there is.
+            // Keep a member hash while its revision is not older than the timeline's oldest base
+            // backup.
             let oldest = names::timeline_of(name).and_then(|timeline| oldest.get(&timeline));
             oldest.is_some_and(|oldest| names::parse_witness(name) >= Some(*oldest))
         });
         of_bases.chain(&self.log).chain(witnesses).cloned().collect()
     }
 
-    /// The revisions that can be brought back now, and not any more of what is needed, by the log and by bases, each with that
-    /// up to which it was compacted.
+    /// The revisions that are restorable now, but not once only the `needed` objects and the kept
+    /// base backups remain. `brought_back` defines which revisions count as restorable.
     fn log_without(
         &self,
         needed: &BTreeSet<String>,
@@ -561,8 +576,8 @@ impl Look {
         there.timelines().flat_map(of_timeline).collect()
     }
 
-    /// Names that were marked: where the mark is ripe, and where it is not. A mark of which anything
-    /// was needed counts for nothing.
+    /// The marked objects whose grace period has ended, and those whose has not. A mark that lists
+    /// any needed object is ignored.
     fn marked(
         &self,
         needed: &BTreeSet<String>,
@@ -576,7 +591,7 @@ impl Look {
         (ripe, unripe)
     }
 
-    /// Removes what has waited for the grace, by the clock of this host and by that of the store.
+    /// Deletes the objects whose grace period has ended by both this host's clock and the store's.
     fn remove_ripe(
         &self,
         archive: &Archive,
@@ -600,7 +615,7 @@ impl Look {
         Ok(())
     }
 
-    /// Removes marks that count for nothing, or of which nothing is left.
+    /// Removes the marks that are void or whose objects are all deleted.
     fn remove_marks(&self, archive: &Archive, needed: &BTreeSet<String>) -> Result<(), Error> {
         let there = archive.store().list(names::TIMELINES)?;
         let there: BTreeSet<_> = there.into_iter().map(|it| it.name).collect();
@@ -613,10 +628,12 @@ impl Look {
     }
 }
 
-/// Revisions that a log and bases bring back, each with that up to which it was compacted.
+/// Computes the restorable revisions from a log and from base backups, each given as compact
+/// revision and revision.
 type BroughtBack = fn(&[SegmentEntry], &[(Option<Revision>, Revision)]) -> Vec<Range>;
 
-/// Names of what the parts of a base need: of the log every segment that has any of it.
+/// The names of the objects that these parts need, including every segment that overlaps a range of
+/// the log.
 pub(crate) fn needs_of(parts: &[Part], stock: &Stock) -> BTreeSet<String> {
     let mut needs = BTreeSet::new();
     for part in parts {
@@ -629,7 +646,7 @@ pub(crate) fn needs_of(parts: &[Part], stock: &Stock) -> BTreeSet<String> {
     needs
 }
 
-/// The histories that clusters are in.
+/// The current timeline of each cluster.
 fn current(archive: &Archive, listing: &Listing) -> Result<BTreeSet<TimelineId>, Error> {
     let clusters = listing.bases.iter().map(|base| base.header.facts.cluster);
     let clusters: BTreeMap<_, _> = clusters.map(|cluster| (cluster.0, cluster)).collect();
@@ -637,8 +654,9 @@ fn current(archive: &Archive, listing: &Listing) -> Result<BTreeSet<TimelineId>,
     current.filter_map(Result::transpose).collect()
 }
 
-/// Names of the newest base of each cluster of which all is there that it needs, in its size: what is damaged within shows
-/// only where it is read, and whoever has read it last may have found it good or not.
+/// The name of each cluster's newest base backup that passes `is_good` and whose objects all exist
+/// with the expected size. Contents are not read here, so `is_good` supplies the result of the last
+/// verification.
 fn newest_whole(
     archive: &Archive,
     bases: &[BaseEntry],
@@ -657,7 +675,7 @@ fn newest_whole(
     Ok(whole)
 }
 
-/// Whether every byte of a segment is as it was written, sealed or not.
+/// Whether a segment matches its digests. Needs no private key.
 fn is_whole(archive: &Archive, segment: &SegmentEntry) -> Result<bool, Error> {
     let name = archive.store().full_name(&segment.name);
     let bytes = match archive.store().read(&segment.name, segment.bytes) {
@@ -681,7 +699,7 @@ fn oldest_of_timelines<'a>(
     oldest
 }
 
-/// The revisions of bases, by their timelines.
+/// The revisions of base backups, grouped by timeline.
 fn revisions_of<'a>(
     bases: impl IntoIterator<Item = &'a BaseEntry>,
 ) -> BTreeMap<TimelineId, BTreeSet<Revision>> {
@@ -693,7 +711,7 @@ fn revisions_of<'a>(
     revisions
 }
 
-/// The bases on which a kept log stands; the log gets what leads from there to it.
+/// Returns the base backups that the retained log needs, and adds the connecting segments to `log`.
 fn stand(bases: &[BaseEntry], living: &Stock, log: &mut BTreeSet<String>) -> Standing {
     let mut all = Standing::new();
     for (timeline, revisions) in revisions_of(bases) {
@@ -706,9 +724,9 @@ fn stand(bases: &[BaseEntry], living: &Stock, log: &mut BTreeSet<String>) -> Sta
     all
 }
 
-/// Names of the segments behind each base that no other of its timeline comes behind, and behind those of which nothing
-/// is missing: where anything is of the newest one, the log leads on from these. Of a history that its cluster has left nothing
-/// comes that could make restore points of what lies behind a gap.
+/// The names of the segments after each timeline's last base backup and after each backup in
+/// `whole`, from which the log is restored if the newest is incomplete. In an abandoned timeline,
+/// segments after a gap are excluded, because no future base backup can make them restorable.
 fn tails(
     bases: &[BaseEntry],
     whole: &BTreeSet<String>,
@@ -730,27 +748,27 @@ fn tails(
     newest_of_timelines(bases).into_values().chain(whole).map(tail).collect()
 }
 
-/// The base of each timeline that got furthest.
+/// The base backup with the highest revision in each timeline.
 fn newest_of_timelines(bases: &[BaseEntry]) -> BTreeMap<TimelineId, &BaseEntry> {
     let mut bases: Vec<_> = bases.iter().collect();
     bases.sort_by_key(|base| base.header.facts.last);
     bases.into_iter().map(|base| (base.header.facts.timeline, base)).collect()
 }
 
-/// Up to where the log leads on from a base.
+/// The last revision that the log reaches from a base backup without a gap.
 fn reached_from(base: &BaseEntry, stock: &Stock) -> Revision {
     let Facts { timeline, last, .. } = base.header.facts;
     let reached = || reach(stock.log(timeline), last.later(1)?).last().map(|piece| piece.to);
     reached().unwrap_or(last)
 }
 
-/// Up to where each history can be brought back.
+/// The last restorable revision of each timeline.
 fn reached(bases: &[BaseEntry], stock: &Stock) -> BTreeMap<TimelineId, Revision> {
     let newest = newest_of_timelines(bases).into_iter();
     newest.map(|(timeline, base)| (timeline, reached_from(base, stock))).collect()
 }
 
-/// Names of the segments that are young enough for the kept log.
+/// The names of the segments within the point-in-time recovery window.
 fn kept_log(
     archive: &Archive,
     request: &PruneRequest,
@@ -762,13 +780,13 @@ fn kept_log(
     let starts = archive.store().read_starts(segments.clone(), HEADER_MAX as u64);
     let dated = |facts: &Facts| (facts.timeline, Reverse(facts.last), facts.state);
     let mut seen: Vec<_> = bases.iter().map(|it| (dated(&it.header.facts), None)).collect();
-    // Nobody knows how old one is whose header is damaged: it stays, and ends no prune.
+    // A segment with a corrupt header has an unknown age. It is kept, and does not fail the prune.
     let mut log = BTreeSet::new();
     for (found, start) in segments.into_iter().zip(starts) {
         let name = archive.store().full_name(&found.name);
         let is_empty = names::parse_segment(&found.name).is_some_and(|it| it.first > it.last);
         let start = match start {
-            // Whoever writes the log takes away what said that nothing had come until earlier.
+            // The writer deletes superseded heartbeats at any time.
             Err(fault) if fault.kind == StoreFaultKind::NotFound && is_empty => continue,
             start => start?,
         };
@@ -781,7 +799,8 @@ fn kept_log(
     seen.sort();
     let mut behind = None;
     for ((timeline, _, state), name) in seen {
-        // Where a clock was ahead, what came next tells: else it would stay until its time comes.
+        // For a timestamp in the future, use the time of the next object. Otherwise the segment
+        // would be kept until that date.
         let is_to_come = age(request.now, state) < -AHEAD_MAX;
         let next = behind.filter(|(it, _)| *it == timeline).map(|(_, next)| next);
         let state = next.filter(|_| is_to_come).unwrap_or(state);
@@ -793,14 +812,14 @@ fn kept_log(
     Ok(log)
 }
 
-/// What was marked before.
+/// Reads all deletion marks.
 fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
     let store = archive.store();
     let mut marks = Vec::new();
     for found in store.list(names::PRUNE)? {
         let object = store.full_name(&found.name);
         let bytes = match store.read(&found.name, MARK_MAX) {
-            // Another prune has taken it away: it allows nothing any more.
+            // Another prune removed the mark, so it no longer permits any deletion.
             Err(fault) if fault.kind == StoreFaultKind::NotFound => continue,
             read => read?,
         };
@@ -827,7 +846,8 @@ fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
     Ok(marks)
 }
 
-/// A mark of somebody else must not name anything but data.
+/// Whether a mark may list this name. Marks are untrusted, and must only ever delete packs,
+/// segments and member hashes.
 fn is_data_name(name: &str) -> bool {
     let is_below = name.starts_with(names::TIMELINES) && !name.contains("..");
     is_below && [".pack", ".seg", ".witness"].iter().any(|end| name.ends_with(end))

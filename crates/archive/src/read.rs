@@ -1,8 +1,7 @@
-//! A base for a restore: its small buckets, and its records one after the other.
+//! Reads a base backup for a restore: its frame, and its records in order.
 //!
-//! Some threads open packs and segments, which are fetched ahead, and compare their digests; some
-//! decompress blocks; the records come out in their order. Memory is a few objects, or slices of a large one, and a
-//! few blocks.
+//! Opener threads prefetch packs and segments and verify their digests. Other threads decompress
+//! the blocks. Memory use is a few objects, or slices of a large one, and a few blocks.
 
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
@@ -27,16 +26,18 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use zstd::bulk::Decompressor;
 
-/// Most bytes of a base: its packs and dead sets, and a frame that does not compress.
+/// Maximum size of a base backup object, in bytes. Allows for its parts, its dead sets and an
+/// incompressible frame.
 const BASE_MAX: u64 = 1 << 30;
-/// Threads that open objects, and threads that decompress.
+/// The number of opener threads, and also of decompression threads.
 const THREADS: usize = 2;
-/// For less than this one of each is enough: to begin them would take longer than the rest.
+/// Below this many bytes, one thread of each kind is used, because starting more would take longer
+/// than the work.
 const SMALL: u64 = 1 << 20;
-/// Blocks that wait for a thread, and that wait for the reader of its records.
+/// The capacity, in blocks, of the queues before and after each decompression thread.
 const WAITING: usize = 1;
 
-/// Reads a base that was listed.
+/// Reads and validates the body of a listed base backup.
 ///
 /// # Errors
 /// [`Error::Store`], [`Error::Damaged`].
@@ -62,55 +63,56 @@ pub fn read_base(archive: &Archive, entry: &BaseEntry) -> Result<Base, Error> {
     }
 }
 
-/// The records of a base, in their order.
+/// Streams the records of a base backup in order, verifying them against their digests.
 pub struct BaseRecords {
-    /// Of each decompressor, which take turns.
+    /// The output of each decompression thread. They are read round-robin.
     blocks: Vec<Receiver<Result<Opening, Error>>>,
     turn: usize,
     parts: Arc<[Wanted]>,
     current: Option<Opening>,
     progress: InPart,
     key: Vec<u8>,
-    /// The record that was handed out last, and the one that should be the last.
+    /// The last record returned, and the expected final record.
     last: (Option<RecordKey>, Option<RecordKey>),
-    /// Records that were handed out, and that there are to be, where that is known before.
+    /// The number of records returned, and the expected total if known.
     count: (u64, Option<u64>),
-    /// Records were erased from the base, which ends at this revision: its last one may be empty, and is no record where another
-    /// one comes behind it. Others that are empty are what a restore has raised the revision with.
+    /// The base backup's revision, if records were erased from it. Its last record may then be
+    /// empty, and is skipped if other records follow. Other empty records are revision bumps and
+    /// are kept.
     erased_to: Option<Revision>,
-    /// All of the base is read, and ends as that says.
+    /// Whether the entire base backup is read, so that the final record and the total must match.
     is_whole: bool,
     base: String,
     damaged: Damaged,
-    /// Memory of blocks, for the next ones.
+    /// Reusable buffers for decompressed blocks.
     spare: Spare,
 }
 
-/// Segments that are damaged, by their names, with what is wrong: others had to stand in for them.
+/// The error of each corrupt segment that was replaced by other segments, by segment name.
 type Damaged = Arc<Mutex<BTreeMap<String, String>>>;
 
-/// How far a part was read.
+/// The read progress within the current part.
 #[derive(Default)]
 struct InPart {
     part: usize,
-    /// Its records so far.
+    /// The number of the part's records read so far.
     records: u64,
     log: LogDigest,
 }
 
-/// A block that was opened.
+/// A decompressed block.
 struct Opening {
     part: usize,
-    /// Only these revisions of it are meant.
+    /// The revisions to return from the block. `None` means all.
     clip: Option<Clip>,
     records: block::Records,
-    /// Digests of the values, where the part is known by them.
+    /// The digests of the values, if the part is verified by a log digest.
     values: std::vec::IntoIter<[u8; DIGEST]>,
-    /// Records were erased from it, and have no value.
+    /// Whether the block's segment has erased records, which have empty values.
     has_erased: bool,
 }
 
-/// A block that is to be opened.
+/// A block to decompress.
 struct Job {
     source: Arc<Source>,
     object: Arc<OpenedRun>,
@@ -118,23 +120,23 @@ struct Job {
     entry: Entry,
 }
 
-/// What records are read of.
+/// A range of records to read.
 #[derive(Clone, Debug)]
 pub(crate) enum Wanted {
-    /// A part of the base.
+    /// A part of the base backup.
     Part(Part),
-    /// What the log has behind the base.
+    /// The change log after the base backup.
     Tail(Tail),
 }
 
 impl Wanted {
-    /// All that a base and what comes behind it are made of.
+    /// All parts of a base backup, followed by the log after it.
     pub(crate) fn of(base: &Base, tail: Option<&Tail>) -> Vec<Self> {
         let parts = base.parts.iter().cloned().map(Self::Part);
         parts.chain(tail.cloned().map(Self::Tail)).collect()
     }
 
-    /// It is what is wanted, as far as an object shows that by itself.
+    /// Whether an object matches this range, judging by its header and index only.
     pub(crate) fn is(&self, header: &Header, run: &Run) -> bool {
         match self {
             Self::Part(part) => is_part(part, header, run),
@@ -143,30 +145,30 @@ impl Wanted {
     }
 }
 
-/// An object that records are read of.
+/// An object to read records from.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
-    /// The part that they belong to.
+    /// The index of the part that the records belong to.
     pub part: usize,
     pub name: String,
     pub bytes: u64,
-    /// Of a segment.
+    /// The revisions to read from a segment. `None` for a pack.
     pub clip: Option<Clip>,
-    /// The part is known by the digests of its values.
+    /// Whether the part is verified by a digest over its values.
     is_digested: bool,
 }
 
 impl BaseRecords {
-    /// Begins to read.
+    /// Starts reading the records of a base backup.
     ///
     /// # Errors
-    /// [`Error::LogMissing`]; [`Error::Store`] where the log cannot be listed; the machine gives no
-    /// threads.
+    /// [`Error::LogMissing`]; [`Error::Store`] if the log cannot be listed; [`Error::Machine`] if a
+    /// thread cannot be started.
     pub fn new(archive: &Archive, entry: &BaseEntry, base: &Base) -> Result<Self, Error> {
         Self::with_tail(archive, entry, base, None)
     }
 
-    /// The same, with what comes behind the base in the log.
+    /// Like [`Self::new`], but continues with the change log after the base backup.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -187,8 +189,8 @@ impl BaseRecords {
         })
     }
 
-    /// Only what a base has of the log, in these parts, those that are dead by now among it. Each part is compared with
-    /// what the base knows of it.
+    /// Reads only the given parts of a base backup, skipping only the records in their dead sets.
+    /// Each part is verified against the backup's description of it.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -229,7 +231,8 @@ impl BaseRecords {
         let (mut openers, damaged) = (Vec::new(), Damaged::default());
         for _ in 0..threads {
             let (to_open, coming) = sync_channel(1);
-            // What was opened is held by nobody but who opened it: an object has many megabytes.
+            // No buffering: an opened object is many megabytes, so only its opener holds it while
+            // it waits.
             let (opened, result) = sync_channel(0);
             let (archive, parts) = (archive.clone(), Arc::clone(&theirs));
             let opener = Opener { archive, parts, damaged: Arc::clone(&damaged) };
@@ -255,13 +258,13 @@ impl BaseRecords {
         })
     }
 
-    /// Segments that were found damaged so far, by their names, with what is wrong: others have stood in for them.
+    /// The name and error of each corrupt segment so far that was replaced by other segments.
     #[must_use]
     pub fn stood_in_for(&self) -> Vec<(String, String)> {
         self.damaged.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
     }
 
-    /// Goes on to the next block; there is none at the end.
+    /// Advances to the next block. Returns false at the end.
     fn next_block(&mut self) -> Result<bool, Error> {
         let Some(blocks) = self.blocks.get(self.turn) else { return Ok(false) };
         self.turn = (self.turn + 1) % self.blocks.len();
@@ -274,11 +277,11 @@ impl BaseRecords {
         Ok(true)
     }
 
-    /// The part has given all that it should.
+    /// Finishes the current part, and checks its record count and digest.
     fn end_part(&mut self) -> Result<(), Error> {
         let InPart { part, records, log } = std::mem::take(&mut self.progress);
         self.progress.part = part + 1;
-        // That a tail is whole shows by its last record.
+        // The completeness of a tail is checked by its last record.
         let Some(Wanted::Part(part)) = self.parts.get(part) else { return Ok(()) };
         let same = match part.what {
             PartKind::Pack { .. } => true,
@@ -293,7 +296,7 @@ impl BaseRecords {
         }
     }
 
-    /// All parts have given what they should, and nothing else is there.
+    /// Finishes all remaining parts, and checks the final record and the total count.
     fn end(&mut self) -> Result<(), Error> {
         while self.progress.part < self.parts.len() {
             self.end_part()?;
@@ -308,10 +311,11 @@ impl BaseRecords {
     }
 }
 
-/// The packs and segments that [`BaseRecords`] reads of a base, with what comes behind it in the log; each once.
+/// The distinct packs and segments that [`BaseRecords`] reads for a base backup and the log after
+/// it.
 ///
 /// # Errors
-/// [`Error::LogMissing`]; [`Error::Store`] where the log cannot be listed.
+/// [`Error::LogMissing`]; [`Error::Store`] if the log cannot be listed.
 pub fn objects_of(
     archive: &Archive,
     entry: &BaseEntry,
@@ -322,13 +326,13 @@ pub fn objects_of(
         .into_iter()
         .map(|Source { name, bytes, .. }| Listed { name, bytes })
         .collect();
-    // Several ranges may lie in one segment.
+    // One segment may hold several ranges.
     objects.sort_by(|one, other| one.name.cmp(&other.name));
     objects.dedup();
     Ok(objects)
 }
 
-/// The objects that hold the records of these parts, in their order.
+/// The objects that hold the records of these parts, in record order.
 pub(crate) fn sources(
     archive: &Archive,
     entry: &BaseEntry,
@@ -352,7 +356,8 @@ pub(crate) fn sources(
             Wanted::Part(part) => stock.cover(part),
             Wanted::Tail(tail) => {
                 let erased = Erased::read(archive)?;
-                // As it was planned: what was erased since then would be missing of that, and of nothing else.
+                // Read the tail exactly as planned. After an erasure, the records would be missing
+                // from the tail only, which is inconsistent.
                 if let Some(piece) = tail.pieces.iter().find(|piece| erased.has(&piece.name)) {
                     return Err(Error::LogMissing { base: base(), missing: piece.from });
                 }
@@ -414,7 +419,8 @@ impl Records for BaseRecords {
                 (Some(Wanted::Part(part)), Some(number)) => part.dead.contains(number),
                 _ => false,
             };
-            // The revision is that of the last record: it stays, with nothing in it.
+            // etcd reads its revision from the last record, so that record is kept even if it was
+            // erased.
             let erased = (opening.has_erased || Some(key.revision) == self.erased_to)
                 && opening.records.value().is_empty()
                 && Some(key) != self.last.1;
@@ -431,16 +437,16 @@ impl Records for BaseRecords {
     }
 }
 
-/// Opens objects.
+/// A thread that fetches, verifies and decrypts objects.
 struct Opener {
     archive: Archive,
     parts: Arc<[Wanted]>,
     damaged: Damaged,
 }
 
-/// An object that is to be read, or a slice of one whose index is there.
+/// An object to read, with its index if only a slice of it is read.
 type Coming = (Arc<Source>, Option<Arc<Indexed>>);
-/// What came of it: more than one where others stand in for it.
+/// The result of opening an object. Has several entries if other segments replace a corrupt one.
 type Readied = Result<Vec<(Arc<Source>, OpenedRun)>, Error>;
 
 impl Opener {
@@ -456,7 +462,7 @@ impl Opener {
         }
     }
 
-    /// What a damaged segment was merged of may be there still.
+    /// Opens substitutes for a corrupt segment, such as the segments that it was merged from.
     fn open_others(&self, source: &Source, fault: Error) -> Readied {
         let Some((from, to)) = source.clip else { return Err(fault) };
         let (name, why) = (source.name.clone(), fault.to_string());
@@ -491,10 +497,10 @@ impl Opener {
     }
 }
 
-/// Has objects fetched and opened ahead, and deals out their blocks.
+/// A thread that schedules objects on the openers and distributes their blocks for decompression.
 struct Fetch {
     archive: Archive,
-    /// They take turns.
+    /// The channels of the opener threads, which are used round-robin.
     openers: Vec<(SyncSender<Coming>, Receiver<Readied>)>,
     jobs: Vec<SyncSender<Result<Job, Error>>>,
     turn: usize,
@@ -507,7 +513,7 @@ impl Fetch {
         let ahead = self.openers.len();
         for (number, coming) in all.map(Some).chain(vec![None; ahead]).enumerate() {
             let Some((to_open, opened)) = self.openers.get(number % ahead) else { return };
-            // Its last one is taken before it gets the next.
+            // Collect an opener's previous result before sending it the next object.
             let last = number.checked_sub(ahead);
             let last = last.map(|_| opened.recv());
             if coming.is_some_and(|coming| to_open.send(coming).is_err()) {
@@ -529,7 +535,7 @@ impl Fetch {
         }
     }
 
-    /// Whether anybody still wants it.
+    /// Queues an object's blocks for decompression. Returns false if the reader is gone.
     fn deal_object(&mut self, source: &Arc<Source>, object: OpenedRun) -> bool {
         let object = Arc::new(object);
         let is_meant = |entry: &Entry| source.clip.is_none_or(|clip| entry.overlaps(clip));
@@ -542,7 +548,7 @@ impl Fetch {
         is_wanted
     }
 
-    /// Whether anybody still wants it.
+    /// Queues a job on the next decompression thread. Returns false if the reader is gone.
     fn deal(&mut self, job: Result<Job, Error>) -> bool {
         let Some(jobs) = self.jobs.get(self.turn) else { return false };
         self.turn = (self.turn + 1) % self.jobs.len();
@@ -550,11 +556,12 @@ impl Fetch {
     }
 }
 
-/// A large segment slice by slice, anything else as it is. `index` is that of the source before: the ranges of a day's bases may all
-/// lie in one segment.
+/// Splits a large segment into slices, and leaves other sources whole. `index` caches the previous
+/// source's index, because one segment may hold the ranges of a whole day's base backups.
 fn sliced(archive: &Archive, source: Source, index: &mut Option<Arc<Indexed>>) -> Vec<Coming> {
     let clip = source.clip.filter(|_| is_large(source.bytes));
-    // Where its index cannot be had, whoever reads all of it finds out why, and who stands in for it.
+    // If the index is unreadable, read the whole object, which reports the error and finds
+    // substitutes.
     let open = || clip.and_then(|_| Indexed::open(archive, &source.name, source.bytes).ok());
     *index =
         index.take().filter(|it| it.object.name == source.name).or_else(|| open().map(Arc::new));
@@ -565,7 +572,8 @@ fn sliced(archive: &Archive, source: Source, index: &mut Option<Arc<Indexed>>) -
     known.slices(clip).into_iter().map(slice).collect()
 }
 
-/// It is what the base says of it. What a segment holds shows when all of its range was read.
+/// Whether an object matches a base backup's description of the part. A segment's contents are
+/// verified only after the whole range was read.
 pub(crate) fn is_known(part: &Part, object: &OpenedRun) -> bool {
     is_part(part, &object.header, &object.run)
 }
@@ -582,7 +590,7 @@ fn is_part(part: &Part, header: &Header, run: &Run) -> bool {
     }
 }
 
-/// Whoever lets an object go last gives its memory back.
+/// Drops a reference to an object. The last reference returns the buffer for reuse.
 fn let_go(archive: &Archive, object: Arc<OpenedRun>) {
     if let Some(object) = Arc::into_inner(object) {
         archive.store().take_back(object.content);

@@ -1,21 +1,22 @@
-//! Memory that has done its work, for whoever needs as much next. What the system gives anew it gives page by page, and
-//! that takes about as long as reading something into it.
+//! A pool of reusable buffers. Fresh memory is faulted in page by page, which takes about as long
+//! as reading data into it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Buffers that are kept; more than these wait for nobody.
+/// The maximum number of idle buffers in the pool.
 const KEPT: usize = 2;
-/// Buffers have whole steps, so that one that was a little smaller fits the next time.
+/// Capacities are rounded up to a multiple of this many bytes, so that a buffer also fits a
+/// slightly larger request.
 const STEP: usize = 256 << 10;
-/// Larger ones are needed too seldom to be worth their memory.
+/// The maximum capacity of a pooled buffer, in bytes. Larger buffers are needed too rarely to keep.
 const KEPT_MAX: usize = 32 << 20;
 
-/// Buffers that wait to be used again.
+/// A shared pool of idle buffers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spare(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl Spare {
-    /// An empty buffer that has room for so many bytes.
+    /// Returns an empty buffer with a capacity of at least `bytes`.
     pub(crate) fn take(&self, bytes: usize) -> Vec<u8> {
         if bytes < STEP {
             return Vec::with_capacity(bytes);
@@ -25,13 +26,13 @@ impl Spare {
         if let Some(fitting) = fitting {
             return kept.swap_remove(fitting);
         }
-        // One that is too small makes way: it would be too small for the next one, too.
+        // Evict a buffer that is too small, because it would not fit the next request either.
         drop(kept.pop());
         drop(kept);
         Vec::with_capacity(bytes.next_multiple_of(STEP))
     }
 
-    /// Takes one back.
+    /// Returns a buffer to the pool.
     pub(crate) fn give(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,7 +55,7 @@ mod tests {
         spare.give(buffer);
         let buffer = spare.take(STEP + 2);
         assert!(buffer.is_empty() && buffer.as_ptr() == place);
-        // Small ones are not kept, and of many only some.
+        // Small buffers are not pooled, and the pool's size is limited.
         spare.give(vec![0; 10]);
         assert_eq!(spare.0.lock().unwrap().len(), 0);
         (0..9).for_each(|_| spare.give(Vec::with_capacity(STEP)));

@@ -1,5 +1,5 @@
-//! Others in place of a damaged segment: what it was merged of is there until a prune has seen that it is whole,
-//! and stays where it is not.
+//! Finds substitutes for a corrupt segment. The inputs of a merged segment remain until a prune has
+//! verified it, so they still exist if it is corrupt at that time.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -9,17 +9,18 @@ use crate::plan::cover::{Piece, SegmentEntry, cover, cover_earliest};
 use crate::tail::{Erased, TailPiece};
 use rekindle_etcd::Revision;
 
-/// Whose segments stand in for one that is damaged.
+/// The epochs whose segments may substitute for a corrupt segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Whose {
-    /// Those of the same turn: another one may have seen something else.
+    /// Only the same epoch, because another writer may have captured a different history.
     SameTurn,
-    /// Those of any turn, the same one first: a base has the digest of what they should have.
+    /// Any epoch, preferring the same one. This is safe if a base backup's digest verifies the
+    /// result.
     Anybody,
 }
 
-/// The fewest segments that have these revisions in place of one that is damaged. What was erased from a log stands for
-/// nothing else, and nothing else for it.
+/// The fewest segments that cover these revisions without the corrupt one. Segments rewritten by an
+/// erasure and original segments never substitute for each other.
 pub(crate) fn others<'a>(
     log: impl IntoIterator<Item = &'a SegmentEntry>,
     damaged: &str,
@@ -37,10 +38,10 @@ pub(crate) fn others<'a>(
     }
 }
 
-/// Opens a piece of a log, or what others have in its place.
+/// Opens a piece of the log, or its substitutes if the segment is corrupt.
 ///
 /// # Errors
-/// It is damaged, and no others have it; [`Error::Store`].
+/// Fails if the segment is corrupt and has no substitute; [`Error::Store`].
 pub(crate) fn open_piece(
     archive: &Archive,
     piece: &TailPiece,
@@ -55,10 +56,10 @@ pub(crate) fn open_piece(
     }
 }
 
-/// Opens what others have in place of a piece that `fault` says is damaged. Where none can, that stays the answer.
+/// Opens the substitutes for a piece that failed with `fault`.
 ///
 /// # Errors
-/// `fault`; [`Error::Store`].
+/// `fault` if it is not corruption or there is no intact substitute; [`Error::Store`].
 pub(crate) fn open_others<T>(
     archive: &Archive,
     piece: &TailPiece,

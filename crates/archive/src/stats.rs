@@ -1,4 +1,4 @@
-//! What an archive holds, and what that costs: by headers and bases, without reading records.
+//! Computes storage statistics from headers and base backups, without reading records.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -12,75 +12,77 @@ use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
-/// What an archive holds.
+/// The storage statistics of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// By kind of object: packs, segments, bases.
+    /// Usage for each kind of object.
     pub kinds: Vec<KindUse>,
-    /// By age, the youngest first.
+    /// Usage for each age group, newest first.
     pub ages: Vec<AgeUse>,
-    /// Bytes of the records of all bases: what as many snapshots would hold, uncompressed.
+    /// The total uncompressed record bytes of all base backups, which separate snapshots would
+    /// need.
     pub bases_bytes: u64,
-    /// Objects that cannot be read.
+    /// The number of objects that cannot be read.
     pub unreadable: u64,
 }
 
-/// What is held in objects of a kind.
+/// The storage used by one kind of object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KindUse {
-    /// The kind.
+    /// The kind of object.
     pub kind: Kind,
-    /// How many there are.
+    /// The number of objects.
     pub objects: u64,
-    /// Bytes as stored.
+    /// The stored size in bytes.
     pub stored: u64,
-    /// Bytes of the records in them, before compression; of bases, which have none, 0.
+    /// The uncompressed size of the records in bytes. Zero for base backups, which only refer to
+    /// records.
     pub logical: u64,
-    /// About so many of the stored bytes are of records that no base has any more.
+    /// The estimated stored bytes of records that no base backup contains any more.
     pub dead: u64,
 }
 
-/// What was saved in a time.
+/// The storage used by the objects in one age group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgeUse {
-    /// Objects of at most so many days; none: all that are older.
+    /// The group's upper age limit in days, or `None` for the oldest group.
     pub days_max: Option<u32>,
-    /// Bases.
+    /// The number of base backups.
     pub bases: u64,
-    /// Bytes of their records, before compression.
+    /// The uncompressed record bytes of those base backups.
     pub bases_bytes: u64,
-    /// Bytes of all objects that were written then.
+    /// The stored bytes of all objects in the group.
     pub stored: u64,
 }
 
 impl Stats {
-    /// Bytes as stored, in all.
+    /// The total stored size in bytes.
     #[must_use]
     pub fn stored(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.stored).sum()
     }
 
-    /// Bytes of records in packs and segments, before compression.
+    /// The uncompressed size of the records in packs and segments, in bytes.
     #[must_use]
     pub fn logical(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.logical).sum()
     }
 
-    /// Stored bytes of records that no base has any more, about.
+    /// The estimated stored bytes of records that no base backup contains any more.
     #[must_use]
     pub fn dead(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.dead).sum()
     }
 }
 
-/// Days of the ages that are told apart; what is older comes last.
+/// The upper limits of the age groups, in days. A final group holds all older objects.
 const AGES: [u32; 3] = [1, 7, 30];
 const DAY: i64 = 24 * 60 * 60 * 1000;
 
-/// Looks at all objects' headers, and into the bases.
+/// Computes statistics by reading every object's header and every base backup.
 ///
 /// # Errors
-/// [`Error::Store`] where the archive cannot be listed.
+/// [`Error::Store`] if the archive cannot be listed.
 pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
     let kind = |kind| KindUse { kind, objects: 0, stored: 0, logical: 0, dead: 0 };
     let age = |days_max| AgeUse { days_max, bases: 0, bases_bytes: 0, stored: 0 };
@@ -101,7 +103,7 @@ pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
     for (found, start) in listed.iter().zip(starts) {
         match start.map(|start| Header::parse(&start)) {
             Ok(Ok(header)) => stats.add(found, &header, now),
-            // It went meanwhile.
+            // The object was deleted after the listing.
             Err(fault) if fault.kind == StoreFaultKind::NotFound => {}
             _ => stats.unreadable += 1,
         }
@@ -114,11 +116,11 @@ pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
     Ok(stats)
 }
 
-/// About so many stored bytes are of records that no base has any more. None where nobody here can tell: bases cannot be
-/// opened, or are damaged; or where `stop` says so before all of them were read.
+/// Estimates the stored bytes of records that no base backup contains any more. Returns `None` if a
+/// base backup is corrupt or cannot be decrypted, or if `stop` returns true before all were read.
 ///
 /// # Errors
-/// [`Error::Store`] where the archive cannot be listed.
+/// [`Error::Store`] if the archive cannot be listed.
 pub fn dead(archive: &Archive, stop: &dyn Fn() -> bool) -> Result<Option<u64>, Error> {
     if !archive.can_open() {
         return Ok(None);
@@ -150,16 +152,17 @@ impl Stats {
     }
 }
 
-/// A part that bases share.
+/// A part that one or more base backups refer to.
 struct Shared {
     kind: Kind,
     records: u64,
     bytes: u64,
-    /// Records that are dead in all of them.
+    /// The records that are dead in all of those base backups.
     dead: RoaringBitmap,
 }
 
-/// Stored bytes of records that are dead in every base that has them, reckoned by their number.
+/// Estimates, from record counts, the stored bytes of records that are dead in every base backup
+/// that refers to them.
 fn dead_bytes(
     archive: &Archive,
     stop: &dyn Fn() -> bool,

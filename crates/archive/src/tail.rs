@@ -1,4 +1,4 @@
-//! What the log has behind a base, so that more can be brought back than bases.
+//! Plans point-in-time restores from the tail: the change log after a base backup.
 
 use crate::archive::{Archive, BaseEntry, Listing, Stock, is_to_come};
 use crate::error::Error;
@@ -25,20 +25,21 @@ use rekindle_etcd::schema::{self, is_kubernetes_record};
 use rekindle_etcd::{KeyValue, Lease, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Revisions that the log of a timeline has without a gap.
+/// A contiguous range of revisions in a timeline's change log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRange {
-    /// Of which history.
+    /// The timeline that the revisions belong to.
     pub timeline: TimelineId,
-    /// The first one.
+    /// The first revision of the range.
     pub first: Revision,
-    /// The last one.
+    /// The last revision of the range.
     pub last: Revision,
 }
 
 impl Listing {
-    /// Revisions before, between and behind the ranges of a log that neither it nor a base brings back, up to the next restore
-    /// point. Between two bases without any log nobody has followed, and nothing is missing.
+    /// The ranges before, between and after the ranges of `log` that neither the log nor a base
+    /// backup can restore, up to the next restore point. Two base backups with no log between them
+    /// are not a gap, because nothing was being captured.
     #[must_use]
     pub fn gaps(&self, log: &[LogRange]) -> Vec<LogRange> {
         let mut gaps = Vec::new();
@@ -63,26 +64,27 @@ impl Listing {
     }
 }
 
-/// Revisions of the log that are taken behind a base.
+/// The revisions of the change log that a restore applies after a base backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tail {
-    /// Of which history.
+    /// The timeline that the revisions belong to.
     pub timeline: TimelineId,
-    /// The first one.
+    /// The first revision to apply.
     pub from: Revision,
-    /// The last one.
+    /// The last revision to apply.
     pub to: Revision,
-    /// Records and their bytes at most: those of all segments that have any of it, or of a large one's blocks.
+    /// An upper bound on the number of records. Counts every overlapping segment, or the
+    /// overlapping blocks of a large one.
     pub records: u64,
-    /// See there.
+    /// An upper bound on the uncompressed size of the records in bytes, counted like `records`.
     pub bytes: u64,
-    /// When the cluster was at the last one.
+    /// The time at which the cluster was at the last revision.
     pub at: Moment,
-    /// Nobody saw when: it is reckoned from what was seen before and afterwards.
+    /// Whether `at` is estimated from surrounding observations rather than observed.
     pub reckoned: bool,
-    /// Records were erased from some of its segments.
+    /// Whether records were erased from any of the segments.
     pub erased: bool,
-    /// What is taken of which segments.
+    /// The segments to read, each with its range of revisions.
     pub(crate) pieces: Vec<TailPiece>,
 }
 
@@ -104,7 +106,8 @@ impl Tail {
 }
 
 impl Archive {
-    /// Whether all of a tail is there still, and nothing was erased from it since it was planned.
+    /// Whether all segments of a tail still exist, and none was affected by an erasure since the
+    /// tail was planned.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -117,13 +120,13 @@ impl Archive {
     }
 }
 
-/// What is taken of a segment.
+/// The range of revisions to read from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TailPiece {
-    /// The segment's name, and its bytes.
+    /// The segment's object name. Its size in bytes follows.
     pub name: String,
     pub bytes: u64,
-    /// The first revision, and the last.
+    /// The first revision to read. The last one follows.
     pub from: Revision,
     pub to: Revision,
 }
@@ -134,19 +137,19 @@ impl From<&Piece<'_>> for TailPiece {
     }
 }
 
-/// What the log has behind a base, without a gap.
+/// The contiguous change log after a base backup.
 pub struct Following<'a> {
     archive: &'a Archive,
     entry: &'a BaseEntry,
-    /// In the order of revisions, from the one behind the base's.
+    /// The segments that continue the base backup, in revision order.
     segments: Vec<SegmentEntry>,
-    /// All of its timeline.
+    /// All readable segments of the timeline.
     log: Vec<SegmentEntry>,
 }
 
 impl Archive {
-    /// What the log has, by names alone: the ranges of each timeline in their order. What lies between two
-    /// of them is a gap.
+    /// The contiguous ranges of each timeline's log in order, taken from object names. The
+    /// revisions between two ranges are a gap.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -159,7 +162,8 @@ impl Archive {
         Ok(stock.timelines().flat_map(of_timeline).collect())
     }
 
-    /// The same, as far as any of these bases leads there: after a prune some of it waits to go, and some stands on nothing.
+    /// Like [`Self::log`], but only the ranges restorable from the listed base backups. After a
+    /// prune, some segments are marked for deletion or have no base backup.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -184,14 +188,15 @@ impl Archive {
         Ok(ranges)
     }
 
-    /// All segments but for those that were erased, and these.
+    /// Lists all packs and segments, except erased ones and those in `going`.
     fn living_stock(&self, going: &BTreeSet<String>) -> Result<Stock, Error> {
         let erased = Erased::read(self)?;
         let listed = self.store().list(names::TIMELINES)?.into_iter();
         Ok(Stock::of(listed.filter(|it| !going.contains(&it.name) && !erased.has(&it.name))))
     }
 
-    /// Until when the end of a range of the log is known to have been all that had come, where segments tell.
+    /// The latest time at which the range's last revision is known to have been current, if a
+    /// segment records it.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -201,7 +206,7 @@ impl Archive {
         Ok(told_until(self, &erased.living_log(&stock, range.timeline), range.last))
     }
 
-    /// Lists what the log has behind a base.
+    /// Lists the change log after a base backup.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -213,16 +218,17 @@ impl Archive {
     }
 }
 
-/// What waits for a prune because it has what was erased: it is to come back no more.
+/// The objects that contain erased records and await deletion. They must never be restored.
 pub(crate) struct Erased(Option<BTreeSet<String>>);
 
 impl Erased {
-    /// Reads the marks. It is done before the log is listed: what is marked between has others in its place only
-    /// from then on, which are not listed without it.
+    /// Reads the deletion marks. Call this before listing the log: replacements are written before
+    /// their mark, so the listing then includes the replacement of every marked segment.
+    ///
+    /// If a mark is invalid, every segment counts as erased. Base backups remain restorable.
     ///
     /// # Errors
-    /// [`Error::Store`]. Where a mark cannot be read, nobody knows what waits, and there is no log; bases come
-    /// back all the same.
+    /// [`Error::Store`].
     pub(crate) fn read(archive: &Archive) -> Result<Self, Error> {
         match prune::erased_objects(archive) {
             Err(Error::Json { .. } | Error::TooNew { .. } | Error::Requires { .. }) => {
@@ -232,23 +238,23 @@ impl Erased {
         }
     }
 
-    /// Whether it is to come back no more.
+    /// Whether the object must not be restored.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.0.as_ref().is_none_or(|erased| erased.contains(name))
     }
 
-    /// The segments of a timeline but for these.
+    /// The segments of a timeline that are not erased.
     pub(crate) fn living_log(&self, stock: &Stock, timeline: TimelineId) -> Vec<SegmentEntry> {
         stock.log(timeline).iter().filter(|segment| !self.has(&segment.name)).cloned().collect()
     }
 
-    /// Those of them that may be read together.
+    /// The segments of a timeline that are not erased and can be read together consistently.
     pub(crate) fn log_to_read(&self, stock: &Stock, timeline: TimelineId) -> Vec<SegmentEntry> {
         unmixed(self.living_log(stock, timeline))
     }
 }
 
-/// The header of each of these segments, or why it cannot be read.
+/// Reads the header of each segment.
 pub(crate) fn headers(archive: &Archive, segments: &[SegmentEntry]) -> Vec<Result<Header, Error>> {
     let store = archive.store();
     let listed = |it: &SegmentEntry| Listed { name: it.name.clone(), bytes: it.bytes };
@@ -259,7 +265,8 @@ pub(crate) fn headers(archive: &Archive, segments: &[SegmentEntry]) -> Vec<Resul
     segments.iter().zip(starts).map(parse).collect()
 }
 
-/// Until when nothing had come behind a revision, as far as segments tell that end with it.
+/// The latest time at which revision `last` was still current, according to the segments that end
+/// with it.
 pub(crate) fn told_until(
     archive: &Archive,
     log: &[SegmentEntry],
@@ -278,7 +285,8 @@ impl<'a> Following<'a> {
         Self { archive, entry, segments, log }
     }
 
-    /// Asks without the segments that prove to be damaged, as long as others stand in for them.
+    /// Runs `ask`, and retries without each segment found corrupt as long as other segments can
+    /// substitute for it.
     pub(crate) fn sparing<T>(&self, ask: impl Fn(&Self) -> Result<T, Error>) -> Result<T, Error> {
         let mut spared: Option<Self> = None;
         loop {
@@ -293,7 +301,8 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// The same without the segment that a fault is about, where others have all of it that lies behind the base.
+    /// A copy without the segment that caused `fault`, if other segments cover its revisions after
+    /// the base backup.
     fn without(&self, fault: &Error) -> Option<Self> {
         let object = fault.object()?;
         let is_it = |it: &&SegmentEntry| self.archive.store().full_name(&it.name) == object;
@@ -304,27 +313,27 @@ impl<'a> Following<'a> {
         Some(Self::new(self.archive, self.entry, log))
     }
 
-    /// The last revision that can be brought back of this base: its own where nothing follows.
+    /// The last revision restorable from this base backup. Its own revision if no log follows.
     #[must_use]
     pub fn last(&self) -> Revision {
         self.segments.last().map_or(self.entry.header.facts.last, |segment| segment.last)
     }
 
-    /// The last revision that any segment tells of, be it a heartbeat or behind a gap.
+    /// The highest revision in any segment, including heartbeats and segments after a gap.
     pub(crate) fn furthest(&self) -> Option<Revision> {
         self.log.iter().map(|segment| segment.last).max()
     }
 
-    /// Names of the segments that it takes from the base up to a revision.
+    /// The names of the segments needed to restore revision `to`.
     pub fn names(&self, to: Revision) -> impl Iterator<Item = &str> {
         let needed = self.segments.iter().take_while(move |segment| segment.first <= to);
         needed.map(|segment| segment.name.as_str())
     }
 
-    /// The last revision that can be brought back of this base, if that is one behind its own.
+    /// The last restorable revision and its time. `None` if no log follows the base backup.
     ///
     /// # Errors
-    /// A segment cannot be read.
+    /// Fails if a segment cannot be read.
     pub fn newest(&self) -> Result<Option<Instant>, Error> {
         self.sparing(|this| {
             let last = this.segments.last().map(std::slice::from_ref).unwrap_or_default();
@@ -332,7 +341,8 @@ impl<'a> Following<'a> {
         })
     }
 
-    /// The last revision before the first segment that a text names, such as what is wrong with that.
+    /// The last revision before the first segment whose object name occurs in `text`, such as an
+    /// error message.
     #[must_use]
     pub fn before_named(&self, text: &str) -> Option<Revision> {
         let named = self.segments.iter().find(|segment| text.contains(&segment.name))?;
@@ -340,8 +350,8 @@ impl<'a> Following<'a> {
         before.max(Some(self.entry.header.facts.last))
     }
 
-    /// Until when nothing is known to have come behind [`Self::last`], as far as segments tell; and the first
-    /// revision behind that which the log has after a gap.
+    /// Returns the latest time at which [`Self::last`] is known to have been current, and the first
+    /// logged revision after a gap, if any.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -352,10 +362,10 @@ impl<'a> Following<'a> {
         Ok((until, behind.map(|segment| segment.first).min()))
     }
 
-    /// What is known behind the base of where the cluster was at a moment.
+    /// Finds the cluster's revision at `moment` among the revisions after the base backup.
     ///
     /// # Errors
-    /// A segment cannot be read that may have that moment.
+    /// Fails if a segment that may contain that time cannot be read.
     pub fn at(&self, moment: Moment) -> Result<AtMoment, Error> {
         self.sparing(|this| this.known_at(moment))
     }
@@ -370,10 +380,11 @@ impl<'a> Following<'a> {
         Ok(AtMoment { seen, perhaps })
     }
 
-    /// The base with what comes behind it up to a revision.
+    /// Plans a restore to revision `to`. Returns the base backup with an updated frame, and the
+    /// tail to apply.
     ///
     /// # Errors
-    /// [`Error::LogMissing`]; [`Error::Forked`]; a segment cannot be read.
+    /// [`Error::LogMissing`]; [`Error::Forked`]. Also fails if a segment cannot be read.
     pub fn up_to(&self, base: Base, to: Revision) -> Result<(Base, Tail), Error> {
         self.sparing(|this| this.plan(base.clone(), to))
     }
@@ -403,7 +414,8 @@ impl<'a> Following<'a> {
         let (mut frame, page_size) = Frame::parse(&base.frame)?;
         self.add_granted(&mut frame, &needed, &headers)?;
         if let Some(later) = self.next_base(to)? {
-            // What was granted since the base; of what had ended before the later one nothing is known.
+            // Add leases granted since the base backup. Those that expired before the later backup
+            // are not in its frame.
             frame.add_missing(schema::LEASE, Frame::parse(&later.frame)?.0)?;
         }
         frame.set_last_record(&end.key.to_bytes(), &end.value);
@@ -423,7 +435,8 @@ impl<'a> Following<'a> {
         Ok((Base { frame, kubernetes, ..base }, tail))
     }
 
-    /// Records and their bytes at most. A restore asks for so much room, and a minute is little of a day's segment.
+    /// Upper bounds on the records and bytes of the pieces. A restore requires this much free
+    /// space, so a small piece of a large segment is measured by its blocks.
     fn size_of(&self, pieces: &[Piece<'_>], headers: &[Header]) -> Result<(u64, u64), Error> {
         let mut sizes = Vec::new();
         for (&Piece { segment, from, to }, header) in pieces.iter().zip(headers) {
@@ -440,8 +453,8 @@ impl<'a> Following<'a> {
         Ok(sizes.into_iter().fold((0, 0), add))
     }
 
-    /// What was erased from the log was not in this base. Where it was, another base stands for it, and together
-    /// with what is left of the log this one would be what the cluster never was.
+    /// Checks that no erasure has replaced this base backup. Combining the original with the erased
+    /// log would produce a state that the cluster never had.
     fn check_is_whole(&self) -> Result<(), Error> {
         let facts = &self.entry.header.facts;
         let listing = self.archive.list()?;
@@ -458,14 +471,14 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// Where several have written these revisions, they have written the same.
+    /// Checks that all writers of these revisions wrote the same records.
     fn check_turns_agree(&self, from: Revision, to: Revision) -> Result<(), Error> {
         let has_any = |it: &&SegmentEntry| !it.is_empty() && it.first <= to && it.last >= from;
         let epochs = self.log.iter().filter(has_any).map(|segment| segment.epoch);
         if epochs.collect::<BTreeSet<_>>().len() < 2 {
             return Ok(());
         }
-        // What a turn has merged is its own.
+        // A merged segment represents its inputs, which have the same epoch.
         let merged: BTreeSet<_> = superseded(&self.log).into_iter().map(|it| &it.0.name).collect();
         let all = self.log.iter().filter(has_any).filter(|it| !merged.contains(&it.name));
         let forks = forks::find(self.archive, all.collect(), || Ok(()))?;
@@ -476,7 +489,7 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// Leases that whoever followed saw records hang on.
+    /// Adds to the frame the leases that `capture` saw attached to keys in these segments.
     fn add_granted(
         &self,
         frame: &mut Frame,
@@ -499,7 +512,7 @@ impl<'a> Following<'a> {
         Ok(())
     }
 
-    /// The first base from that revision on, unless it is damaged.
+    /// The first base backup at or after revision `to`. `None` if there is none or it is corrupt.
     fn next_base(&self, to: Revision) -> Result<Option<Base>, Error> {
         let timeline = self.entry.header.facts.timeline;
         let bases = self.archive.list()?.bases.into_iter();
@@ -516,7 +529,7 @@ impl<'a> Following<'a> {
         headers(self.archive, segments).into_iter().collect()
     }
 
-    /// Its segments, of which the last ones may overlap.
+    /// The segments that continue the base backup, in order. Consecutive segments may overlap.
     pub(crate) fn segments(&self) -> &[SegmentEntry] {
         &self.segments
     }
@@ -526,11 +539,11 @@ impl<'a> Following<'a> {
     }
 }
 
-/// What a range of segments, in their order, knows of where the cluster was at a moment, and the rest of their log: what a
-/// base has brought along nobody saw come, but whoever followed then may have written it later.
+/// Finds the cluster's revision at `moment` from the ordered segments in `range`. Segments written
+/// with a base backup have only estimated times, so captured segments in `log` refine the result.
 ///
 /// # Errors
-/// A segment cannot be read that may have that moment.
+/// Fails if a segment that may contain that time cannot be read.
 pub(crate) fn known_at(
     archive: &Archive,
     (range, log): (&[SegmentEntry], &[SegmentEntry]),
@@ -548,14 +561,15 @@ pub(crate) fn known_at(
     let mut followed: Vec<_> = log.iter().filter(is_followed).cloned().collect();
     followed.sort_by_key(|segment| (segment.epoch, segment.first, segment.last));
     let mut best = known;
-    // Each writer by itself: one whose member stood still tells late what the next one saw come.
+    // Evaluate each epoch separately: a writer on a stalled member records late times for revisions
+    // that the next writer saw promptly.
     for turn in followed.chunk_by(|one, next| one.epoch == next.epoch) {
         let found = match newest_at(archive, turn, moment) {
             Err(error) if error.is_damage() => continue,
             found => found?,
         };
         if revision(&found) > revision(&best) {
-            // Behind the last of them all is as it was.
+            // Revisions after this epoch's last segment remain as uncertain as before.
             let is_at_end = revision(&found) == turn.iter().map(|segment| segment.last).max();
             best = if is_at_end { AtMoment::of(found.seen, known.perhaps) } else { found };
         }
@@ -563,30 +577,31 @@ pub(crate) fn known_at(
     Ok(best)
 }
 
-/// What some segments, in their order, know of where the cluster was at a moment.
+/// Finds the cluster's revision at `moment` from segments given in revision order.
 ///
 /// # Errors
-/// A segment cannot be read that may have that moment.
+/// Fails if a segment that may contain that time cannot be read.
 pub(crate) fn newest_at(
     archive: &Archive,
     segments: &[SegmentEntry],
     moment: Moment,
 ) -> Result<AtMoment, Error> {
-    // A header says when the cluster was at the end of its segment, or later.
+    // A header's time is at or after the time of the segment's last revision.
     let is_wrong = |header: &Header| is_to_come(header.facts.state);
     let is_later = |header: &Result<Header, Error>| {
         header.as_ref().is_ok_and(|header| header.facts.state > moment && !is_wrong(header))
     };
     let mut before = headers(archive, segments);
     let behind = before.split_off(before.iter().position(is_later).unwrap_or(before.len()));
-    // What cannot be read may be the one that is meant, as long as none behind it is from before that moment.
+    // An unreadable segment may contain the moment, unless a later segment also precedes the
+    // moment.
     let readable = before.iter().rposition(Result::is_ok).map_or(0, |last| last + 1);
     before.drain(readable..).find_map(Result::err).map_or(Ok(()), Err)?;
     let before: Vec<_> = before.into_iter().filter_map(Result::ok).collect();
     let dated: Vec<_> = before.iter().filter(|header| !is_wrong(header)).collect();
     let ended = last_certain(dated.iter().map(|header| header.facts.state));
     let ended = ended.and_then(|place| dated.get(place)).map(|header| end_of(header));
-    // Where these are from before it, clocks contradict each other.
+    // A later segment that precedes the moment means that the clocks disagree.
     let mut told =
         behind.iter().filter(|header| !is_later(header)).filter_map(|it| it.as_ref().ok());
     let told = told.next_back().or(before.last()).map(|header| header.facts.last);
@@ -605,12 +620,12 @@ pub(crate) fn newest_at(
     Ok(AtMoment::of(seen, told.max(perhaps).max(unseen).max(within)))
 }
 
-/// When the cluster was at the end of a segment, or later.
+/// A segment's last revision, with a time at or after its write.
 fn end_of(segment: &Header) -> Instant {
     Instant { revision: segment.facts.last, at: segment.facts.state, reckoned: false }
 }
 
-/// The last record of a revision, and what was seen on the way to it.
+/// The last record of a revision, and whether Kubernetes keys were seen before it.
 struct End {
     key: RecordKey,
     value: Vec<u8>,
@@ -630,7 +645,7 @@ impl End {
                 last = Some((key, value.to_vec()));
             }
         }
-        // A segment has all of the revisions that it says.
+        // A valid segment contains every revision in its range.
         let (key, value) = last.ok_or(FormatFault::Senseless { what: "a segment" })?;
         Ok(Self { key, value, kubernetes })
     }

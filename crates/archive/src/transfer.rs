@@ -1,10 +1,10 @@
-//! Objects from one store into another: a copy of an archive, or what is to be repaired of one.
+//! Transfers objects between stores, to copy an archive or to repair one from a copy.
 //!
-//! Data come before the bases that name them, each compared with what is known of it before it is
-//! created. What was interrupted goes on where it ended: what is there is not fetched again.
+//! Data objects are transferred before the base backups that refer to them. An interrupted transfer
+//! resumes, because existing objects are not fetched again.
 //!
-//! What may never happen here: an object that was created without having been compared; one taken away
-//! before a good one is at hand; a base that comes before what it names.
+//! Invariants: an object is verified before it is created, a corrupt object is removed only when an
+//! intact one is available, and a base backup never appears before its data.
 
 use crate::archive::{Archive, BaseEntry, Stock};
 use crate::error::Error;
@@ -23,63 +23,65 @@ use crate::verify::{Verification, VerifyProgress, VerifyRequest, sight_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An object that is to come over.
+/// An object to transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Its name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Its bytes, as far as they are known.
+    /// The size of the object in bytes, or 0 if unknown.
     pub bytes: u64,
-    /// One of that name is there, is damaged, and goes.
+    /// Whether the object replaces a corrupt one in the destination.
     pub replaces: bool,
 }
 
-/// Something that does not come over, and why.
+/// An object that is not transferred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Left {
-    /// Its name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Why it does not.
+    /// A human-readable reason.
     pub reason: String,
-    /// Nothing is wrong: it was erased or pruned there on purpose.
+    /// Whether skipping the object is expected, because it was erased or pruned on purpose.
     pub is_meant: bool,
 }
 
-/// What is to come over from one archive into another place.
+/// A planned transfer from an archive to another store.
 pub struct Transfer<'a> {
     from: &'a Archive,
-    /// Its log.
+    /// The source archive's packs and segments.
     stock: Stock,
     to: Store,
-    /// In the order in which they come: data, then bases.
+    /// The objects to transfer. Data objects are transferred before base backups.
     items: Vec<Item>,
     readings: BTreeMap<Arc<str>, Reading>,
-    /// Of each base that comes: what it needs.
+    /// The objects that each transferred base backup needs.
     needs: BTreeMap<Arc<str>, Vec<Arc<str>>>,
-    /// What cannot come, as far as that is known before.
+    /// The objects known at planning time to be skipped.
     left: Vec<Left>,
-    /// What is left out because it may have what was erased where it would go.
+    /// The segments skipped because they may contain records that were erased from the destination.
     withheld: BTreeMap<Arc<str>, Reading>,
-    /// Nothing of it is missed: what a prune takes there while it is under way need not come.
+    /// Whether this is a copy rather than a repair. A copy may skip objects that are pruned from
+    /// the source meanwhile.
     is_copy: bool,
 }
 
-/// What came over.
+/// The result of a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transferred {
-    /// Objects.
+    /// The number of objects transferred.
     pub objects: u64,
-    /// Their bytes, as far as they are known.
+    /// The total size of those objects in bytes, as far as known.
     pub bytes: u64,
-    /// What did not come.
+    /// The objects that were not transferred.
     pub left: Vec<Left>,
 }
 
 impl<'a> Transfer<'a> {
-    /// What another place lacks of an archive, or of these bases of it. Orphans stay where they are.
+    /// Plans to copy the objects that `to` lacks, for the whole archive or for the requested base
+    /// backups. Unreferenced objects are not copied.
     ///
     /// # Errors
-    /// [`Error::Store`]; what [`Verification::begin`] fails with.
+    /// [`Error::Store`]; the errors of [`Verification::begin`].
     pub fn copy(from: &'a Archive, to: &Store, request: &VerifyRequest) -> Result<Self, Error> {
         let source = Verification::begin(from, request)?;
         let there = sizes(to)?;
@@ -117,8 +119,8 @@ impl<'a> Transfer<'a> {
         Ok(transfer)
     }
 
-    /// Bases that are not there come, unless they need what is about to go: a prune may take that any moment, and would not
-    /// look at a base that comes now.
+    /// Adds the base backups that the destination lacks, unless they need objects that are about to
+    /// be pruned there. A running prune would not see the new backup.
     fn add_bases(
         &mut self,
         source: &Verification<'_>,
@@ -146,7 +148,8 @@ impl<'a> Transfer<'a> {
                          destination; to copy it anyway, run rekindle archive prune on the \
                          destination after the 24-hour grace period, then copy again"
                             .to_owned(),
-                    // Older ones were pruned there before, or would be; the newest one is missed.
+                    // Older backups were or would be pruned in the destination anyway. Only the
+                    // newest is a real loss.
                     is_meant: !is_newest(&point.entry, points),
                 });
                 continue;
@@ -154,18 +157,21 @@ impl<'a> Transfer<'a> {
             let reading = Reading::new(What::Base, point.entry.bytes);
             self.add(&name, &reading, false);
             let mut needs = point.needs.clone();
-            // One that is damaged takes nothing away; one that may come yet is waited for.
+            // A corrupt timeline file does not block the backup, but one that is being transferred
+            // must arrive first.
             let timeline: Arc<str> = names::timeline(point.entry.header.facts.timeline).into();
             needs.extend(Some(timeline).filter(|it| self.readings.contains_key(it)));
             self.needs.insert(name, needs);
         }
     }
 
-    /// What an archive has lost, by a verdict, and another one of the same id still has; with revisions of the log that
-    /// only that one has. What lost bases need is read and compared here, as thoroughly as the request says.
+    /// Plans to repair `archive` from `from`, a copy with the same ID. Transfers the objects that
+    /// `verdict` reports as lost, and log revisions that only the copy has. The dependencies of
+    /// lost base backups are verified at the requested level.
     ///
     /// # Errors
-    /// [`Error::Stranger`] where the other is not of the same id; [`Error::Stopped`]; those of [`Self::copy`].
+    /// [`Error::Stranger`] if the archive IDs differ; [`Error::Stopped`]; the errors of
+    /// [`Self::copy`].
     pub fn repair(
         archive: &Archive,
         verdict: &Verdict,
@@ -185,7 +191,7 @@ impl<'a> Transfer<'a> {
         for found in verdict.findings.iter().filter(|found| found.word == Word::Lost) {
             let name: Arc<str> = found.object.as_str().into();
             match (source.reading_of(&name), found.revisions) {
-                // The base is good, and a range of the log that it needs is missing.
+                // The base backup is intact, but a range of the log that it needs is missing.
                 (_, Some((first, last))) if found.is_gap => {
                     let segments = source.segments_of(first, last).into_iter();
                     wanted.extend(segments.filter(|name| !there.contains_key(&**name)));
@@ -205,7 +211,7 @@ impl<'a> Transfer<'a> {
                     bases.extend(base);
                     wanted.insert(name);
                 }
-                // What the log lacks was looked for already.
+                // Gaps in the log were already handled above.
                 (None, _)
                     if names::timeline_of(&name).map(names::log).as_deref() == Some(&*name) => {}
                 (None, _) => transfer.leave(&name, "the object is missing from the other archive"),
@@ -213,7 +219,8 @@ impl<'a> Transfer<'a> {
         }
         wanted.extend(source.lost_in(&here, &bases, request.level, progress)?);
         for name in wanted {
-            // What a restore point lacks is missed, whyever it does not come.
+            // An object that a restore point needs is a real loss, whatever the reason for skipping
+            // it.
             let left = transfer.left.iter_mut().find(|left| *left.name == *name);
             left.into_iter().for_each(|left| left.is_meant = false);
             let Some(reading) = source.reading_of(&name) else { continue };
@@ -227,8 +234,8 @@ impl<'a> Transfer<'a> {
         Ok(transfer)
     }
 
-    /// Names of segments with revisions of the log that only the other one has, where no prune has taken them away here.
-    /// What was erased here on purpose does not come back with them.
+    /// The names of the source's segments with revisions that the destination has lost rather than
+    /// pruned. Segments that could reintroduce erased records are withheld.
     fn lost_log(
         &mut self,
         here: &Verification<'_>,
@@ -270,7 +277,8 @@ impl<'a> Transfer<'a> {
                          repaired: erase them from the other archive too, then add \
                          --copy-already-erased"
                     }
-                    // It would hide that a record was deleted which is here still.
+                    // The erased segment would hide the deletion of a key that this archive still
+                    // has.
                     (false, true) => {
                         "keys were erased from this segment in the other archive: erase them from \
                          the archive being repaired too"
@@ -301,7 +309,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// What was erased here was erased there, too: what was left out for that comes.
+    /// Includes the withheld segments, on the caller's assurance that the same records were erased
+    /// from the source.
     #[must_use]
     pub fn erased_there(mut self) -> Self {
         for (name, reading) in std::mem::take(&mut self.withheld) {
@@ -311,29 +320,29 @@ impl<'a> Transfer<'a> {
         self
     }
 
-    /// What is to come over.
+    /// The objects that will be transferred.
     #[must_use]
     pub fn items(&self) -> &[Item] {
         &self.items
     }
 
-    /// What cannot come over, and why.
+    /// The objects that will be skipped, with the reasons.
     #[must_use]
     pub fn left(&self) -> &[Left] {
         &self.left
     }
 
-    /// Bytes that are to come over, about.
+    /// The approximate number of bytes to transfer.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.items.iter().map(|item| item.bytes).sum()
     }
 
-    /// Brings it over.
+    /// Executes the transfer.
     ///
     /// # Errors
-    /// [`Error::Stopped`]; what keeps this machine, or the place that is written to, from going on.
-    /// What has come over stays.
+    /// [`Error::Stopped`]; any failure of this host or of the destination. Objects already
+    /// transferred are kept.
     pub fn run(self, progress: VerifyProgress<'_>) -> Result<Transferred, Error> {
         let mut done = Transferred { left: self.left.clone(), ..Transferred::default() };
         let mut lost: BTreeSet<Arc<str>> =
@@ -360,7 +369,7 @@ impl<'a> Transfer<'a> {
             let create = |name: &str, bytes: bytes::Bytes| match replaced.contains(name) {
                 true => Ok(self.to.replace(name, bytes)?),
                 false => match self.to.create(name, bytes.into()) {
-                    // Another copy, at the same time, has brought it.
+                    // A concurrent copy has created the object.
                     Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(()),
                     created => Ok(created?),
                 },
@@ -388,7 +397,8 @@ impl<'a> Transfer<'a> {
         Ok(done)
     }
 
-    /// What is gone from the source by now, and which no restore point there needs any more, was pruned.
+    /// Marks skipped objects as expected if they have left the source and no remaining restore
+    /// point needs them, which means that they were pruned.
     fn leave_out_pruned(&self, done: &mut Transferred) -> Result<(), Error> {
         if !self.is_copy || done.left.iter().all(|left| left.is_meant) {
             return Ok(());
@@ -407,7 +417,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Whether other segments stand in for one that is damaged: what it was merged of.
+    /// Whether other segments, such as the inputs of a merge, can substitute for this segment.
     fn has_others(&self, name: &str, is_there: impl Fn(&str) -> bool) -> bool {
         let timeline = names::timeline_of(name);
         let Some((timeline, it)) = timeline.zip(names::parse_segment(name)) else { return false };
@@ -415,7 +425,8 @@ impl<'a> Transfer<'a> {
         others(log, name, (it.first, it.last), Whose::SameTurn).is_some()
     }
 
-    /// What bases share with those that are there already is locked as long as they are.
+    /// Extends the object lock of existing objects that the new base backups need, to match the
+    /// lock of those backups.
     fn lock_what_was_there<'b>(
         &self,
         bases: impl Iterator<Item = &'b Arc<str>>,
@@ -434,8 +445,8 @@ impl<'a> Transfer<'a> {
         Ok(self.to.lock_for_longer(&names.into_iter().collect::<Vec<_>>())?)
     }
 
-    /// What bases need may have been pruned before they came, for nobody there needed it. Such a
-    /// base is none.
+    /// Removes transferred base backups whose objects were pruned from the destination before the
+    /// backup arrived. Such a backup is not restorable.
     fn withdraw(&self, done: &mut Transferred) -> Result<(), Error> {
         let there = if self.needs.is_empty() { BTreeMap::new() } else { sizes(&self.to)? };
         for (base, needs) in self.needs.iter().filter(|(base, _)| there.contains_key(&***base)) {
@@ -466,7 +477,8 @@ impl<'a> Transfer<'a> {
         self.left.push(Left { name, reason, is_meant: false });
     }
 
-    /// What was forgotten there does not come back. Names of what stays for that; of what was `pruned` nothing is said.
+    /// Keeps records that were erased from the destination from being copied again. Returns the
+    /// names of the objects to skip. Objects in `pruned` are not reported.
     fn leave_forgotten(
         &mut self,
         source: &Verification<'_>,
@@ -512,7 +524,8 @@ impl<'a> Transfer<'a> {
         Ok(unwanted)
     }
 
-    /// Whether of two bases of one moment, here and there, the same records were erased.
+    /// Whether the same records were erased from the source's and the destination's version of a
+    /// base backup.
     fn has_lost_the_same(&self, here: &BaseEntry, there: &BaseEntry) -> bool {
         if !is_twin(&here.header.facts, &there.header.facts) {
             return false;
@@ -522,7 +535,7 @@ impl<'a> Transfer<'a> {
         read.is_ok_and(|(one, other)| (one.hash, one.erased) == (other.hash, other.erased))
     }
 
-    /// What the source itself does not have.
+    /// Skips the objects that are corrupt or unavailable in the source.
     fn leave_bad(&mut self, source: &Verification<'_>) {
         for (name, sight) in &source.observed.objects {
             if let Sight::Bad(reason) | Sight::Withheld(reason) = sight
@@ -534,7 +547,8 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// Segments that another place has not, and that have all of what was erased there from a part of them.
+/// The original segments in `here` that `there` lacks and that overlap a segment rewritten by an
+/// erasure in `there`.
 fn whole_again<'a>(here: &'a Stock, there: &'a Stock) -> impl Iterator<Item = &'a SegmentEntry> {
     here.timelines().flat_map(|timeline| {
         let log = there.log(timeline);
@@ -548,21 +562,22 @@ fn whole_again<'a>(here: &'a Stock, there: &'a Stock) -> impl Iterator<Item = &'
     })
 }
 
-/// Whether archives together have a range of the log that a base needs.
+/// Whether the archives together cover a range of the log that a base backup needs.
 fn has_log(archives: &[&Verification<'_>], base: &str, (first, last): Range) -> bool {
     let Some(timeline) = names::timeline_of(base) else { return false };
     cover(archives.iter().flat_map(|it| it.stock.log(timeline)), first, last).is_ok()
 }
 
-/// Whether no other restore point of its cluster is newer.
+/// Whether `base` is the newest restore point of its cluster.
 fn is_newest(base: &BaseEntry, points: &[Seen]) -> bool {
     let facts = &base.header.facts;
     let mut others = points.iter().map(|point| &point.entry.header.facts);
     !others.any(|other| other.cluster == facts.cluster && other.state > facts.state)
 }
 
-/// Names of the sealed keys of generations of which none is left. Where one is left, another that only the copy has may
-/// be that of somebody who was to read the copy alone.
+/// The names of the key files of generations that have no key file left in the destination. If one
+/// is left, the copy's other key files are not restored, because they may be for recipients of the
+/// copy only.
 fn lost_keys(source: &Verification<'_>, there: &BTreeMap<String, u64>) -> Vec<Arc<str>> {
     let generation = |name: &str| match names::parse_key(name) {
         Some(KeyName::Object(generation, _)) => Some(generation),

@@ -1,5 +1,5 @@
-//! Who may do what in a cluster. Bases alone know it: a watch tells nothing of users and roles, and the log
-//! only that they have changed.
+//! Compares and restores users and roles. Only base backups contain them: a watch does not report
+//! them, and the log records only that they changed.
 
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
@@ -13,30 +13,31 @@ use rekindle_etcd::schema;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What a return to an earlier base would make of that.
+/// The access that restoring an earlier base backup would grant again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsersDrift {
-    /// Whoever asks would be served, and later had to say who he is.
+    /// Whether the restore would disable authentication, which was enabled later.
     pub opens: bool,
-    /// Users and roles that were removed or changed later, and would be as they were before: `user eve`,
-    /// `role ops`. A change may be one of a password that had become known, or a permission that was revoked.
+    /// The users and roles whose later removal or change would be undone, such as `user eve` or
+    /// `role ops`. The change may have replaced a leaked password or revoked a permission.
     pub reverted: Vec<String>,
 }
 
-/// Whose users, roles and passwords a restore brings back.
+/// The source of the users, roles and passwords in a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsersFrom {
-    /// Those of the restore point.
+    /// Use those of the restore point.
     Point,
-    /// Those of the newest base.
+    /// Use those of the newest base backup.
     Latest,
 }
 
 impl Archive {
-    /// Whether the log has seen the cluster ask for passwords, and by other users and roles than its last base has.
+    /// Whether the log shows that authentication is enabled and has changed since the base backup
+    /// `last`.
     ///
     /// # Errors
-    /// What would tell cannot be read.
+    /// Fails if the base backup or the last segment cannot be read.
     pub fn users_changed_after(&self, last: &BaseEntry) -> Result<bool, Error> {
         let look = || {
             let Some(auth) = self.auth_after(last)?.filter(|auth| auth.enabled) else {
@@ -45,11 +46,12 @@ impl Archive {
             let saved = Users::of(&read_base(self, last)?)?;
             Ok::<_, Error>(!saved.enabled || Some(auth.revision) > saved.revision)
         };
-        // A capture replaces its heartbeat now and then.
+        // Retry once, because `capture` may replace its heartbeat during the read.
         look().or_else(|_| look())
     }
 
-    /// What the very last segment says, if that is from after a base.
+    /// The authentication status in the last segment, if that segment is newer than the base
+    /// backup.
     fn auth_after(&self, base: &BaseEntry) -> Result<Option<Auth>, Error> {
         let facts = &base.header.facts;
         let mut log = self.stock(std::iter::once(facts.timeline))?.log(facts.timeline).to_vec();
@@ -65,43 +67,44 @@ impl Archive {
 }
 
 impl Base {
-    /// What taking users and roles of this one would make of those of a later base; none where nobody can
-    /// get rights by it that he has no more.
+    /// Compares this backup's users and roles with those of a later one. Returns `None` if
+    /// restoring them would grant no revoked access.
     ///
     /// # Errors
-    /// The frame of one is damaged.
+    /// Fails if either frame is corrupt.
     pub fn users_drift(&self, later: &Self) -> Result<Option<UsersDrift>, Error> {
         let (then, now) = (Users::of(self)?, Users::of(later)?);
         let drift = UsersDrift {
             opens: now.enabled && !then.enabled,
             reverted: then.records.difference(&now.records).map(Record::to_string).collect(),
         };
-        // Where nobody is asked who he is, users count for nothing.
+        // Users and roles have no effect while authentication is disabled.
         let is_worse = drift.opens || (now.enabled && !drift.reverted.is_empty());
         Ok(is_worse.then_some(drift))
     }
 
-    /// Whether its cluster asks whoever comes for a password.
+    /// Whether authentication is enabled in this base backup.
     ///
     /// # Errors
-    /// Its frame is damaged.
+    /// Fails if the frame is corrupt.
     pub fn asks_for_passwords(&self) -> Result<bool, Error> {
         Ok(Users::of(self)?.enabled)
     }
 
-    /// Whether it has any user.
+    /// Whether this base backup contains any user.
     ///
     /// # Errors
-    /// Its frame is damaged.
+    /// Fails if the frame is corrupt.
     pub fn has_users(&self) -> Result<bool, Error> {
         Ok(!Frame::parse(&self.frame)?.0.pairs(schema::AUTH_USERS).is_empty())
     }
 
-    /// With the users of that base or this one. Where they differ, the revision of authentication is above
-    /// both, so that no token that was given out since is taken for a new one.
+    /// Returns this backup with its own users and roles or those of `later`. If their
+    /// authentication revisions differ, the revision is set above both, so that no token issued in
+    /// between is accepted as new.
     ///
     /// # Errors
-    /// The frame of one is damaged.
+    /// Fails if either frame is corrupt.
     pub fn with_users(self, from: UsersFrom, later: &Self) -> Result<Self, Error> {
         let (mut frame, page_size) = Frame::parse(&self.frame)?;
         let (theirs, _) = Frame::parse(&later.frame)?;
@@ -123,14 +126,14 @@ impl Base {
     }
 }
 
-/// Of a frame.
+/// The authentication state in a frame.
 struct Users {
     enabled: bool,
     revision: Option<u64>,
     records: BTreeSet<Record>,
 }
 
-/// A user with his password and roles, or a role with its permissions.
+/// A user with password and roles, or a role with its permissions.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Record {
     is_role: bool,
@@ -172,8 +175,8 @@ mod tests {
     use super::*;
     use rekindle_bolt::Pair;
 
-    /// A base whose cluster asks who one is or not, at that revision of authentication, with those users,
-    /// whose passwords stand behind a colon, and roles, whose permissions do.
+    /// A base backup with this authentication state and one role. Each user is `name` or
+    /// `name:password`.
     fn base(enabled: bool, revision: u64, users: &[&str]) -> Base {
         let mut frame = Frame::default();
         let mut add = |bucket, key: &[u8], value: &[u8]| {

@@ -1,7 +1,12 @@
-//! What verifications have found of restore points. A list shows it, a prune keeps the newest that was proven and the newest
-//! that was read, and a base that is named here and gone is lost: the next is written in full, and a restore begins at
-//! another one. Nobody signs it: where it is wrong, a prune may keep the wrong one, a base is written in full for nothing, and
-//! the newest point has to be named; what is restored is checked all the same.
+//! Stores the verification results of restore points.
+//!
+//! Listings show the results, and prune keeps the newest backup verified at each level. A base
+//! backup that is recorded here but missing counts as lost: the next backup is written in full, and
+//! a restore starts from another one.
+//!
+//! The results are not signed. Forged results can make prune keep the wrong backup, cause a
+//! needless full backup, or force the user to select the newest point explicitly. Restored data is
+//! always verified regardless.
 
 use crate::archive::{Archive, BaseEntry, FORMAT, from_json, now, shown, to_json};
 use crate::error::Error;
@@ -13,42 +18,45 @@ use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most bytes of what is kept: some hundred for each restore point.
+/// Maximum size of a results file, in bytes. Each restore point takes a few hundred.
 const VERIFIED_MAX: u64 = 256 << 20;
 
-/// So often a file is looked for that was listed: another verification may have put its own in the place of it.
+/// The number of attempts to read the results, because a concurrent verification may replace a
+/// listed file.
 const TRIES: usize = 3;
 
-/// `verified/<id>.json`.
+/// The contents of `verified/<id>.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct VerifiedFile {
     format: u16,
     requires: Vec<String>,
-    /// Files of which this one says all that still holds: the store may not let them go.
+    /// The files that this file supersedes. They are listed because the store may refuse to delete
+    /// them.
     #[serde(default)]
     replaces: Vec<String>,
-    /// By the names of bases.
+    /// The result for each base backup, by object name.
     points: BTreeMap<String, PointFile>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PointFile {
-    /// `read` or `proven`; none where it could not be brought back.
+    /// `read` or `proven`, or `None` if the base backup was not restorable.
     level: Option<String>,
     at: String,
 }
 
-/// The most that verifications have found of a restore point since it could not be brought back.
+/// The highest verification level that a restore point has passed since its last failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// How much was known of it; none where it could not be brought back.
+    /// The level that was passed, or `None` if the restore point was not restorable.
     pub level: Option<Level>,
-    /// When.
+    /// The time of the verification.
     pub at: Moment,
 }
 
 impl Verified {
-    /// What is known with what another one has found. That all can be read does not unsay that it was proven.
+    /// Combines two results. The later one wins, except that passing a lower level does not replace
+    /// a higher one.
     fn with(self, other: Self) -> Self {
         let (before, later) = if other.at < self.at { (other, self) } else { (self, other) };
         match later.level {
@@ -58,7 +66,7 @@ impl Verified {
     }
 }
 
-/// Names of the files, and what they say of restore points.
+/// The names of the results files, and the combined result for each base backup.
 type Kept = (Vec<String>, BTreeMap<String, Verified>);
 
 impl PointFile {
@@ -75,13 +83,13 @@ impl PointFile {
 }
 
 impl Archive {
-    /// Whether the last verification could not bring a base back.
+    /// Whether the last verification found this base backup not restorable.
     pub(crate) fn was_found_damaged(&self, base: &str) -> bool {
         let verified = self.verified().unwrap_or_default();
         verified.get(base).is_some_and(|found| found.level.is_none())
     }
 
-    /// What is known of restore points, by the names of their bases.
+    /// The stored verification result of each base backup, by object name.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -89,8 +97,8 @@ impl Archive {
         Ok(self.read_verified()?.1)
     }
 
-    /// Keeps what a verification has found. That all is listed says nothing new, and what the store does not hand out now
-    /// says nothing at all.
+    /// Stores the results of a verification. Passing only [`Level::Listed`] and temporary storage
+    /// failures are not recorded.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -115,7 +123,8 @@ impl Archive {
         })
     }
 
-    /// Restore points that are not to be missed: they are about to go, or have gone.
+    /// Removes the results of base backups that are being deleted, so that they are not reported as
+    /// lost.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -126,7 +135,7 @@ impl Archive {
         }
     }
 
-    /// What is known of a base holds of another one that was made of it, and was proven.
+    /// Moves the result of a base backup to its verified replacement.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -149,7 +158,7 @@ impl Archive {
             return Ok(());
         }
         let written = self.write_verified(files, points.clone())?;
-        // What a prune took meanwhile is missed by nobody.
+        // Drop the backups that were pruned concurrently, so that they are not reported as lost.
         let left = self.base_names()?;
         let was_there = |name: &String| there.contains(name) || !before.contains_key(name);
         let is_gone = |name: &String| was_there(name) && !left.contains(name);
@@ -160,26 +169,29 @@ impl Archive {
         self.write_verified(vec![written], points).map(drop)
     }
 
-    /// Bases that a verification has seen, and that are gone though nobody has pruned them; and when they were seen.
+    /// The verified base backups that are missing although they were not pruned, each with the time
+    /// of its verification.
     ///
     /// # Errors
     /// [`Error::Store`].
     pub(crate) fn missed(&self) -> Result<Vec<(String, Moment)>, Error> {
-        // Whoever prunes leaves them out before he removes them.
+        // List the backups first: prune removes a result before it deletes the backup.
         let there = self.base_names()?;
         let known = self.verified()?.into_iter().filter(|(name, _)| !there.contains(name));
         Ok(known.map(|(name, verified)| (name, verified.at)).collect())
     }
 
-    /// The same as far as anybody's word counts, and can be heard.
+    /// The verified base backups that are missing although they were not pruned. Empty if the
+    /// results cannot be read, or if the archive requires signatures, because the results are
+    /// unsigned.
     #[must_use]
     pub fn missed_bases(&self) -> Vec<(String, Moment)> {
         let missed = if self.signers().is_empty() { self.missed().ok() } else { None };
         missed.unwrap_or_default()
     }
 
-    /// The last revision that a history is known to have had behind one up to which it can be brought back, where something
-    /// between is gone though nobody has pruned it.
+    /// The highest revision that the timeline is known to have reached after `last`, its last
+    /// restorable revision. `None` unless data in between is missing without having been pruned.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -193,7 +205,8 @@ impl Archive {
         let missed = missed.filter_map(|(name, _)| names::parse_base(&name));
         let mut in_log = self.following(entry)?.furthest().filter(|furthest| *furthest > last);
         if in_log.is_some() {
-            // A capture may be writing. All that comes before what one listing has is in the next one.
+            // A listing may miss a segment that `capture` writes concurrently. A second listing
+            // includes everything before the end of the first.
             let reached = self.following(entry)?.last();
             in_log = in_log.filter(|furthest| *furthest > reached);
         }
@@ -204,7 +217,7 @@ impl Archive {
         Ok(self.bases_by_name()?.into_iter().map(|base| base.name).collect())
     }
 
-    /// In the place of these files; its name.
+    /// Writes a results file that replaces `files`, and returns its name.
     fn write_verified(
         &self,
         files: Vec<String>,
@@ -220,7 +233,8 @@ impl Archive {
         let name = names::verified(object::random_id()?);
         let replace = || files.iter().try_for_each(|name| prune::remove(self, name).map(drop));
         match self.store().create(&name, to_json(&file)) {
-            // Whoever prunes makes room: what is known goes first then, and a verification finds it again.
+            // The store is full, and prune must be able to free space. Delete the old results
+            // first: a verification can recreate them.
             Err(fault) if fault.kind == StoreFaultKind::Full && !files.is_empty() => {
                 replace()?;
                 self.store().create(&name, to_json(&file))?;
@@ -244,7 +258,8 @@ impl Archive {
         let valid = files.iter().filter(|(name, _)| !replaced.contains(name));
         let said = valid.flat_map(|(_, file)| &file.points);
         let said = said.filter_map(|(name, point)| Some((point.parse()?, name)));
-        // What a clock that was ahead has dated would have the last word until then.
+        // Cap future timestamps, or a result from a fast clock would override newer ones until that
+        // time.
         let now = now();
         let dated = said.map(|(point, name)| (Verified { at: point.at.min(now), ..point }, name));
         let mut said: Vec<_> = dated.collect();
@@ -257,7 +272,7 @@ impl Archive {
         Ok((files.into_keys().collect(), points))
     }
 
-    /// What files say, by their names, and whether all that were listed were there still.
+    /// Reads the results files by name. Also returns whether every listed file still existed.
     fn read_verified_files(&self) -> Result<(BTreeMap<String, VerifiedFile>, bool), Error> {
         let (mut files, mut all) = (BTreeMap::new(), true);
         for found in self.store().list(names::VERIFIED)? {
@@ -270,7 +285,7 @@ impl Archive {
             };
             match from_json(&self.store().full_name(&found.name), &bytes) {
                 Err(Error::TooNew { .. } | Error::Requires { .. }) => {}
-                // It is of no use to anybody, and keeps nobody from the rest.
+                // Treat an invalid file as empty, so that the other files remain usable.
                 read => _ = files.insert(found.name, read.unwrap_or_default()),
             }
         }

@@ -1,4 +1,5 @@
-//! What members say of their keyspaces, kept beside what was archived of them, to be compared with it.
+//! Stores member hashes (witnesses): HashKV results from etcd members, which verification compares
+//! with the archived data.
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -10,40 +11,40 @@ use crate::object;
 use crate::store::Listed;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
 
-/// What a member has said of its keyspace.
+/// A HashKV result reported by a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberHash {
-    /// Its cluster.
+    /// The ID of the member's cluster.
     pub cluster: ClusterId,
-    /// The member.
+    /// The member's ID.
     pub member: MemberId,
-    /// Its raft term.
+    /// The member's raft term.
     pub term: RaftTerm,
-    /// Its version.
+    /// The member's etcd version.
     pub etcd: String,
-    /// Up to which revision it has hashed.
+    /// The revision up to which the member hashed.
     pub revision: Revision,
-    /// Up to where it had compacted.
+    /// The member's compact revision.
     pub compact: Option<Revision>,
-    /// When it was asked.
+    /// The time of the request.
     pub at: Moment,
-    /// What it has said.
+    /// The reported hash and the duration of the request.
     pub said: Testimony,
 }
 
-/// A witness that was listed.
+/// A member hash as listed in the archive, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WitnessEntry {
-    /// The object's name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Bytes of the object.
+    /// The size of the object in bytes.
     pub bytes: u64,
-    /// What its header says.
+    /// The fields of the object's header.
     pub facts: Facts,
 }
 
 impl Archive {
-    /// Keeps what a member of the cluster that a timeline follows has said; the object's name.
+    /// Stores a member hash in a timeline, and returns the object name.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -80,8 +81,8 @@ impl Archive {
         Ok(name)
     }
 
-    /// What members have said, in the order of revisions. What cannot be read of it is left out:
-    /// a verification names it.
+    /// Lists the member hashes in revision order. Unreadable ones are skipped here and reported by
+    /// verification.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -99,22 +100,23 @@ impl Archive {
         Ok(found)
     }
 
-    /// What a witness has said.
+    /// Reads the body of a member hash.
     ///
     /// # Errors
-    /// [`Error::Store`]; [`Error::Damaged`] and its like of one that cannot be believed.
+    /// [`Error::Store`]; [`Error::Damaged`] or a signature or key error if the object cannot be
+    /// trusted.
     pub fn testimony(&self, entry: &WitnessEntry) -> Result<Testimony, Error> {
         read(self, entry)
     }
 }
 
-/// What a witness says.
+/// Fetches and verifies the body of a member hash.
 pub(crate) fn read(archive: &Archive, entry: &WitnessEntry) -> Result<Testimony, Error> {
     let bytes = archive.store().read(&entry.name, entry.bytes)?;
     check(archive, &entry.name, bytes)
 }
 
-/// Checks a witness, and reads it.
+/// Verifies and parses a member hash object.
 pub(crate) fn check(
     archive: &Archive,
     name: &str,

@@ -159,8 +159,8 @@ impl<'a> Timeline<'a> {
         checks
     }
 
-    /// The later base backups that say most about a revision: the next one, the last one that has not compacted the
-    /// revision, and the newest.
+    /// The later base backups that give the best evidence about a revision: the next one, the last
+    /// one that has not compacted the revision, and the newest.
     fn judges(&self, base: &BaseEntry, revision: Revision) -> Vec<&'a BaseEntry> {
         let later = self.bases.iter().copied().skip_while(|other| other.name != base.name).skip(1);
         let later: Vec<_> = later.collect();

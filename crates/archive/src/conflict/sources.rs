@@ -12,7 +12,7 @@ use crate::read::{BaseRecords, read_base};
 use crate::tail::TailPiece;
 use rekindle_etcd::Revision;
 
-/// What a base backup is compared with.
+/// The source that a base backup is compared with.
 #[derive(Clone, Copy)]
 pub(super) enum Against<'a> {
     /// The change log of its timeline.
@@ -21,7 +21,7 @@ pub(super) enum Against<'a> {
     Base(&'a BaseEntry),
 }
 
-/// One comparison.
+/// One comparison of a base backup with another source.
 #[derive(Clone, Copy)]
 pub(super) struct Check<'a> {
     pub base: &'a BaseEntry,

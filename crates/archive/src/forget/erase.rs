@@ -1,4 +1,4 @@
-//! Writing packs and bases anew, without what is to be erased.
+//! Rewrites packs, segments and base backups without the records to erase.
 
 use super::expect::expected;
 use super::search::{Losses, Range, each_record, open_piece, pieces, range_of};
@@ -21,42 +21,42 @@ use rekindle_etcd::{Backend, KeyValue, RecordKey};
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
-/// What was written so long ago, in milliseconds, is written once more for another base: that takes its
-/// time, too.
+/// Maximum age, in milliseconds, of a rewritten pack that is reused for another base backup. The
+/// rest of the time limit is left for writing that backup.
 const REUSE_MAX: i64 = TIME_MAX / 2;
 
-/// Writes bases anew. What several of them share is written once.
+/// Rewrites base backups. Parts that several of them share are rewritten only once.
 pub(super) struct Eraser<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
-    /// What has become of packs, by the names of the old ones.
+    /// The replacement of each rewritten pack, by the old pack's name.
     packs: BTreeMap<String, Written>,
-    /// What has become of ranges of the log.
+    /// The packs that replace each rewritten range of the log.
     ranges: BTreeMap<Range, Written>,
-    /// How many packs were written.
+    /// The number of packs written.
     pub written: usize,
-    /// How many segments were.
+    /// The number of segments written.
     pub segments: usize,
 }
 
-/// Packs that were written in place of a part, in their order.
+/// The packs that replace one part, in record order.
 #[derive(Clone)]
 struct Written {
     packs: Vec<Part>,
-    /// When the first of them was begun: what no base names goes some time.
+    /// The time when writing started. Prune eventually deletes packs that no base backup refers to.
     began: Moment,
 }
 
-/// What came of a base.
+/// The result of rewriting a base backup.
 pub(super) enum Renewed {
-    /// Another one stands for it, and this one was there still afterwards.
+    /// A replacement was published, and the original still existed afterwards.
     Made {
-        /// What it is.
+        /// The contents of the original.
         old: Base,
-        /// The other one's name.
+        /// The object name of the replacement.
         name: String,
     },
-    /// It is not there any more, and nothing was made of it.
+    /// The original no longer exists, and no replacement was kept.
     Gone,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Eraser<'a> {
         Self { archive, request, packs, ranges, written: 0, segments: 0 }
     }
 
-    /// Creates a base that stands for this one, which must be what it says.
+    /// Publishes a replacement for a base backup, after verifying the original's HashKV.
     pub(super) fn renew_base(
         &mut self,
         entry: &BaseEntry,
@@ -91,7 +91,8 @@ impl<'a> Eraser<'a> {
             };
             let mut dead = &part.dead | numbers;
             if let Some((_, number)) = losses.last.filter(|(last, _)| *last == place) {
-                // The revision is that of the last record: it stays, with nothing in it.
+                // etcd reads its revision from the last record, so that record stays live with an
+                // empty value.
                 dead.remove(number);
             }
             let written = self.renewed(entry, part, stock)?;
@@ -122,8 +123,8 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Creates a base, all of which is read once more before. Tells whether it stays: the old one was
-    /// there still.
+    /// Verifies a base backup by reading all its records, then creates it. Returns whether it was
+    /// kept, which requires that the original still exists.
     fn publish(
         &self,
         facts: Facts,
@@ -142,7 +143,7 @@ impl<'a> Eraser<'a> {
         let content = base.encode().map_err(damaged)?;
         let object = object::build(archive, &facts, &[&content])?;
         if self.age(began) > TIME_MAX {
-            // A prune may have taken what was written first.
+            // A prune may have deleted the packs that were written first.
             return Err(Error::TooLate);
         }
         if store.locks() {
@@ -154,12 +155,14 @@ impl<'a> Eraser<'a> {
             store.remove(&name)?;
             return Err(Error::Vanished { object });
         }
-        // Who has replaced the old one before this was there will not look at this any more.
+        // If another erasure replaced the original before this backup appeared, it never sees this
+        // backup, so this backup must be removed.
         if self.is_there(&old.name)? {
             return Ok(true);
         }
         if self.age(created) > TIME_MAX {
-            // A prune may have taken another one for this one, as they were the same.
+            // A prune may have deleted a duplicate in favour of this backup, so this backup must
+            // not be removed.
             return Err(Error::TooLate);
         }
         store.remove(&name)?;
@@ -177,7 +180,7 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// What a part becomes, with nobody dead in it yet.
+    /// The packs that replace a part. Their dead sets are still empty.
     fn renewed(&mut self, entry: &BaseEntry, part: &Part, stock: &Stock) -> Result<Written, Error> {
         self.request.progress.go_on()?;
         let began = (self.request.now)();
@@ -204,7 +207,7 @@ impl<'a> Eraser<'a> {
         Ok(written)
     }
 
-    /// Writes a segment anew: what is behind the newest base, and what bases are derived from, stays.
+    /// Rewrites a segment, so that the restore points between and after base backups are preserved.
     pub(super) fn renew_segment(
         &mut self,
         timeline: TimelineId,
@@ -214,8 +217,9 @@ impl<'a> Eraser<'a> {
         self.request.progress.go_on()?;
         let name = store.full_name(&segment.name);
         let bytes = match store.read(&segment.name, segment.bytes) {
-            // Somebody else has done it, and a prune has come by; a store that is wrong once must not be believed:
-            // the segment is said to go next.
+            // Another erasure and a prune may have removed the segment. Confirm with a listing,
+            // because the segment is marked for deletion next and a false "not found" would lose
+            // it.
             Err(fault) if fault.kind == StoreFaultKind::NotFound => {
                 let listed = store.list(&names::log(timeline))?;
                 return match listed.iter().any(|it| it.name == segment.name) {
@@ -256,7 +260,7 @@ impl<'a> Eraser<'a> {
         self.create_pack(run, &opened.header.facts)
     }
 
-    /// Packs of the records of a range of the log.
+    /// Writes the records of a range of the log as packs.
     fn pack_range(
         &self,
         entry: &BaseEntry,
@@ -295,7 +299,7 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Creates a pack of a run that has a record at the least; `like` says whose records they are.
+    /// Creates a pack from a run that is not empty. The other header fields are copied from `like`.
     fn create_pack(&self, run: run::Builder, like: &Facts) -> Result<Part, Error> {
         let entries = run.entries();
         let first = entries.first().map(|entry| entry.first);
@@ -329,7 +333,7 @@ impl<'a> Eraser<'a> {
     }
 }
 
-/// Packs that stand for one part, with those dead that are dead in it.
+/// Distributes the dead set of a part over the packs that replace it.
 fn split(mut packs: Vec<Part>, dead: &RoaringBitmap) -> Vec<Part> {
     let mut before = 0;
     for pack in &mut packs {
@@ -341,7 +345,7 @@ fn split(mut packs: Vec<Part>, dead: &RoaringBitmap) -> Vec<Part> {
     packs
 }
 
-/// Adds a record as it is from now on.
+/// Adds a record to a block, with an empty value if the record is erased.
 fn add(
     block: &mut block::Builder,
     key: RecordKey,
@@ -355,7 +359,7 @@ fn add(
     }
 }
 
-/// The run of a pack, with what goes emptied.
+/// Rebuilds the run of a pack or segment with empty values for the erased records.
 fn without(opened: &OpenedRun, what: &Forgotten) -> Result<run::Builder, FormatFault> {
     let mut run = run::Builder::default();
     for (range, entry) in opened.run.blocks() {
@@ -364,7 +368,7 @@ fn without(opened: &OpenedRun, what: &Forgotten) -> Result<run::Builder, FormatF
         while let Some(key) = records.advance() {
             add(&mut block, key, records.value(), what)?;
         }
-        // A block has a record at the least.
+        // A valid block has at least one record.
         let filled = block.take().ok_or(FormatFault::Ends { what: "a block" })?;
         let (stored, entry) = filled.compress(Packing::DENSE)?;
         run.add(&stored, entry);
@@ -380,7 +384,7 @@ struct Filling {
 }
 
 impl Filling {
-    /// Adds a record; tells the run before it, where that is enough for a pack.
+    /// Adds a record. Returns the preceding run once it is large enough for a pack.
     fn add(
         &mut self,
         key: RecordKey,

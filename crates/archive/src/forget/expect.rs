@@ -1,4 +1,4 @@
-//! What a base brings back, and what must be left of that.
+//! Computes the HashKV that a base backup must have before and after an erasure.
 
 use super::ForgetRequest;
 use crate::archive::{Archive, BaseEntry};
@@ -12,21 +12,21 @@ use rekindle_etcd::{
     Backend, HashKvHasher, HashRequest, KeyValue, RecordKey, Records, RecordsError,
 };
 
-/// The keyspace of a base before records are erased from it, and afterwards.
+/// The expected results of erasing records from a base backup.
 pub(super) struct Expected {
-    /// HashKV of it as it is.
+    /// The HashKV before the erasure.
     pub now: u32,
-    /// HashKV of what is left.
+    /// The HashKV after the erasure.
     pub then: u32,
-    /// Records that are erased.
+    /// The number of records to erase.
     pub records: u64,
 }
 
-/// Reads all records of a base once. Knows nothing of where they lie: what is written of them later is
-/// held against this.
+/// Reads all records of a base backup once. This is independent of how the records are stored, so
+/// the result can verify the rewritten backup.
 ///
 /// # Errors
-/// Any of them cannot be read, or is not what the base says.
+/// Fails if a record cannot be read or does not match the base backup's digests.
 pub(super) fn expected(
     archive: &Archive,
     entry: &BaseEntry,
@@ -54,7 +54,8 @@ pub(super) fn expected(
         if !takes {
             _ = then.add(pair)?;
         } else if facts.last_record == Some(key) {
-            // The revision is that of the last record: it stays, with nothing in it.
+            // etcd reads its revision from the last record, so that record stays with an empty
+            // value.
             _ = then.add(Pair { value: &[], ..pair })?;
         }
     }

@@ -1,19 +1,23 @@
-//! Erasing records on demand: secrets that were changed, data of persons.
+//! Erases records on request, such as rotated secrets or personal data.
 //!
-//! Packs are written anew with such records empty, so that no record changes its number; what a base
-//! takes of the log, where that has any of them, becomes packs, too. Bases that use these are written
-//! anew, with such records among the dead, and then the old ones go. Segments are written anew, too, for
-//! points between bases and behind them; bases never take any of these, for they know the log by what it
-//! was. The old packs and segments are
-//! marked, and go as whatever no base needs: after the grace, for a writer may be using them.
+//! Packs are rewritten with those records emptied, so that no record changes its index. A base
+//! backup's range of the log is rewritten as packs if it contains such a record. Base backups that
+//! use these parts are rewritten with the records in their dead sets, and the originals are
+//! deleted.
 //!
-//! Several may do so at once. Whoever removes a base has created one himself that stands for it, and has
-//! seen the old one once more since then; who does not see it takes his own away again, for somebody
-//! else has made of the old one what he knows nothing of. So one is always left, and of what anybody
-//! erases nothing comes back. Two may be left that are the same: a prune removes one.
+//! Segments are rewritten too, for the restore points between and after base backups. No base
+//! backup refers to a rewritten segment, because its digest covers the original records. The old
+//! packs and segments are marked for deletion. Prune deletes them after the grace period, because a
+//! writer may still use them.
 //!
-//! What may never happen here: a restore point that is gone before another one stands for it; one that
-//! says that it is whole and is not; one that was damaged and seems to be good afterwards.
+//! Several erasures may run concurrently. An erasure deletes a base backup only after it has
+//! published a replacement and then seen that the original still exists. If the original is gone,
+//! it removes its replacement, because another erasure has replaced the original in an unknown way.
+//! One backup therefore always remains, and no erased record reappears. Duplicates may remain, and
+//! prune removes them.
+//!
+//! Invariants: a restore point is never deleted before its replacement exists, an incomplete
+//! restore point never appears complete, and a corrupt one never appears valid afterwards.
 
 mod erase;
 mod expect;
@@ -33,19 +37,20 @@ use rekindle_etcd::Revision;
 use search::{Found, Losses, Search};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which records are to be erased: all versions of some keys.
+/// Selects the records to erase: the versions of one key, or of all keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forgotten {
-    /// The key, or what the keys begin with; not empty.
+    /// The key or key prefix. Must not be empty.
     pub key: Vec<u8>,
-    /// All keys that begin so.
+    /// Whether `key` is a prefix.
     pub prefix: bool,
-    /// Only versions up to this revision; none: all of them.
+    /// The last revision to erase. `None` erases all versions.
     pub to: Option<Revision>,
 }
 
 impl Forgotten {
-    /// Whether a key is one of these. None is empty: that is a record that was erased, or etcd's own.
+    /// Whether `key` is selected. An empty key never matches: it belongs to an erased record or to
+    /// a revision bump.
     fn is(&self, key: &[u8]) -> bool {
         match self.prefix {
             true => !key.is_empty() && key.starts_with(&self.key),
@@ -53,72 +58,75 @@ impl Forgotten {
         }
     }
 
-    /// Whether a record of that key and revision is one of these.
+    /// Whether the record with this key and revision must be erased.
     fn takes(&self, key: &[u8], revision: Revision) -> bool {
         self.is(key) && self.to.is_none_or(|to| revision <= to)
     }
 }
 
-/// What is to be erased, and how that is watched.
+/// The parameters of an erasure.
 #[derive(Clone, Copy)]
 pub struct ForgetRequest<'a> {
-    /// Which records.
+    /// The records to erase.
     pub what: &'a Forgotten,
-    /// The clock.
+    /// Returns the current time.
     pub now: &'a dyn Fn() -> Moment,
-    /// Bytes that were read, and whether to go on.
+    /// The counter of bytes read, and the stop flag.
     pub progress: VerifyProgress<'a>,
 }
 
-/// A restore point that is written anew.
+/// A restore point that an erasure rewrites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForgetPoint {
-    /// Its base.
+    /// The restore point's base backup.
     pub entry: BaseEntry,
-    /// Records that it loses: none where they only lie beside its own.
+    /// The number of records that the backup loses. Zero if it only shares an object with erased
+    /// records.
     pub records: u64,
-    /// Keys that are gone after a restore of it.
+    /// The number of live keys that a restore of this backup no longer contains.
     pub keys: u64,
 }
 
-/// A restore point that is to be written anew.
+/// A restore point to rewrite, with the records that it loses.
 #[derive(Clone, Debug)]
 struct Going {
     point: ForgetPoint,
     losses: Losses,
 }
 
-/// What would be erased.
+/// The plan of an erasure.
 #[derive(Clone, Debug)]
 pub struct ForgetPlan {
     going: Vec<Going>,
-    /// Packs and segments that have any of it, or of which nobody can say and no base needs them.
+    /// The packs and segments to delete: those with matching records, and corrupt ones that no base
+    /// backup needs.
     objects: BTreeMap<String, Found>,
-    /// Those segments among them that are written anew.
+    /// The segments in `objects` that are rewritten.
     segments: Vec<(TimelineId, SegmentEntry)>,
 }
 
-/// What was erased.
+/// The result of an erasure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forgot {
-    /// Restore points that were written anew.
+    /// The number of base backups rewritten.
     pub bases: usize,
-    /// Packs that were written for that.
+    /// The number of packs written.
     pub packs: usize,
-    /// Segments of the log that were written anew.
+    /// The number of segments rewritten.
     pub segments: usize,
-    /// Old packs and segments, which go with a prune after the grace.
+    /// The number of old packs and segments marked for deletion after the grace period.
     pub marked: usize,
-    /// Bytes of these.
+    /// The total size of the marked objects in bytes.
     pub marked_bytes: u64,
-    /// Bases that the store does not let go, with its reason: they have the records still.
+    /// The base backups that the store refused to delete, with its reason. They still contain the
+    /// records.
     pub held: Vec<(String, String)>,
 }
 
-/// Looks for records that are to be erased. Touches nothing.
+/// Searches for the records to erase, without changing the archive.
 ///
 /// # Errors
-/// What of the restore points cannot be read: nobody knows what they have.
+/// Fails if any restore point cannot be read, because it might contain such records.
 pub fn plan_forget(archive: &Archive, request: &ForgetRequest<'_>) -> Result<ForgetPlan, Error> {
     let mut listing = archive.list()?;
     if let Some(unreadable) = listing.unreadable.pop() {
@@ -134,18 +142,18 @@ pub fn plan_forget(archive: &Archive, request: &ForgetRequest<'_>) -> Result<For
 }
 
 impl ForgetPlan {
-    /// The restore points that are written anew, in the order of time.
+    /// The restore points that will be rewritten, oldest first.
     pub fn points(&self) -> impl ExactSizeIterator<Item = &ForgetPoint> {
         self.going.iter().map(|going| &going.point)
     }
 
-    /// How many packs and segments have any of it, and their bytes.
+    /// The number and total bytes of the packs and segments that contain matching records.
     #[must_use]
     pub fn objects(&self) -> (usize, u64) {
         self.count(false)
     }
 
-    /// The revisions of which segments of the log are written anew, each with its timeline.
+    /// The timeline and revision range of each segment that will be rewritten.
     pub fn segments(&self) -> impl ExactSizeIterator<Item = LogRange> {
         let range = |(timeline, segment): &(TimelineId, SegmentEntry)| LogRange {
             timeline: *timeline,
@@ -155,8 +163,8 @@ impl ForgetPlan {
         self.segments.iter().map(range)
     }
 
-    /// How many packs and segments are damaged so that nobody knows what they have, and their bytes. No
-    /// restore point needs them; they go, too.
+    /// The number and total bytes of corrupt packs and segments that could not be searched. No
+    /// restore point needs them, so they are deleted too.
     #[must_use]
     pub fn unreadable(&self) -> (usize, u64) {
         self.count(true)
@@ -173,11 +181,12 @@ impl ForgetPlan {
         self.going.is_empty() && self.objects.is_empty()
     }
 
-    /// Carries it out, and looks again until nothing is found: somebody may have saved meanwhile.
+    /// Executes the plan, then searches again until nothing is found, because new backups may have
+    /// been saved in the meantime.
     ///
     /// # Errors
-    /// What of the archive cannot be read or written. Every restore point is there as it was, or
-    /// without the records; the next run goes on.
+    /// Fails if the archive cannot be read or written. Every restore point then exists either
+    /// unchanged or without the records, and the next run resumes the work.
     pub fn carry_out(
         mut self,
         archive: &Archive,
@@ -196,17 +205,17 @@ impl ForgetPlan {
     }
 }
 
-/// Erasing, round by round.
+/// The state of an erasure across its rounds.
 struct Work<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
     eraser: Eraser<'a>,
     done: Forgot,
-    /// Bases that the store does not let go.
+    /// The base backups that the store refused to delete.
     held: BTreeSet<String>,
-    /// Packs and segments that these need.
+    /// The packs and segments that those base backups need.
     needed: BTreeSet<String>,
-    /// Segments that were written anew.
+    /// The names of the segments that were already rewritten.
     renewed: BTreeSet<String>,
 }
 
@@ -217,7 +226,7 @@ impl<'a> Work<'a> {
         Self { archive, request, eraser, done: Forgot::default(), held, needed, renewed }
     }
 
-    /// Whether a plan has anything but what the store does not let go.
+    /// Whether the plan has work left, apart from objects that the store refuses to delete.
     fn is_left(&self, plan: &ForgetPlan) -> bool {
         plan.points().any(|point| !self.held.contains(&point.entry.name))
             || plan.objects.keys().any(|name| !self.needed.contains(name))
@@ -230,9 +239,10 @@ impl<'a> Work<'a> {
                 self.erase_from(&point.entry, losses, &stock)?;
             }
         }
-        // Before what they stand for is said to go: what is behind the newest base is a restore point, too.
+        // Rewrite segments before marking the originals: revisions after the newest base backup are
+        // restore points too.
         for (timeline, segment) in &plan.segments {
-            // One that a base needs which the store does not let go is found again and again.
+            // A segment that an undeletable base backup needs is found again in every round.
             if self.renewed.insert(segment.name.clone()) {
                 self.eraser.renew_segment(*timeline, segment)?;
             }
@@ -248,7 +258,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// Puts another base in the place of this one.
+    /// Replaces a base backup with a rewritten one.
     fn erase_from(
         &mut self,
         entry: &BaseEntry,
@@ -256,7 +266,7 @@ impl<'a> Work<'a> {
         stock: &Stock,
     ) -> Result<(), Error> {
         let (old, name) = match self.eraser.renew_base(entry, losses, stock)? {
-            // What has become of it is looked for anew.
+            // The next round searches for its replacement.
             Renewed::Gone => return Ok(()),
             Renewed::Made { old, name } => (old, name),
         };

@@ -1,4 +1,4 @@
-//! Finding records: in which packs and segments they lie, and which bases have them.
+//! Finds the records to erase in packs and segments, and the base backups that contain them.
 
 use super::{ForgetPoint, ForgetRequest, Forgotten};
 use crate::archive::{Archive, BaseEntry, Stock};
@@ -18,27 +18,27 @@ use roaring::RoaringBitmap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// A record of such a key.
+/// A record whose key is selected for erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hit {
-    /// Its number in what it was found in.
+    /// The record's index within the object or range that was searched.
     pub number: u32,
     pub key: RecordKey,
     name: KeyHash,
-    /// Bytes of its value.
+    /// The size of the record's value in bytes.
     bytes: u64,
-    /// It is to be erased; later versions may stay.
+    /// Whether this version is erased. Versions after the revision limit are kept.
     goes: bool,
 }
 
-/// What was found in a pack or a segment.
+/// The search result for one pack or segment.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
-    /// Of the object.
+    /// The size of the object in bytes.
     pub bytes: u64,
-    /// In their order.
+    /// The matching records, in record order.
     hits: Arc<[Hit]>,
-    /// It is damaged, and no base needs it.
+    /// Whether the object is corrupt and no base backup needs it.
     pub is_unreadable: bool,
 }
 
@@ -48,26 +48,26 @@ impl Found {
     }
 }
 
-/// What a base loses.
+/// The effect of an erasure on one base backup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Losses {
-    /// Of each part that has such records, or lies in a segment that has: its place, and their numbers
-    /// in it.
+    /// The indices of the erased records, by part index. Also has the parts that only share a
+    /// segment with such records.
     pub parts: BTreeMap<usize, RoaringBitmap>,
-    /// Records of the base.
+    /// The number of live records that are erased.
     pub records: u64,
-    /// Their bytes.
+    /// The total size of their values in bytes.
     pub bytes: u64,
-    /// Keys of which the newest record goes.
+    /// The number of live keys whose newest version is erased.
     pub keys: u64,
-    /// Where the last record is one of them: its part, and its number there.
+    /// The part index and record index of the backup's last record, if that record is erased.
     pub last: Option<(usize, u32)>,
 }
 
-/// A range of the log, as bases name it.
+/// Identifies a range of the log in a base backup: timeline, first record, last record and digest.
 pub(super) type Range = (TimelineId, RecordKey, RecordKey, [u8; DIGEST]);
 
-/// The range that a part is, if it is one.
+/// The range of the log that a part refers to. `None` for a pack.
 pub(super) fn range_of(part: &Part) -> Option<Range> {
     match part.what {
         PartKind::Pack { .. } => None,
@@ -75,20 +75,20 @@ pub(super) fn range_of(part: &Part) -> Option<Range> {
     }
 }
 
-/// The search.
+/// The state of a search through the whole archive.
 pub(super) struct Search<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
     bases: Vec<BaseEntry>,
     stock: Stock,
-    /// What a prune takes because it has what was erased.
+    /// The objects that an earlier erasure has marked for deletion.
     waiting: BTreeSet<String>,
-    /// Packs and segments that bases need.
+    /// The packs and segments that base backups need.
     needed: BTreeSet<String>,
-    /// What bases say of those packs.
+    /// The description of each needed pack, as given by the base backups.
     packs: BTreeMap<String, Part>,
     pub objects: BTreeMap<String, Found>,
-    /// What was found in ranges of the log: many bases name the same.
+    /// Cached results for ranges of the log, which many base backups share.
     ranges: BTreeMap<Range, Arc<[Hit]>>,
 }
 
@@ -115,8 +115,8 @@ impl<'a> Search<'a> {
         Ok(Self { archive, request, bases, stock, waiting, needed, packs, objects, ranges })
     }
 
-    /// Looks through all packs and segments, but for those that wait already for a prune to take them
-    /// because they have such records.
+    /// Searches all packs and segments, except unneeded ones that an earlier erasure has marked for
+    /// deletion.
     pub(super) fn look_through(&mut self) -> Result<(), Error> {
         let packs = self.stock.packs.iter().map(|(name, bytes)| (name.clone(), *bytes));
         let segments = self.stock.segments().map(|it| (it.name.clone(), it.bytes));
@@ -130,7 +130,7 @@ impl<'a> Search<'a> {
         let mut objects = all.iter().peekable();
         while let Some(Listed { name, bytes }) = objects.next() {
             let read = coming.take().unwrap_or_else(|| store.read_later(name, *bytes));
-            // The next one comes while this one is looked through.
+            // Prefetch the next object while this one is searched.
             coming = objects.peek().map(|next| store.read_later(&next.name, next.bytes));
             self.request.progress.go_on()?;
             let hits = read.wait().map_err(Error::from).and_then(|read| self.hits_in(name, read));
@@ -139,9 +139,9 @@ impl<'a> Search<'a> {
                 Err(error) if self.needed.contains(name) => return Err(error),
                 Err(Error::Store(fault)) if fault.kind == StoreFaultKind::NotFound => continue,
                 Err(Error::Store(fault)) => return Err(fault.into()),
-                // Whatever opens it may be brought back, and then it is good.
+                // The missing key may be restored later, which makes the object readable again.
                 Err(error @ Error::Closed { .. }) => return Err(error),
-                // What is not at hand to open it with, or what a later version has written, is good.
+                // An object that needs another key or a later release is not corrupt.
                 Err(error) => match sight_of(Err(error))? {
                     Sight::Bad(_) => (Vec::new(), true),
                     _ => continue,
@@ -153,13 +153,13 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Segments that have any of it, and for which no merged one stands; in the order of revisions, so that no delete is
-    /// written anew before its put.
+    /// The segments to rewrite: those with matching records that no merged segment contains. Sorted
+    /// by revision, so that a delete is never rewritten before its put.
     pub(super) fn segments(&self) -> Vec<(TimelineId, SegmentEntry)> {
         let goes = |it: &SegmentEntry| {
             self.objects.get(&it.name).is_some_and(|it| it.goes() && !it.is_unreadable)
         };
-        // One that is damaged, or waits for a prune, stands for none.
+        // A segment that is corrupt or marked for deletion cannot replace others.
         let stays = |it: &&SegmentEntry| {
             let found = self.objects.get(&it.name);
             found.is_some_and(|it| !it.is_unreadable) && !self.waiting.contains(&it.name)
@@ -188,7 +188,7 @@ impl<'a> Search<'a> {
         hits_in(&opened, self.request.what).map_err(damaged)
     }
 
-    /// The bases that have any of it, or share an object with it.
+    /// The base backups that contain matching records or share an object with them.
     pub(super) fn points(&mut self) -> Result<Vec<(ForgetPoint, Losses)>, Error> {
         let mut points = Vec::new();
         for entry in self.bases.clone() {
@@ -228,7 +228,8 @@ impl<'a> Search<'a> {
         Ok(losses)
     }
 
-    /// A segment goes as a whole, whatever part of it a base needs.
+    /// Whether a part uses an object that will be deleted. A segment is deleted entirely, whichever
+    /// of its revisions the part needs.
     fn lies_in_what_goes(&self, part: &Part) -> bool {
         let goes = |name: &String| self.objects.get(name).is_some_and(Found::goes);
         match part.what {
@@ -237,7 +238,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// What was found in a part of a base, with its numbers there.
+    /// The matching records in a part of a base backup, with their indices in that part.
     fn hits_of(&mut self, entry: &BaseEntry, part: &Part) -> Result<Arc<[Hit]>, Error> {
         let Some(range) = range_of(part) else {
             let PartKind::Pack { id, .. } = part.what else { return Ok(Arc::default()) };
@@ -270,14 +271,15 @@ impl<'a> Search<'a> {
         Ok(hits)
     }
 
-    /// Whether a range of the log may have later versions of such keys.
+    /// Whether a range of the log may contain versions of the selected keys, including versions
+    /// that are kept.
     fn has_any(&self, part: &Part) -> bool {
         let has_any = |name: &String| self.objects.get(name).is_some_and(|it| !it.hits.is_empty());
         self.stock.touching(part).any(|segment| has_any(&segment.name))
     }
 }
 
-/// The segments of a range of the log.
+/// The pieces of segments that cover a part's range of the log.
 pub(super) fn pieces<'s>(
     archive: &Archive,
     stock: &'s Stock,
@@ -295,7 +297,7 @@ pub(super) fn open_piece(archive: &Archive, piece: &Piece<'_>) -> Result<OpenedR
     object::read_segment(archive, &piece.segment.name, piece.segment.bytes)
 }
 
-/// Shows the records that are taken of a segment.
+/// Calls `show` for each record in a piece of a segment.
 pub(super) fn each_record(
     archive: &Archive,
     piece: &Piece<'_>,

@@ -1,4 +1,4 @@
-//! Revisions on their way into a segment.
+//! Collects captured revisions into cuts: batches that each become one segment.
 
 use crate::error::Error;
 use crate::format::FormatFault;
@@ -9,35 +9,35 @@ use crate::format::segment::{self, Auth, Compaction, LeaseGrant, Notes, Times};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 use std::collections::BTreeSet;
 
-/// Revisions that came within so many milliseconds have one time, as they are written and in what was
-/// merged.
+/// Revisions received within this many milliseconds share one timestamp. Merged segments use the
+/// larger interval below.
 const MARK_EVERY: i64 = 10;
 const MARK_EVERY_MERGED: i64 = 100;
-/// Clocks that go back by no more milliseconds are being corrected, and not followed.
+/// A backward clock step of at most this many milliseconds is treated as a correction and ignored.
 const CORRECTED: i64 = 1000;
 
-/// Who told of revisions.
+/// The etcd member that reported a batch of revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Witness {
-    /// The cluster.
+    /// The ID of the member's cluster.
     pub cluster: ClusterId,
-    /// Its member.
+    /// The member's ID.
     pub member: MemberId,
-    /// The raft term at that member.
+    /// The member's raft term.
     pub term: RaftTerm,
 }
 
-/// One change of a transaction, as it was told.
+/// One change of a transaction, as reported by a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// What the key is now; of a delete only the key counts.
+    /// The new state of the key. For a delete, only the key is used.
     pub kv: KeyValue<'a>,
-    /// It was a delete.
+    /// Whether the change deletes the key.
     pub is_delete: bool,
 }
 
 impl Change<'_> {
-    /// The value of its record, as etcd writes it.
+    /// Encodes the record's value exactly as etcd stores it.
     #[must_use]
     pub fn value(&self) -> Vec<u8> {
         match self.is_delete {
@@ -47,28 +47,29 @@ impl Change<'_> {
     }
 }
 
-/// Whole revisions, ready to become a segment of any archive.
+/// A batch of complete revisions that can be written as a segment to any archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// The first revision; the one behind the last where none had come.
+    /// The first revision, or `last` + 1 if the cut is empty.
     pub first: Revision,
-    /// The last one.
+    /// The last revision.
     pub last: Revision,
-    /// Records.
+    /// The number of records.
     pub records: u64,
-    /// Bytes of their blocks before compression.
+    /// The uncompressed size of the blocks in bytes.
     pub logical_bytes: u64,
-    /// Leases that it tells of.
+    /// The number of lease grants in the cut.
     pub leases: u64,
-    /// The cluster was at the last revision at this moment, or before.
+    /// A time at or before which the cluster had reached the last revision.
     pub state: Moment,
-    /// Who told of it.
+    /// The member that reported the revisions.
     pub witness: Witness,
-    /// What a segment of it holds.
+    /// The encoded content of the segment.
     pub content: Vec<u8>,
 }
 
-/// Puts revisions together. Memory is some megabytes, or one revision.
+/// Accumulates revisions into cuts. Uses a few megabytes of memory, or the size of one revision if
+/// that is larger.
 #[derive(Debug)]
 pub struct Cutter {
     first: Revision,
@@ -76,9 +77,9 @@ pub struct Cutter {
     block: block::Builder,
     run: run::Builder,
     times: Vec<(Revision, Moment)>,
-    /// The last revision and its time, where that has no mark of its own.
+    /// The last revision and its time, if it has no entry in `times` yet.
     unmarked: Option<(Revision, Moment)>,
-    /// The latest time that any of it came at.
+    /// The latest arrival time of any revision in the current cut.
     latest: Option<Moment>,
     mark_every: i64,
     packing: Packing,
@@ -89,7 +90,7 @@ pub struct Cutter {
 }
 
 impl Cutter {
-    /// One that waits for this revision.
+    /// Creates a cutter whose first revision is `next`.
     #[must_use]
     pub fn new(next: Revision) -> Self {
         Self {
@@ -109,13 +110,13 @@ impl Cutter {
         }
     }
 
-    /// One that puts cuts together, with room for so many bytes.
+    /// Creates a cutter for merging cuts, with `bytes` of preallocated memory.
     pub(super) fn merging(next: Revision, bytes: usize) -> Self {
         let run = run::Builder::with_memory(Vec::with_capacity(bytes));
         Self { run, mark_every: MARK_EVERY_MERGED, packing: Packing::DENSE, ..Self::new(next) }
     }
 
-    /// The revision that it waits for.
+    /// The revision that must be added next.
     #[must_use]
     pub fn next(&self) -> Revision {
         self.next
@@ -127,16 +128,16 @@ impl Cutter {
         self.next == self.first
     }
 
-    /// About so many bytes of a segment.
+    /// The approximate size, in bytes, of a segment with the revisions added so far.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.run.bytes() + self.block.bytes()
     }
 
-    /// Adds the revision that it waits for: all changes of a transaction, in their order.
+    /// Adds the next revision. `changes` are all changes of its transaction, in order.
     ///
     /// # Errors
-    /// A revision that no block takes.
+    /// Fails if the revision does not fit in a block.
     pub fn add(&mut self, changes: &[Change<'_>], at: Moment) -> Result<(), Error> {
         let revision = self.next;
         let record = |(change, sub): (&Change<'_>, i64)| {
@@ -149,7 +150,7 @@ impl Cutter {
     }
 
     fn add_revision(&mut self, records: &[(RecordKey, Vec<u8>)]) -> Result<(), Error> {
-        // Blocks hold whole revisions.
+        // A revision is never split across blocks.
         let bytes = records.iter().map(|(_, value)| value.len()).sum();
         if self.block.is_full_before(bytes, self.packing) {
             self.close_block()?;
@@ -164,10 +165,10 @@ impl Cutter {
         Ok(())
     }
 
-    /// Adds all of a cut that begins with the revision that it waits for.
+    /// Appends a cut, which must start at the next revision.
     ///
     /// # Errors
-    /// It does not, or is damaged.
+    /// Fails if the cut starts at another revision or is corrupt.
     pub(super) fn add_cut(&mut self, cut: &Cut) -> Result<(), Error> {
         let failed = |fault| Error::Record { record: format!("at revision {}", cut.first), fault };
         let (notes, content) = segment::parse(&cut.content).map_err(failed)?;
@@ -204,7 +205,7 @@ impl Cutter {
         }
     }
 
-    /// Adds the records of a revision, which must be the one that it waits for.
+    /// Adds the records of one revision, after checking that it is the next revision.
     fn add_known(&mut self, records: &[(RecordKey, Vec<u8>)]) -> Result<(), Error> {
         match records.first() {
             Some((key, _)) if key.revision == self.next => self.add_revision(records),
@@ -218,7 +219,8 @@ impl Cutter {
         }
     }
 
-    /// The last revision that was added was there already when it was told of.
+    /// Marks the last added revision as late: it existed before it was received, so its write time
+    /// is unknown.
     pub fn last_was_there(&mut self) {
         if let Some(last) = self.next.get().checked_sub(1).and_then(Revision::new) {
             self.add_unseen((last, last));
@@ -232,12 +234,12 @@ impl Cutter {
         }
     }
 
-    /// A lease was looked up that records hang on.
+    /// Records the grant of a lease that keys in this cut are attached to.
     pub fn add_lease(&mut self, lease: LeaseGrant) {
         self.leases.push(lease);
     }
 
-    /// What the next cut says of users.
+    /// Sets the authentication status that the next cut records.
     pub fn with_auth(&mut self, auth: Option<Auth>) -> &mut Self {
         self.auth = auth;
         self
@@ -249,15 +251,16 @@ impl Cutter {
         self
     }
 
-    /// What has come since the last cut. Where nothing has, that this was so at `at`.
+    /// Returns the revisions added since the last cut. If there are none, returns an empty cut that
+    /// records that nothing had changed until `at`.
     ///
     /// # Errors
-    /// There is no memory for compression.
+    /// Fails if compression runs out of memory.
     pub fn cut(&mut self, witness: Witness, at: Moment) -> Result<Cut, Error> {
         self.close_block()?;
         let Self { mark_every, packing, auth, .. } = *self;
         let compactions = std::mem::take(&mut self.compactions).into_iter().collect();
-        // The next one will have about as much: each step of growing to that would leave its memory behind.
+        // Preallocate for a next cut of similar size, because growing in steps fragments memory.
         let room = if packing == Packing::QUICK { self.run.bytes() * 17 / 16 } else { 0 };
         let run = run::Builder::with_memory(Vec::with_capacity(room));
         let next = Self { run, mark_every, packing, ..Self::new(self.next) };
@@ -291,8 +294,8 @@ impl Cutter {
         Ok(())
     }
 
-    /// The cluster was at that revision when it was told of. Where a clock was set back, both times stay: nobody knows which
-    /// of them is right.
+    /// Records the time at which a revision was received. If the clock was set back, both times are
+    /// kept, because either may be the correct one.
     fn mark(&mut self, revision: Revision, at: Moment) {
         let is_first = self.times.len() == 1;
         match self.times.last_mut() {
@@ -300,7 +303,8 @@ impl Cutter {
                 self.times.push((revision, at));
                 self.unmarked = None;
             }
-            // The first one tells when all began, whatever comes at the same moment.
+            // The first entry marks the start of the cut, so revisions with the same time do not
+            // overwrite it.
             Some((_, before)) if at <= *before && is_first => {
                 let before = *before;
                 self.times.push((revision, before));
@@ -314,7 +318,8 @@ impl Cutter {
                 self.unmarked = Some((revision, at));
             }
             _ => {
-                // What came long before this has a time of its own: without that it would seem to have come now.
+                // Keep the time of a revision received much earlier, or it would appear to have
+                // arrived now.
                 let is_earlier = |it: &(_, Moment)| at.0.saturating_sub(it.1.0) >= self.mark_every;
                 self.times.extend(self.unmarked.take().filter(is_earlier));
                 self.times.push((revision, at));
@@ -324,7 +329,7 @@ impl Cutter {
 }
 
 impl Cut {
-    /// Whether it has no record, and says that none had come.
+    /// Whether the cut is a heartbeat: it has no records and only states that nothing changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.first > self.last
@@ -357,7 +362,8 @@ mod tests {
         assert_eq!((cut.first, cut.last), (revision(7), revision(10)));
         assert_eq!((cut.records, cut.leases, cut.state), (6, 1, Moment(1020)));
         let (notes, rest) = segment::parse(&cut.content).unwrap();
-        // What came within 10 ms of another has no time of its own, unless nothing came for longer behind it.
+        // A revision within 10 ms of the previous one gets its own timestamp only if a longer pause
+        // follows.
         let marks = [(7, 1000), (8, 1003), (10, 1020)];
         let marks = marks.map(|(number, at)| (revision(number), Moment(at))).to_vec();
         assert_eq!(notes.times, Times { reckoned: false, marks });
@@ -375,8 +381,8 @@ mod tests {
         assert_eq!(keys[1].1, KeyValue { key: b"b", ..KeyValue::default() }.to_bytes());
     }
 
-    /// The last writes before a pause once had the time of the first one behind it, as soon as they were merged: a restore to a
-    /// second in the pause left them out.
+    /// The last writes before a pause must keep their own time after merging. Otherwise a restore
+    /// to a time during the pause omits them.
     #[test]
     fn merging_moves_no_time_by_more_than_marks_are_apart() {
         let came = [0, 37, 66, 90, 20_000, 20_050, 20_120, 20_500].map(|at| Moment(1_000 + at));
@@ -395,7 +401,7 @@ mod tests {
         assert!(notes.times.marks.len() < came.len());
     }
 
-    /// Once all that came had the time that a clock had shown before it was set back, until it came there again.
+    /// After the clock is set back, revisions get the new time instead of the highest time seen.
     #[test]
     fn a_clock_that_is_set_back() {
         let mut cutter = Cutter::new(revision(7));
@@ -403,7 +409,7 @@ mod tests {
             cutter.add(&[put(b"a")], Moment(at)).unwrap();
         }
         let cut = cutter.cut(Witness::default(), Moment(4_000)).unwrap();
-        // Nothing is said to have been there before it was.
+        // The cut's time is never earlier than the arrival of any of its revisions.
         assert_eq!(cut.state, Moment(10_000));
         let (notes, _) = segment::parse(&cut.content).unwrap();
         let want = [(7, 10_000), (8, 3_000), (9, 3_020)];

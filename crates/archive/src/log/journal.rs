@@ -1,21 +1,23 @@
-//! The journal: what was followed, kept on this host for a while, unsealed, readable by its owner only.
-//! Archives are fed from it, and bases are compared with it. It is no part of an archive: what is lost
-//! of it comes from a snapshot.
+//! The journal: a local buffer of recently captured changes, unencrypted and readable only by its
+//! owner. Segments are written from it, and base backups are compared with it. It is not part of an
+//! archive, and anything lost from it is recovered from a snapshot.
+//!
+//! Each cut is one file with this layout (sizes in bytes):
 //!
 //! ```text
 //! 16   "rekindle cut 1" and two zeros
 //! 8    first revision
 //! 8    last revision
-//! 8    records
-//! 8    bytes before compression
-//! 8    leases
-//! 8    milliseconds since 1970 at which the cluster was at the last revision
-//! 8    cluster
-//! 8    member
+//! 8    number of records
+//! 8    uncompressed size
+//! 8    number of leases
+//! 8    time of the last revision, in milliseconds since 1970
+//! 8    cluster ID
+//! 8    member ID
 //! 8    raft term
-//! 8    bytes of the content
+//! 8    length of the content
 //! the content of a segment
-//! 32   BLAKE3 of all before
+//! 32   BLAKE3 of all preceding bytes
 //! ```
 
 use super::cut::{Cut, Witness};
@@ -35,62 +37,65 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 16] = b"rekindle cut 1\0\0";
-/// Bytes before the content.
+/// The size of a journal file's header in bytes.
 const HEAD: usize = MAGIC.len() + 10 * 8;
 const WHAT: &str = "a journal file";
 const EXTENSION: &str = "cut";
-/// Of the file that says which timeline of an archive it feeds.
+/// Extension of the file that names the archive timeline that this journal is written to.
 const MARK: &str = "feeds";
-/// Of the file that says into which timeline of an archive another host writes the same.
+/// Extension of the file that names the archive timeline to which another host writes the same
+/// changes.
 const BESIDE: &str = "beside";
-/// Of the file that says which timeline of an archive the cluster has left.
+/// Extension of the file that names the archive timeline that the cluster has left.
 const LEFT: &str = "left";
-/// Of the directory in which the next journal begins while this one moves.
+/// Extension of the temporary directory in which a new journal is prepared while the old one is
+/// moved.
 const NEXT: &str = "next";
-/// The file that has the id of whoever uses it.
+/// Name of the file that holds the writer ID.
 const WRITER: &str = "writer";
-/// Of the file that says what bases know of users.
+/// Name of the file that holds the authentication status in the last base backup.
 const AUTH: &str = "auth";
-/// So many bytes of the newest cuts are kept in memory where the disk has no room for any: archives are fed from there.
+/// Maximum bytes of recent cuts kept in memory when the disk is full. Archives are then written
+/// from memory.
 const MEMORY_MAX: u64 = 32 << 20;
 
-/// The journal of a cluster. It has a file for each cut.
+/// The local buffer of one cluster's captured changes, with one file for each cut.
 #[derive(Debug)]
 pub struct Journal {
     directory: PathBuf,
     kept: VecDeque<Kept>,
     bytes: u64,
     bytes_max: u64,
-    /// Held, so that nobody else uses it.
+    /// The lock file, which keeps other processes from using the journal.
     _lock: File,
 }
 
-/// A cut that the journal has.
+/// A cut stored in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
     path: Arc<Path>,
-    /// The first revision.
+    /// The cut's first revision.
     pub first: Revision,
-    /// The last one.
+    /// The cut's last revision.
     pub last: Revision,
-    /// Records.
+    /// The number of records in the cut.
     pub records: u64,
-    /// The cluster was at the last revision at this moment.
+    /// The time at which the cluster was at the last revision.
     pub state: Moment,
-    /// Who told of it.
+    /// The member that reported the revisions.
     pub witness: Witness,
     logical_bytes: u64,
     leases: u64,
-    /// Bytes of its content.
+    /// The size of the cut's content in bytes.
     pub bytes: u64,
-    /// Where the disk had no room for it.
+    /// The cut itself, if the disk was too full to store it.
     memory: Option<Arc<Cut>>,
 }
 
 impl Journal {
-    /// Opens the journal that lies in a directory, or begins one. What is damaged of it is taken away,
-    /// with all that is older. One to which nothing came for a day begins anew: by then nothing of an archive
-    /// shows what was erased from it meanwhile, and must not come back.
+    /// Opens or creates the journal in a directory. A corrupt file is deleted together with all
+    /// older files. A journal that received nothing for a day is cleared: by then, archives no
+    /// longer record what was erased, and the journal must not reintroduce it.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -117,7 +122,8 @@ impl Journal {
             bytes_max,
             _lock: lock,
         };
-        // From the newest on, as far as one goes on from the other; and what lies before a gap and waits for an archive.
+        // From the newest cut backwards, keep contiguous cuts, and cuts before a gap that an
+        // archive still needs.
         let waiting = journal.waiting()?;
         for path in paths.into_iter().rev() {
             let kept = Kept::open(&path).filter(|kept| match journal.kept.front() {
@@ -125,7 +131,7 @@ impl Journal {
                     kept.last.later(1) == Some(next.first)
                         || kept.last < next.first && waiting.contains(&kept.last)
                 }
-                // One that was being written when the host went down has not all its bytes.
+                // The newest file may be incomplete if the host crashed while writing it.
                 None => kept.read().is_ok(),
             });
             match kept {
@@ -137,13 +143,14 @@ impl Journal {
             }
         }
         if journal.newest().is_none_or(|kept| kept.is_old(now)) {
-            // Nothing shows that the cluster is still the same.
+            // There is no evidence that the cluster still has the same history.
             journal.clear()?;
         }
         Ok(journal)
     }
 
-    /// The newest cut that lies in a directory, whoever uses it; none of one that would begin anew.
+    /// The newest cut in a journal directory, read without the lock. `None` if there is none, or if
+    /// opening would clear the journal.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -160,23 +167,24 @@ impl Journal {
         Some(LogView { timeline, kept, next: None })
     }
 
-    /// Whether what lies in a directory went into an archive, from here or from another host, whoever uses it.
+    /// Whether the changes in a journal directory were written to `archive`, by this host or
+    /// another. Does not take the lock.
     #[must_use]
     pub fn is_of(directory: &Path, archive: ArchiveId) -> bool {
         let fed = directory.join(format!("{archive}.{MARK}"));
         fed.exists() || beside(directory, archive).exists()
     }
 
-    /// The timeline of an archive that goes on from what this journal has: a base of it was made from
-    /// here, and nothing has shown since that the cluster became another one.
+    /// The timeline of `archive` that this journal continues. Set once this host has written a base
+    /// backup to it, and until the cluster's history is found to have changed.
     #[must_use]
     pub fn feeds(&self, archive: ArchiveId) -> Option<TimelineId> {
         let text = std::fs::read_to_string(self.mark(archive)).ok()?;
         parse_mark(&text).filter(|(_, until)| until.is_none()).map(|(timeline, _)| timeline)
     }
 
-    /// The timeline of an archive that went on from what this journal has up to a revision, and that one: what comes behind it
-    /// may be of another cluster.
+    /// The timeline of `archive` that this journal continued only up to a revision, and that
+    /// revision. Later revisions may belong to another history.
     #[must_use]
     pub fn fed_until(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
         let text = std::fs::read_to_string(self.mark(archive)).ok()?;
@@ -184,14 +192,14 @@ impl Journal {
         Some((timeline, until?))
     }
 
-    /// Up to where what it has was to go into archives that were not there.
+    /// The revisions up to which cuts must still be written to archives that were unreachable.
     fn waiting(&self) -> Result<BTreeSet<Revision>, Error> {
         let marks = files(&self.directory, MARK)?.into_iter();
         let until = marks.filter_map(|path| parse_mark(&std::fs::read_to_string(path).ok()?)?.1);
         Ok(until.collect())
     }
 
-    /// From now on it feeds that timeline of an archive.
+    /// Records that this journal now continues `timeline` in `archive`.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -200,7 +208,8 @@ impl Journal {
         self.has_begun(archive)
     }
 
-    /// The base that begins the history is there: those that follow are compared with it, and begin no other.
+    /// Records that the first base backup of the new timeline exists. Later base backups are
+    /// compared with it instead of starting another timeline.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -208,7 +217,8 @@ impl Journal {
         remove_if_there(&self.left(archive))
     }
 
-    /// The cluster is another one than what that timeline of an archive has: its next base does not go on from that.
+    /// Records that the cluster has left `timeline`, so that the next base backup in `archive`
+    /// starts a new timeline.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -216,7 +226,7 @@ impl Journal {
         self.put(&self.left(archive), format!("{timeline}\n").as_bytes())
     }
 
-    /// The same of every archive that what it has went into.
+    /// Calls [`Self::leave`] for every archive that this journal's changes were written to.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -224,8 +234,8 @@ impl Journal {
         self.fed()?.into_iter().try_for_each(|(archive, timeline)| self.leave(archive, timeline))
     }
 
-    /// The timeline of an archive that the cluster has left, if no base of it was made from here since. Somebody else may have
-    /// begun the next one.
+    /// The timeline of `archive` that the cluster has left, unless this host has written a base
+    /// backup since. Another host may already have started the next timeline.
     #[must_use]
     pub fn has_left(&self, archive: ArchiveId) -> Option<TimelineId> {
         TimelineId::parse(std::fs::read_to_string(self.left(archive)).ok()?.trim())
@@ -235,8 +245,9 @@ impl Journal {
         self.directory.join(format!("{archive}.{LEFT}"))
     }
 
-    /// Another host writes into that timeline of an archive what comes here, too. The first one that is told stays, until all
-    /// begins anew: a later one may be of what the cluster became.
+    /// Records that another host writes the same changes to `timeline` in `archive`. The first
+    /// timeline recorded is kept until the journal is cleared, because a later one may belong to
+    /// another history.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -248,7 +259,7 @@ impl Journal {
         }
     }
 
-    /// From now on it does not feed this archive, until a base of it was made.
+    /// Stops writing this journal to `archive` until the next base backup.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -256,7 +267,8 @@ impl Journal {
         remove_if_there(&self.mark(archive))
     }
 
-    /// With what comes from now on it feeds none, until a base of each was made.
+    /// Withholds future cuts from each archive until its next base backup. Existing cuts may still
+    /// be written.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -271,7 +283,8 @@ impl Journal {
         Ok(())
     }
 
-    /// The same of one archive: another host writes it now, and the cluster is in another timeline there.
+    /// Like [`Self::feed_no_further`] for one archive, in which another host now writes a different
+    /// timeline.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -291,7 +304,8 @@ impl Journal {
         Ok(())
     }
 
-    /// What bases know of the cluster's users: whether it asked for passwords, and the revision of users and roles.
+    /// The authentication status in the last base backup: whether it was enabled, and the revision
+    /// of users and roles.
     #[must_use]
     pub fn auth(&self) -> Option<(bool, u64)> {
         let text = std::fs::read_to_string(self.directory.join(AUTH)).ok()?;
@@ -299,7 +313,7 @@ impl Journal {
         Some((enabled.parse().ok()?, revision.parse().ok()?))
     }
 
-    /// From now on that is it.
+    /// Stores the authentication status that [`Self::auth`] returns.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -307,8 +321,9 @@ impl Journal {
         self.put(&self.directory.join(AUTH), format!("{enabled} {revision}\n").as_bytes())
     }
 
-    /// Writes a small file; where there is no room, the oldest of what is kept makes it. Where even that does not help there is
-    /// none in the end: whoever begins anew then knows less, and makes a base.
+    /// Writes a small state file, deleting the oldest cuts if the disk is full. If that does not
+    /// free enough space, the file is removed. A restarted capture then lacks this state and takes
+    /// a base backup.
     fn put(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let part = path.with_extension("part");
         loop {
@@ -328,10 +343,10 @@ impl Journal {
         self.directory.join(format!("{archive}.{MARK}"))
     }
 
-    /// The id that the claims of whoever uses it have.
+    /// The ID that identifies this journal's owner in writer claims. Created on first use.
     ///
     /// # Errors
-    /// [`Error::Spool`]; the machine gives no randomness.
+    /// [`Error::Spool`]; [`Error::Machine`] if random bytes are unavailable.
     pub fn writer(&self) -> Result<ObjectId, Error> {
         let path = self.directory.join(WRITER);
         let there = std::fs::read_to_string(&path).ok();
@@ -343,19 +358,19 @@ impl Journal {
         Ok(id)
     }
 
-    /// The first revision that it has.
+    /// The first revision in the journal.
     #[must_use]
     pub fn first(&self) -> Option<Revision> {
         self.kept.front().map(|kept| kept.first)
     }
 
-    /// The last one.
+    /// The last revision in the journal.
     #[must_use]
     pub fn last(&self) -> Option<Revision> {
         self.kept.back().map(|kept| kept.last)
     }
 
-    /// The first revision from which on each cut goes on from the one before.
+    /// The first revision from which the journal has no gap up to its end.
     #[must_use]
     pub fn unbroken(&self) -> Option<Revision> {
         let mut kept = self.kept.iter().rev();
@@ -369,28 +384,28 @@ impl Journal {
         )
     }
 
-    /// The newest cut.
+    /// The newest cut in the journal.
     #[must_use]
     pub fn newest(&self) -> Option<&Kept> {
         self.kept.back()
     }
 
-    /// Where it lies.
+    /// The directory that holds the journal's files.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The cut that has a revision.
+    /// The cut that contains `revision`.
     #[must_use]
     pub fn having(&self, revision: Revision) -> Option<&Kept> {
         let place = self.kept.partition_point(|kept| kept.last < revision);
         self.kept.get(place).filter(|kept| kept.first <= revision)
     }
 
-    /// Adds a cut behind the last one; where it begins before that one's end, all that was there goes.
-    /// What is too much goes from the front, and what the disk has no room for. Where it has none for the new one alone, that
-    /// is kept in memory.
+    /// Appends a cut. If it overlaps the last cut, the journal is cleared first. The oldest cuts
+    /// are deleted when the journal exceeds its limit or the disk is full. If the new cut still
+    /// does not fit on disk, it is kept in memory.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -414,8 +429,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Forgets what is older than two days, up to a revision that all archives have in a base: whoever steals this host is not to
-    /// read more. What is merged into a day is read once more when that is over.
+    /// Deletes cuts older than two days, up to `settled`, a revision that every archive has in a
+    /// base backup. This limits the data exposed if the host is compromised. Two days are needed
+    /// because the daily merge reads the cuts after the day has ended.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -438,7 +454,7 @@ impl Journal {
         self.bytes > self.bytes_max || in_memory.map(|kept| kept.bytes).sum::<u64>() > MEMORY_MAX
     }
 
-    /// Whether the disk had no room for the newest cut.
+    /// Whether the newest cut is only in memory because the disk was full.
     #[must_use]
     pub fn is_in_memory(&self) -> bool {
         self.newest().is_some_and(|kept| kept.memory.is_some())
@@ -450,7 +466,7 @@ impl Journal {
         oldest.remove()
     }
 
-    /// Takes all of it away: the cluster is another one.
+    /// Deletes all cuts and the links to archives, because the cluster's history has changed.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -466,11 +482,12 @@ impl Journal {
         Ok(())
     }
 
-    /// Begins anew as well, and puts what it has into a journal of its own, in place of what is there: archives may have still to
-    /// get that. All of it moves at once.
+    /// Moves the contents to `directory` with a single rename, replacing anything there, and
+    /// continues with an empty journal. Returns the moved journal, whose cuts archives may still
+    /// need.
     ///
     /// # Errors
-    /// [`Error::Spool`]. All is as it was then.
+    /// [`Error::Spool`]. This journal is unchanged after an error.
     pub fn set_aside(&mut self, directory: &Path, now: Moment) -> Result<Self, Error> {
         let next = directory.with_extension(NEXT);
         for old in [directory, &next] {
@@ -498,7 +515,8 @@ impl Journal {
         Ok(aside)
     }
 
-    /// A journal that has nothing but what stays true of whoever uses it.
+    /// Creates an empty journal that keeps the writer ID, the authentication status and the
+    /// timelines that were left.
     fn begin_next(&self, directory: &Path, now: Moment) -> Result<Self, Error> {
         let next = Self::open(directory, self.bytes_max, now)?;
         let mut small = files(&self.directory, LEFT)?;
@@ -510,12 +528,13 @@ impl Journal {
         Ok(next)
     }
 
-    /// The archives that what it has went into, from here or from another host, with their timelines.
+    /// The archives and timelines that this journal's changes were written to, by this host or
+    /// another.
     ///
     /// # Errors
     /// [`Error::Spool`].
     pub fn fed(&self) -> Result<BTreeMap<ArchiveId, TimelineId>, Error> {
-        // What was written from here counts more.
+        // This host's own entries come last, so that they take precedence.
         let marks = files(&self.directory, BESIDE)?.into_iter();
         let marks = marks.chain(files(&self.directory, MARK)?);
         let parse = |path: PathBuf| {
@@ -525,7 +544,7 @@ impl Journal {
         Ok(marks.filter_map(parse).collect())
     }
 
-    /// What it has up to a revision, for a base of a timeline.
+    /// A view of the cuts up to revision `last`, for writing a base backup to `timeline`.
     #[must_use]
     pub fn view(&self, timeline: TimelineId, last: Revision) -> LogView {
         let kept = self.kept.iter().filter(|kept| kept.first <= last).cloned().collect();
@@ -535,18 +554,18 @@ impl Journal {
 }
 
 impl Kept {
-    /// The disk had no room for it.
+    /// Whether the cut is only in memory because the disk was full.
     pub(super) fn is_in_memory(&self) -> bool {
         self.memory.is_some()
     }
 
-    /// Makes it outlast a host that goes down, where the disk can do that.
+    /// Syncs the cut's file so that it survives a host crash. Errors are ignored.
     pub fn sync(&self) {
-        // What does not last is read from a snapshot again.
+        // A lost cut is recovered from the next snapshot.
         let _ = File::open(&self.path).and_then(|file| file.sync_all());
     }
 
-    /// Nothing of it is left where that fails.
+    /// Writes a cut to a new file. The file is removed on failure.
     fn write(directory: &Path, cut: &Cut) -> Result<Self, (Arc<Path>, io::Error)> {
         let (first, last) = (cut.first, cut.last);
         let name = format!("{:020}-{:020}.{EXTENSION}", first.get(), last.get());
@@ -565,12 +584,14 @@ impl Kept {
             head.extend_from_slice(&number.to_le_bytes());
         }
         let digest = Domain::Table.digest(&[&head, &cut.content]);
-        // The content, which may have many megabytes, is not copied: nothing is followed meanwhile.
+        // Write the content without copying it: it may be many megabytes, and capture is blocked
+        // meanwhile.
         let parts: [&[u8]; 3] = [&head, &cut.content, &digest];
         let _ = std::fs::remove_file(&path);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
-        // It is not synced: what a host loses that goes down comes from a snapshot. See [`Kept::sync`].
+        // The file is not synced: changes lost in a crash are recovered from a snapshot. See
+        // [`Kept::sync`].
         let write = |mut file: File| parts.iter().try_for_each(|part| file.write_all(part));
         if let Err(error) = file.and_then(write) {
             let _ = std::fs::remove_file(&path);
@@ -598,13 +619,15 @@ impl Kept {
         }
     }
 
-    /// It is from more than a day ago: nothing of an archive shows any more what was erased meanwhile.
+    /// Whether the cut is at least a day old. By then, an archive may no longer record which of its
+    /// keys were erased.
     #[must_use]
     pub fn is_old(&self, now: Moment) -> bool {
         now.0.saturating_sub(self.state.0) >= GRACE
     }
 
-    /// What the head of a file says, if the file has all its bytes.
+    /// Reads the header of a journal file. Returns `None` if the file is invalid or has the wrong
+    /// size.
     fn open(path: &Path) -> Option<Self> {
         let mut head = [0; HEAD];
         let mut file = File::open(path).ok()?;
@@ -648,13 +671,14 @@ impl Kept {
         }
     }
 
-    /// Its file, for who reads it later: by then the journal may have been put aside. None where it has none.
+    /// Opens the cut's file, so that it stays readable if the journal is moved. `None` if there is
+    /// no file.
     #[must_use]
     pub fn file(&self) -> Option<File> {
         File::open(&self.path).ok()
     }
 
-    /// The cut itself.
+    /// Reads and verifies the cut.
     ///
     /// # Errors
     /// [`Error::Journal`].
@@ -662,7 +686,7 @@ impl Kept {
         self.read_from(self.file())
     }
 
-    /// The same of its [`Self::file`].
+    /// Reads and verifies the cut from a handle returned by [`Self::file`].
     ///
     /// # Errors
     /// [`Error::Journal`].
@@ -684,7 +708,7 @@ impl Kept {
         if Self::parse(&self.path, whole).map_err(damaged)? != *self {
             return Err(damaged(FormatFault::Foreign));
         }
-        // In place: the content may have many megabytes.
+        // Trim in place, because the content may be many megabytes.
         bytes.truncate(end);
         bytes.drain(..HEAD);
         Ok(Cut {
@@ -699,7 +723,7 @@ impl Kept {
         })
     }
 
-    /// When the cluster was seen at one of its revisions.
+    /// The time at which one of the cut's revisions was received.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -709,7 +733,7 @@ impl Kept {
         Ok(notes.times.of(revision).map(|seen| seen.at))
     }
 
-    /// The records of its last revision.
+    /// The records of the cut's last revision.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -717,7 +741,7 @@ impl Kept {
         self.records_from(self.last)
     }
 
-    /// All of its records, in order.
+    /// All records of the cut, in order.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -757,7 +781,7 @@ impl Kept {
     }
 }
 
-/// The timeline of an archive that is fed; and where that has ended, the last revision that was to go there.
+/// Parses a `.feeds` file: the timeline, and the last revision to write to it if there is a limit.
 fn parse_mark(text: &str) -> Option<(TimelineId, Option<Revision>)> {
     let Some((timeline, until)) = text.trim().split_once(' ') else {
         return Some((TimelineId::parse(text.trim())?, None));
@@ -780,7 +804,7 @@ fn remove_if_there(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// The files of a directory with that extension, by their names.
+/// The files with this extension in a directory, sorted by name.
 fn files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> {
     let failed = |error: io::Error| at(directory, &error);
     let mut paths = Vec::new();
@@ -798,13 +822,14 @@ fn at(path: &Path, error: &io::Error) -> Error {
     Error::Spool { path: path.display().to_string(), cause: error.to_string() }
 }
 
-/// What a journal has for a base that is to be made: the archive's log may be what was fed from it.
+/// A view of the journal for writing a base backup. Segments that were written from these cuts can
+/// be compared without reading the archive.
 #[derive(Clone, Debug)]
 pub struct LogView {
-    /// The history that it belongs to.
+    /// The timeline that the cuts belong to.
     pub timeline: TimelineId,
     kept: Vec<Kept>,
-    /// The first piece with anything behind its last revision.
+    /// The first cut with revisions after the view's last revision.
     pub(crate) next: Option<Kept>,
 }
 
@@ -817,7 +842,7 @@ impl LogView {
         run.first().map(|kept| kept.first)
     }
 
-    /// The pieces that have all revisions of a range between them, of which the first and the last may have more.
+    /// Contiguous cuts that cover a range of revisions. The first and last may extend beyond it.
     pub(crate) fn around(&self, first: Revision, last: Revision) -> Option<&[Kept]> {
         let begin = self.kept.partition_point(|kept| kept.last < first);
         let end = self.kept.partition_point(|kept| kept.first <= last);
@@ -827,8 +852,7 @@ impl LogView {
         (goes_on && ends == (true, true)).then_some(pieces)
     }
 
-    /// What it has of the same: the pieces from the first revision to the last one of a segment, if those are
-    /// whole pieces without a gap.
+    /// The contiguous cuts that cover exactly this range of revisions. Empty if there are none.
     pub(crate) fn pieces(&self, first: Revision, last: Revision) -> &[Kept] {
         let begin = self.kept.partition_point(|kept| kept.first < first);
         let end = self.kept.partition_point(|kept| kept.last <= last);

@@ -1,11 +1,11 @@
-//! Merging: what was written every few seconds becomes one segment for five minutes, an hour, a day, as
-//! [`crate::plan::merge`] says.
+//! Merges the segments written every few seconds into one per five minutes, hour and day, as
+//! planned by [`crate::plan::merge`].
 //!
-//! It is put together from the journal, so a host that cannot open the archive can do it. The segments that
-//! it was merged of stay until a prune finds that they say nothing that the merged one does not.
+//! Merged segments are built from the journal, so merging needs no private key. The input segments
+//! remain until a prune has verified that the merged segment contains them.
 //!
-//! What may never happen here: segments of two turns in one; what the journal has in the place of what another
-//! host has written; a merged one taken back that is all there is.
+//! Invariants: segments of different epochs are never merged, journal data never replaces segments
+//! written by another host, and a merged segment is never removed if it is the only copy.
 
 use super::cut::{Cut, Cutter, Witness};
 use super::journal::{Kept, LogView};
@@ -20,33 +20,34 @@ use rekindle_etcd::Revision;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Memory of a merged segment beside that of what it is made of: it must not have to grow when it is sealed.
+/// Extra bytes reserved for a merged segment, so that its buffer does not grow during encryption.
 const MARGIN: usize = 1 << 20;
-/// After a failure of the store, so many milliseconds nothing is tried.
+/// Delay before retrying a merge after a storage failure, in milliseconds.
 const PATIENCE: i64 = 60_000;
 
-/// What of the log was written from a journal, and how far it is merged.
+/// Tracks the segments written from a journal and their merge levels.
 #[derive(Debug, Default)]
 pub struct Merging {
     stretches: Vec<Stretch>,
-    /// Nothing before this.
+    /// No merge is attempted before this time.
     not_before: Option<Moment>,
     is_signed: bool,
 }
 
-/// A part of the log that is one segment.
+/// A segment together with the journal cuts that it was written from.
 #[derive(Clone, Debug)]
 struct Stretch {
-    /// Its level says how often it was merged, or had nothing to be merged with.
+    /// The segment. Its level is also raised when it had no neighbour to merge with.
     segment: SegmentEntry,
-    /// When its last revision came.
+    /// The time of the segment's last revision.
     at: Moment,
-    /// What it is in the journal.
+    /// The journal cuts that hold the same revisions.
     kept: Vec<Kept>,
 }
 
 impl Stretch {
-    /// None where the journal has nothing of it, or has it in memory: it would stay there for a day.
+    /// Returns `None` if the journal lacks the cuts, or holds any in memory, where they would be
+    /// pinned for a day.
     fn of(segment: SegmentEntry, kept: Vec<Kept>) -> Option<Self> {
         let at = kept.last()?.state;
         kept.iter().all(|kept| !kept.is_in_memory()).then_some(Self { segment, at, kept })
@@ -57,29 +58,29 @@ impl Stretch {
     }
 }
 
-/// Segments that become one.
+/// A group of segments to merge into one.
 #[derive(Clone, Debug)]
 pub struct Merge {
     epoch: Epoch,
     level: u8,
     first: Revision,
     last: Revision,
-    /// Bytes of them all.
+    /// The total size of the input segments in bytes.
     bytes: u64,
-    /// What each of them is in the journal.
+    /// The journal cuts of each input segment.
     parts: Vec<Vec<Kept>>,
-    /// Their names.
+    /// The object names of the input segments.
     names: Vec<String>,
 }
 
 impl Merge {
-    /// Whether it takes tens of megabytes of memory.
+    /// Whether the merge needs tens of megabytes of memory.
     #[must_use]
     pub fn is_large(&self) -> bool {
         is_large(self.bytes)
     }
 
-    /// None of one alone.
+    /// Returns `None` for fewer than two segments.
     fn of(group: &[Stretch]) -> Option<Self> {
         let [Stretch { segment: first, .. }, .., Stretch { segment: last, .. }] = group else {
             return None;
@@ -95,7 +96,7 @@ impl Merge {
         })
     }
 
-    /// What they come to, out of the journal.
+    /// Builds the merged cut from the journal.
     fn cut(&self) -> Result<Cut, Error> {
         let room = usize::try_from(self.bytes).unwrap_or_default() + MARGIN;
         let mut cutter = Cutter::merging(self.first, room);
@@ -106,14 +107,14 @@ impl Merge {
 }
 
 impl Merging {
-    /// A piece of the journal is written.
+    /// Registers a segment that was written from a journal cut.
     pub fn wrote(&mut self, kept: Kept, written: Written) {
         self.is_signed = written.is_signed;
         self.stretches.extend(Stretch::written(&written, vec![kept]));
     }
 
-    /// Finds what earlier turns have left to be merged, as far as the journal has it: whoever begins anew knows
-    /// of none.
+    /// Finds unmerged segments of earlier epochs whose cuts are still in the journal. A restarted
+    /// writer does not know them otherwise.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -131,8 +132,9 @@ impl Merging {
         Ok(())
     }
 
-    /// What is to be merged now that all is written which came before `until`. That is not the time of day while an archive
-    /// catches up: each piece would be all there is of a time that is over.
+    /// The next merge that is due, given that all changes before `until` are written. While an
+    /// archive catches up, `until` must lag the current time, or each segment would be treated as
+    /// the only one of its period.
     pub fn due(&mut self, until: Moment) -> Option<Merge> {
         if self.not_before.is_some_and(|moment| until < moment) {
             return None;
@@ -148,8 +150,8 @@ impl Merging {
         }
     }
 
-    /// What became of it. Where the journal has it no more, or some of it was erased, it stays as it is; where
-    /// the store has failed, it is tried again later.
+    /// Records the result of a merge. A storage failure is retried later. After any other failure,
+    /// such as missing cuts or an erasure, the segments stay unmerged.
     pub fn done(&mut self, merge: &Merge, result: Result<Written, Error>, now: Moment) {
         let is_of = |stretch: &Stretch| merge.names.contains(&stretch.segment.name);
         let Some(at) = self.stretches.iter().position(is_of) else { return };
@@ -157,7 +159,7 @@ impl Merging {
             self.not_before = Some(Moment(now.0.saturating_add(PATIENCE)));
             return;
         }
-        // What cannot be merged would keep its neighbours from it at the next level.
+        // Forget unmergeable segments, which would block their neighbours at the next level.
         self.stretches.retain(|stretch| !is_of(stretch));
         let merged =
             result.ok().and_then(|written| Stretch::written(&written, merge.parts.concat()));
@@ -165,7 +167,7 @@ impl Merging {
     }
 }
 
-/// Merges segments of a turn, and of those before it.
+/// Merges the segments of the current epoch and of earlier epochs.
 #[derive(Clone, Debug)]
 pub struct Merger {
     turn: Turn,
@@ -176,23 +178,25 @@ impl Merger {
         Self { turn }
     }
 
-    /// Puts segments together and writes what they come to. Takes memory of that, once, and of a few blocks.
+    /// Builds and writes a merged segment. Needs memory for one copy of the result and a few
+    /// blocks.
     ///
     /// # Errors
-    /// [`Error::Journal`] where it has them no more, or something else; [`Error::Vanished`] where one was erased meanwhile;
-    /// [`Error::Overtaken`]; [`Error::Store`].
+    /// [`Error::Journal`] if the journal lacks the cuts or has different ones; [`Error::Vanished`]
+    /// if an input was erased concurrently; [`Error::Overtaken`]; [`Error::Store`].
     pub fn merge(&self, merge: &Merge, now: impl Fn() -> Moment) -> Result<Written, Error> {
         self.turn.check()?;
         if merge.epoch != self.turn.epoch {
             self.check_is_of_journal(merge)?;
         }
-        // What a prune is about to take is not made anew.
+        // Do not recreate data that a prune is about to delete.
         if let Some(object) = self.turn.pruned(&merge.names)? {
             return Err(Error::Vanished { object });
         }
         let cut = Cow::Owned(merge.cut()?);
         let merged = self.turn.create((merge.level, merge.epoch), cut, now())?;
-        // Whoever erases looks again after he has said what goes: he finds these, or is found here.
+        // An erasure searches again after writing its mark, so either it finds the merged segment
+        // or this check finds the mark.
         if let Some(object) = self.turn.gone(&merge.names)? {
             if !self.has_others(merge)? {
                 return Ok(merged);
@@ -203,8 +207,8 @@ impl Merger {
         Ok(merged)
     }
 
-    /// Whether the log has all of it without what was merged. It has not where this host was frozen meanwhile, and a prune
-    /// took what was merged because there was one that stands for it.
+    /// Whether the log covers the range without the merged segment. It does not if this host
+    /// stalled and a prune deleted the inputs because the merged segment existed.
     fn has_others(&self, merge: &Merge) -> Result<bool, Error> {
         let living = self.turn.living()?;
         let is_other = |it: &&SegmentEntry| {
@@ -213,8 +217,8 @@ impl Merger {
         Ok(cover(living.iter().filter(is_other), merge.first, merge.last).is_ok())
     }
 
-    /// Whether segments that were only listed are what the journal has. Another host may have cut the log at the
-    /// same revisions, but has not seen them at the same moments.
+    /// Checks that segments of an earlier epoch were written from this journal. Another host may
+    /// have cut the log at the same revisions, but its timestamps would differ.
     fn check_is_of_journal(&self, merge: &Merge) -> Result<(), Error> {
         let headers = self.turn.headers(&merge.names)?;
         for (header, pieces) in headers.into_iter().zip(&merge.parts) {

@@ -1,8 +1,8 @@
-//! The log as it is followed: revisions are cut into segments, kept in a journal of this host, and
-//! written into archives by whose turn it is.
+//! The write path of the change log. Captured revisions are batched into cuts and buffered in a
+//! local journal. The writer that holds an archive's claim writes them as segments.
 //!
-//! What may never happen here: a part of a revision without the rest; a segment called written while
-//! somebody else's turn may have begun before.
+//! Invariants: a revision is never written in part, and a segment never counts as written if
+//! another writer may have claimed the log before it appeared.
 
 mod cut;
 mod journal;

@@ -1,4 +1,4 @@
-//! The records of a range of the log, as a comparison with a snapshot wants them.
+//! Reads a range of the change log as rows for comparison with a snapshot.
 
 use super::journal::Kept;
 use crate::archive::Archive;
@@ -20,22 +20,22 @@ use roaring::RoaringBitmap;
 use std::ops::Range;
 use std::vec::IntoIter;
 
-/// A range of the log without a gap, and where its records are read.
+/// A contiguous range of the log, and the sources of its records.
 pub(crate) struct LogRange {
     pub first: Revision,
     pub last: Revision,
     pub sources: Vec<LogSource>,
 }
 
-/// Where some of it is read.
+/// A source of log records.
 pub(crate) enum LogSource {
-    /// In the journal, as it was fed to the archive.
+    /// A journal cut that was written to the archive.
     Kept(Kept),
-    /// In the archive itself.
+    /// A segment in the archive.
     Stored(Box<Stored>),
 }
 
-/// A segment.
+/// A segment in an archive, with its header fields.
 pub(crate) struct Stored {
     pub archive: Archive,
     pub segment: SegmentEntry,
@@ -43,7 +43,7 @@ pub(crate) struct Stored {
 }
 
 impl LogRange {
-    /// When the cluster was at its last revision, or shortly afterwards.
+    /// The time at which the cluster was at the range's last revision, or shortly after.
     pub(crate) fn state(&self) -> Moment {
         self.sources.last().map_or(Moment(0), |source| match source {
             LogSource::Kept(kept) => kept.state,
@@ -51,7 +51,8 @@ impl LogRange {
         })
     }
 
-    /// The part of a base that it is, as far as that is known before its records were read.
+    /// Describes the range as a part of a base backup. The digest and exact bounds are unknown
+    /// until the records have been read.
     pub(crate) fn part(&self, timeline: TimelineId) -> Part {
         let last = RecordKey { revision: self.last, sub: i64::MAX, tombstone: true };
         let sizes = self.sources.iter().map(|source| match source {
@@ -73,7 +74,7 @@ impl LogRange {
         }
     }
 
-    /// Its records, for the comparison.
+    /// Returns a reader of the range's records as rows.
     pub(crate) fn rows(self, marks: Marks) -> LogRows {
         LogRows::new(self, marks)
     }
@@ -107,7 +108,8 @@ impl LogSource {
     }
 }
 
-/// A source that is read block by block: some megabytes may be a hundred times as much in them.
+/// An open source. It is decompressed one block at a time, because a few megabytes can expand a
+/// hundredfold.
 struct Opened {
     path: String,
     content: Bytes,
@@ -131,7 +133,7 @@ impl Opened {
     }
 }
 
-/// Goes through a range, and digests it on the way.
+/// Reads the rows of a range of the log, and computes the range's digest.
 pub(crate) struct LogRows {
     first: Revision,
     last: Revision,
@@ -144,10 +146,10 @@ pub(crate) struct LogRows {
     log: LogDigest,
 }
 
-/// What a range turned out to be.
+/// The summary of a range of the log after all its records were read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogFound {
-    /// First and last record.
+    /// The first and the last record.
     pub span: Option<(RecordKey, RecordKey)>,
     pub records: u64,
     pub digest: [u8; DIGEST],
@@ -169,7 +171,7 @@ impl LogRows {
         }
     }
 
-    /// The next record; none at the end.
+    /// The next row, or `None` at the end of the range.
     pub(crate) fn next_row(&mut self) -> Result<Option<Row>, Error> {
         loop {
             let Some(records) = &mut self.records else {
@@ -182,7 +184,7 @@ impl LogRows {
                 self.records = None;
                 continue;
             };
-            // Of two who took turns a segment of the second may begin before the last one of the first ends.
+            // After a change of writer, a segment may overlap the previous writer's last segment.
             let is_known = self.found.span.is_some_and(|(_, last)| key <= last);
             if is_known || key.revision < self.first || key.revision > self.last {
                 continue;
@@ -200,12 +202,12 @@ impl LogRows {
         }
     }
 
-    /// What it was, once all of it has come.
+    /// The summary of the range. Valid only after the last row was read.
     pub(crate) fn found(self) -> LogFound {
         LogFound { digest: self.log.value(), ..self.found }
     }
 
-    /// The next block; false where there is none.
+    /// Loads the next block. Returns false if there is none.
     fn go_on(&mut self) -> Result<bool, Error> {
         loop {
             if let Some(opened) = &mut self.opened {
@@ -219,7 +221,7 @@ impl LogRows {
         }
     }
 
-    /// All of it has come.
+    /// Checks that the rows reached from the first to the last revision of the range.
     fn end(&self) -> Result<(), Error> {
         match self.found.span.map(|(first, last)| (first.revision, last.revision)) {
             Some(span) if span == (self.first, self.last) => Ok(()),

@@ -1,8 +1,8 @@
-//! Writing the log of a timeline, one at a time.
+//! Writes the change log of a timeline, with one writer at a time.
 //!
-//! Who wants to write claims the turn behind the last one: `writers/<epoch>.json` is created, which
-//! succeeds once. Whoever had the turn before finds that claim after his next segment, and may not call
-//! it written: who claimed looked at the log afterwards, and may not have seen it.
+//! A writer claims the next epoch by creating `writers/<epoch>.json`, which succeeds only once. The
+//! previous writer finds that claim after its next segment. It must not count that segment as
+//! written, because the new writer may have listed the log before the segment appeared.
 
 use super::cut::{Cut, Witness};
 use super::merge::Merger;
@@ -21,83 +21,86 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// So many claims are left: whoever had a turn before these, and was frozen since, finds his own gone.
+/// The number of recent claims to keep. A stalled writer with an older epoch finds that its own
+/// claim is gone.
 const CLAIMS: u64 = 16;
 
-/// `writers/<epoch>.json`.
+/// The contents of `writers/<epoch>.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct ClaimFile {
     format: u16,
     requires: Vec<String>,
     timeline: String,
     epoch: u64,
-    /// Whose it is, and on which host, for people.
+    /// The writer's ID. The `host` field below is informational.
     writer: String,
     host: String,
     claimed: String,
 }
 
-/// A claim to the log of a timeline.
+/// A writer's claim on the change log of a timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Which turn it is.
+    /// The epoch that was claimed.
     pub epoch: Epoch,
-    /// Whose: what follows a cluster keeps its id in its spool.
+    /// The writer's ID, which `capture` stores in its spool.
     pub writer: ObjectId,
-    /// On which host, for people.
+    /// The writer's host name, for messages only.
     pub host: String,
 }
 
-/// What shows whether whoever has the turn still writes: compare it with that of some time ago.
+/// An observation of the current writer. The writer is alive if two observations at different times
+/// differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Activity {
-    /// The newest claim.
+    /// The claim with the highest epoch, if any.
     pub claim: Option<Claim>,
-    /// Names of the last segments that came under it, and of signs of life.
+    /// The names of that epoch's latest segments and liveness markers.
     signs: Vec<String>,
-    /// The first revision of these segments.
+    /// The first revision of those segments.
     first: Revision,
     timeline: TimelineId,
 }
 
-/// How far an archive has a cluster.
+/// The extent of a cluster's history in an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The history that the cluster is in.
+    /// The cluster's timeline.
     pub timeline: TimelineId,
-    /// The revision of its newest base.
+    /// The revision of the timeline's newest base backup.
     pub base: Revision,
-    /// When that was the cluster's.
+    /// The time of the cluster state in that base backup.
     pub base_at: Moment,
-    /// The last revision up to which the log goes on from it.
+    /// The last revision that the log reaches from that base backup without a gap.
     pub last: Revision,
-    /// Of what the log had behind the base some is gone, or was erased: it must not come back from a journal,
-    /// and only a base brings the archive on.
+    /// Whether part of the log after the base backup is missing or was erased. That part must not
+    /// be rewritten from a journal, so only a new base backup can advance the archive.
     pub has_hole: bool,
-    /// Where what was followed ends before the base, as when somebody saved the cluster meanwhile: what came between, and was
-    /// not erased since, may still lie in a journal.
+    /// The last captured revision, if it precedes the base backup, for example after a separate
+    /// `save`. The revisions in between may still be written from a journal. `None` if any of them
+    /// was erased.
     pub followed: Option<Revision>,
 }
 
-/// Writes the log of a timeline while it is its turn.
+/// Writes the change log of a timeline for as long as its claim is the newest.
 #[derive(Debug)]
 pub struct LogWriter {
     turn: Turn,
-    /// What was created last and is not known to be part of the log.
+    /// The last segment created, while it is not yet confirmed as part of the log.
     created: Option<((Revision, Revision, Moment), Written)>,
-    /// The last one that said that nothing had come.
+    /// The name of the latest heartbeat segment.
     beat: Option<String>,
 }
 
-/// Shows that whoever has a turn is there, though he writes no segment now.
+/// Writes liveness markers, which show that the writer is running while it writes no segments.
 #[derive(Debug)]
 pub struct Signs {
     turn: Turn,
-    /// The last one.
+    /// The name of the latest marker.
     last: Option<String>,
 }
 
-/// A turn to write the log of a timeline.
+/// One writer's epoch on the change log of a timeline.
 #[derive(Clone, Debug)]
 pub(super) struct Turn {
     archive: Archive,
@@ -107,10 +110,11 @@ pub(super) struct Turn {
 }
 
 impl Archive {
-    /// How far it has a cluster; none where it has no base of it.
+    /// The extent of the cluster's current timeline. `None` if the archive has no base backup of
+    /// the cluster.
     ///
     /// # Errors
-    /// [`Error::Store`]; a base that cannot be read.
+    /// [`Error::Store`]. Also fails if the location no longer holds this archive.
     pub fn log_end(&self, cluster: ClusterId) -> Result<Option<LogEnd>, Error> {
         self.check_place()?;
         let listing = self.list()?;
@@ -120,10 +124,10 @@ impl Archive {
         }
     }
 
-    /// How far it has one history; none where it has no base of it.
+    /// The extent of a timeline. `None` if the timeline has no base backup.
     ///
     /// # Errors
-    /// [`Error::Store`]; a base that cannot be read.
+    /// [`Error::Store`].
     pub fn timeline_end(
         &self,
         listing: &Listing,
@@ -145,7 +149,8 @@ impl Archive {
         let is_followed = |it: &&SegmentEntry| it.epoch != Epoch::NONE && !it.is_empty();
         let followed = living.iter().filter(is_followed).map(|segment| segment.last).max();
         let followed = followed.filter(|end| *end < base && last == base);
-        // What was erased of a later base or segment lies in no journal's pieces as erased.
+        // Journals still hold records that were erased from a later base backup or segment, and
+        // must not restore them.
         let is_whole = |end: &Revision| {
             let bases = listing.bases.iter().filter(of_it).map(|base| &base.header.facts);
             let log = stock.log(timeline).iter().filter(|it| it.last > *end);
@@ -156,7 +161,7 @@ impl Archive {
         Ok(Some(LogEnd { timeline, base, base_at, last, has_hole, followed }))
     }
 
-    /// What shows whether anybody writes the log of a timeline.
+    /// Observes the current writer of a timeline's log.
     ///
     /// # Errors
     /// [`Error::Store`], [`Error::TooNew`].
@@ -164,7 +169,8 @@ impl Archive {
         self.activity_from(timeline, |_| Revision::default())
     }
 
-    /// The same some time later: of a log that may have a segment for each second of a day only the last ones are listed.
+    /// Repeats an observation. Lists only the segments since `before`, because a log may have one
+    /// segment for each second of a day.
     ///
     /// # Errors
     /// As [`Self::activity`].
@@ -200,7 +206,8 @@ impl Archive {
         let newest = listed.iter().filter_map(|it| names::parse_claim(&it.name)).max();
         let Some(epoch) = newest else { return Ok(None) };
         match self.read_claim(timeline, epoch) {
-            // Somebody has the turn, or had it: whoever is silent loses it.
+            // An unreadable claim still belongs to some writer, which loses it if it stays
+            // inactive.
             Err(Error::Json { .. }) => {
                 let (writer, host) = (ObjectId([0; 16]), "an unknown host".to_owned());
                 Ok(Some(Claim { epoch, writer, host }))
@@ -225,10 +232,10 @@ impl Archive {
         }
     }
 
-    /// Claims the turn behind the last one. List the log only afterwards.
+    /// Claims the next epoch. The caller must list the log only after this call.
     ///
     /// # Errors
-    /// [`Error::Overtaken`] where another was quicker; [`Error::Store`].
+    /// [`Error::Overtaken`] if another writer claimed the epoch first; [`Error::Store`].
     pub fn claim(
         &self,
         timeline: TimelineId,
@@ -256,7 +263,7 @@ impl Archive {
             }
             created => {
                 created?;
-                // Who had a turn before shows no life in it any more.
+                // Remove old claims and the liveness markers of earlier writers.
                 let is_over = |name: &str| {
                     let claimed = names::parse_claim(name);
                     names::parse_sign(name).is_some()
@@ -279,29 +286,31 @@ impl Archive {
 }
 
 impl LogWriter {
-    /// The history whose log it writes.
+    /// The timeline whose log this writer writes.
     #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.turn.timeline
     }
 
-    /// Writes a segment, and tells its name. Only when this succeeds it is part of the log for good. After a
-    /// failure of the store the same may be written again.
+    /// Writes a cut as a segment. The segment is durably part of the log only if this call
+    /// succeeds. After a storage failure, the same cut may be appended again.
     ///
     /// # Errors
-    /// [`Error::Overtaken`]; [`Error::KeysChanged`], and nothing is written; [`Error::Store`].
+    /// [`Error::Overtaken`]; [`Error::KeysChanged`], in which case nothing was written;
+    /// [`Error::Store`].
     pub fn append(&mut self, cut: &Cut, now: Moment) -> Result<Written, Error> {
         let own = (cut.first, cut.last, cut.state);
         let created = self.created.take().filter(|(created, _)| *created == own);
         let written = match created {
-            // It may have been created in another place, where a mount was gone meanwhile.
+            // The earlier attempt may have written under the mount point while the file system was
+            // unmounted.
             Some((_, created)) if self.turn.is_there(&created.name)? => created,
             _ => self.turn.create((0, self.turn.epoch), Cow::Borrowed(cut), now)?,
         };
         self.created = Some((own, written.clone()));
         self.check_turn()?;
         self.created = None;
-        // That nothing had come until earlier says nothing any more.
+        // The new segment supersedes the previous heartbeat.
         let beat = cut.is_empty().then(|| written.name.clone());
         if let Some(before) = std::mem::replace(&mut self.beat, beat) {
             let _ = self.turn.archive.store().remove(&before);
@@ -309,22 +318,23 @@ impl LogWriter {
         Ok(written)
     }
 
-    /// What shows others that somebody is here, also while a segment is on its way for long.
+    /// Returns a handle that shows other hosts that this writer is alive, even during a slow
+    /// upload.
     #[must_use]
     pub fn signs(&self) -> Signs {
         Signs { turn: self.turn.clone(), last: None }
     }
 
-    /// Whether it is still its turn. Its own claim is looked at, too: where a mount is gone, a directory of
-    /// the same name takes everything.
+    /// Checks that no newer claim exists. Also checks this writer's own claim, because after an
+    /// unmount the directory under the mount point accepts all writes.
     ///
     /// # Errors
-    /// [`Error::Overtaken`]; [`Error::ClaimGone`]; [`Error::Store`] where that is not known.
+    /// [`Error::Overtaken`]; [`Error::ClaimGone`]; [`Error::Store`] if the claims cannot be read.
     pub fn check_turn(&self) -> Result<(), Error> {
         self.turn.check()
     }
 
-    /// What merges segments that were written in this turn and before it.
+    /// Returns a merger for the segments of this epoch and of earlier ones.
     #[must_use]
     pub fn merger(&self) -> Merger {
         Merger::new(self.turn.clone())
@@ -332,7 +342,7 @@ impl LogWriter {
 }
 
 impl Signs {
-    /// Gives a sign in the place of the last one.
+    /// Writes a liveness marker and removes the previous one.
     ///
     /// # Errors
     /// [`Error::Overtaken`]; [`Error::ClaimGone`]; [`Error::Store`].
@@ -360,7 +370,8 @@ impl Turn {
         }
     }
 
-    /// Creates a segment of a level and of a turn: what is merged stays that of the turn that wrote it.
+    /// Creates a segment with the given level and epoch. A merged segment keeps the epoch of its
+    /// inputs.
     pub(super) fn create(
         &self,
         (level, epoch): (u8, Epoch),
@@ -402,27 +413,27 @@ impl Turn {
         Ok(Written { name, bytes, is_signed: self.is_signed() })
     }
 
-    /// The segments that there are, but for those that wait for a prune because they have what was erased.
+    /// Lists the timeline's segments, except those that an erasure has marked for deletion.
     pub(super) fn living(&self) -> Result<Vec<SegmentEntry>, Error> {
         let erased = Erased::read(&self.archive)?;
         let stock = self.archive.stock(std::iter::once(self.timeline))?;
         Ok(erased.living_log(&stock, self.timeline))
     }
 
-    /// The first of some segments that is not among them.
+    /// The first of `names` that is missing or was marked by an erasure.
     pub(super) fn gone(&self, names: &[String]) -> Result<Option<String>, Error> {
         let living = self.living()?;
         let is_living = |name: &String| living.iter().any(|segment| segment.name == *name);
         Ok(names.iter().find(|name| !is_living(name)).cloned())
     }
 
-    /// The first of some segments that waits for a prune.
+    /// The first of `names` that is marked for deletion.
     pub(super) fn pruned(&self, names: &[String]) -> Result<Option<String>, Error> {
         let marked = prune::marked_objects(&self.archive)?;
         Ok(names.iter().find(|name| marked.contains(*name)).cloned())
     }
 
-    /// The header of each of some segments.
+    /// Reads the header of each named segment.
     pub(super) fn headers(&self, names: &[String]) -> Result<Vec<Result<Header, Error>>, Error> {
         let living = self.living()?;
         let named = |name: &String| {
@@ -458,9 +469,9 @@ impl Turn {
 /// A segment that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Its name.
+    /// The object name, relative to the archive.
     pub(super) name: String,
     pub(super) is_signed: bool,
-    /// So many bytes it has in the store.
+    /// The stored size of the segment in bytes.
     pub bytes: u64,
 }

@@ -1,57 +1,56 @@
-//! Which segments a range of the log needs.
+//! Selects the segments that cover a range of the change log.
 
 use crate::names::{self, Epoch, SegmentName};
 use rekindle_etcd::Revision;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A segment that was listed.
+/// A segment as described by its object name and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
-    /// The object's name.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// Bytes of the object.
+    /// The size of the object in bytes.
     pub bytes: u64,
-    /// How often what it holds was merged.
+    /// The merge level, which is 0 for an unmerged segment.
     pub level: u8,
-    /// Whose turn it was to write the log.
+    /// The epoch of the writer that captured the records.
     pub epoch: Epoch,
-    /// The first revision that it has all records of; the one behind the last where it has none.
+    /// The first revision, or `last` + 1 if the segment is empty.
     pub first: Revision,
-    /// The last one.
+    /// The last revision.
     pub last: Revision,
 }
 
 impl SegmentEntry {
-    /// The one that has this name, if that is a segment's.
+    /// Parses an object name. Returns `None` if it is not a segment's name.
     pub(crate) fn named(name: &str, bytes: u64) -> Option<Self> {
         let SegmentName { level, epoch, first, last } = names::parse_segment(name)?;
         Some(Self { name: name.to_owned(), bytes, level, epoch, first, last })
     }
 
-    /// Records were erased from it.
+    /// Whether the segment was rewritten by an erasure.
     pub(crate) fn is_redacted(&self) -> bool {
         self.level == names::REDACTED
     }
 
-    /// It has no record, and says that none had come.
+    /// Whether the segment is a heartbeat: it has no records and only states that nothing changed.
     pub(crate) fn is_empty(&self) -> bool {
         self.first > self.last
     }
 }
 
-/// What is taken of a segment.
+/// The range of revisions to read from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece<'a> {
     pub segment: &'a SegmentEntry,
-    /// The first revision that is taken of it.
+    /// The first revision to read.
     pub from: Revision,
-    /// The last one.
+    /// The last revision to read.
     pub to: Revision,
 }
 
-/// The fewest segments that have all revisions of a range. Fails with the first revision that none
-/// has.
+/// The fewest segments that cover a range of revisions. Fails with the first missing revision.
 pub(crate) fn cover<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
@@ -63,8 +62,8 @@ pub(crate) fn cover<'a>(
     }
 }
 
-/// The same, of the earliest turns that have all of it together. What a base names was there when it was made; what later
-/// turns wrote of the same revisions may be something else.
+/// Like [`cover`], but uses the earliest epochs that together cover the range. A base backup refers
+/// to segments that existed when it was written, and later epochs may hold different records.
 pub(crate) fn cover_earliest<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
@@ -84,12 +83,12 @@ pub(crate) fn cover_earliest<'a>(
     covered
 }
 
-/// The fewest segments that have all revisions from one on, up to the first that none has.
+/// The fewest segments that cover the revisions from `first` up to the first gap.
 pub(crate) fn reach(segments: &[SegmentEntry], first: Revision) -> Vec<Piece<'_>> {
     go_on(segments, first, Revision::MAX).0
 }
 
-/// First and last revision of each range that segments have without a gap, in order.
+/// The first and last revision of each contiguous range that the segments cover, in order.
 pub(crate) fn ranges_of(
     segments: &[SegmentEntry],
 ) -> impl Iterator<Item = (Revision, Revision)> + use<> {
@@ -97,7 +96,7 @@ pub(crate) fn ranges_of(
     merged(spans.map(|segment| (segment.first, segment.last)).collect()).into_iter()
 }
 
-/// Ranges in their order, without what lies in others and without their seams.
+/// Sorts ranges and joins those that overlap or are adjacent.
 pub(crate) fn merged(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Revision)> {
     spans.sort_unstable();
     let mut ranges: Vec<(Revision, Revision)> = Vec::new();
@@ -112,7 +111,7 @@ pub(crate) fn merged(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Rev
     ranges
 }
 
-/// What is in some ranges, and in others not; both in order.
+/// The revisions in `ranges` that are not in `others`. Both inputs must be sorted.
 pub(crate) fn only_in(
     ranges: &[(Revision, Revision)],
     others: &[(Revision, Revision)],
@@ -134,21 +133,21 @@ pub(crate) fn only_in(
     only
 }
 
-/// Segments of which one that was merged oftener, in the same turn, has everything; and that one. One from
-/// which records were erased stands for none: bases may need what it was.
+/// Pairs each redundant segment with a merged segment of the same epoch that contains it. A segment
+/// rewritten by an erasure supersedes nothing, because base backups may need the original records.
 pub(crate) fn superseded(segments: &[SegmentEntry]) -> Vec<(&SegmentEntry, &SegmentEntry)> {
     contained(segments.iter().filter(|segment| !segment.is_redacted()))
 }
 
-/// Segments of which one of a higher level, in the same turn, has everything; and that one.
+/// Pairs each segment with a segment of a higher level and the same epoch that contains it, if any.
 fn contained<'a>(
     segments: impl Iterator<Item = &'a SegmentEntry>,
 ) -> Vec<(&'a SegmentEntry, &'a SegmentEntry)> {
     let mut in_order: Vec<_> = segments.filter(|segment| !segment.is_empty()).collect();
-    // Of those that begin together the one that was merged oftenest comes first.
+    // Among segments with the same first revision, the highest level comes first.
     in_order.sort_by_key(|it| (it.epoch, it.first, Reverse(it.level)));
     let mut found = Vec::new();
-    // Of each level the one that reaches farthest so far.
+    // For each epoch and level, the segment with the highest last revision so far.
     let mut reaching: BTreeMap<(Epoch, u8), &SegmentEntry> = BTreeMap::new();
     for segment in in_order {
         let above = (segment.epoch, segment.level.saturating_add(1))..=(segment.epoch, u8::MAX);
@@ -164,7 +163,7 @@ fn contained<'a>(
     found
 }
 
-/// Those that stand for others.
+/// The merged segments that make other segments redundant.
 pub(crate) fn superseding(segments: &[SegmentEntry]) -> Vec<&SegmentEntry> {
     let mut merged: Vec<_> = superseded(segments).into_iter().map(|(_, merged)| merged).collect();
     merged.sort_by(|one, other| one.name.cmp(&other.name));
@@ -172,9 +171,9 @@ pub(crate) fn superseding(segments: &[SegmentEntry]) -> Vec<&SegmentEntry> {
     merged
 }
 
-/// A log as it is to be read: as it was before an erasure, if all of that is there, or as it is after it. Both are there
-/// while something is erased, and in a copy that was made before and goes on afterwards. A put from before and its delete
-/// from after it, which is empty, would bring back what the cluster had deleted.
+/// Selects one consistent version of a log: the one before an erasure if it is complete, otherwise
+/// the one after. Both exist during an erasure, and in a copy that was updated after one. Mixing an
+/// original put with its erased, empty delete would restore a deleted key.
 pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
     let (mut renewed, whole): (Vec<_>, Vec<_>) =
         log.into_iter().partition(SegmentEntry::is_redacted);
@@ -187,7 +186,7 @@ pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
     if renewed.iter().all(is_whole) {
         return whole;
     }
-    // Of those that were written anew more than once the last one: their ids go up.
+    // If a segment was rewritten more than once, use the last version, which has the highest ID.
     renewed.sort_by(|one, other| one.name.cmp(&other.name));
     let newest = renewed.into_iter().map(|it| ((it.epoch, it.first, it.last), it));
     let newest: BTreeMap<_, _> = newest.collect();
@@ -198,7 +197,8 @@ pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
     log
 }
 
-/// The fewest segments of a range as far as it goes, and the first revision that none has.
+/// The fewest segments that cover a range up to its first gap, and the first missing revision, if
+/// any.
 fn go_on<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
@@ -258,7 +258,7 @@ mod tests {
         segments.iter().map(named).collect()
     }
 
-    /// Which segments a range needs, and what of each, or which revision is missing.
+    /// Asserts the pieces that cover a range, or the first missing revision.
     fn check(segments: &[(i64, i64)], (first, last): (i64, i64), want: &str) {
         let segments = entries(segments);
         let got = match cover(&segments, revision(first), revision(last)) {
@@ -313,7 +313,7 @@ mod tests {
             &[(1, 1, 1, 9), (1, 1, 10, 20), (2, 1, 1, 20), (0, 1, 3, 4)],
             "1:1:1-9 0:1:3-4 1:1:10-20",
         );
-        // Another turn may have seen something else; one that hangs over is no part of it.
+        // A segment of another epoch may differ, and a segment that only overlaps is not contained.
         check(&[(0, 1, 1, 5), (1, 2, 1, 9), (0, 2, 8, 10)], "");
         check(&[(1, 1, 1, 9), (1, 1, 1, 9), (0, 1, 10, 9)], "");
     }
@@ -327,10 +327,10 @@ mod tests {
             let left = unmixed(log.collect()).into_iter().map(|segment| segment.name);
             assert_eq!(left.collect::<Vec<_>>().join(" "), want);
         };
-        // All of it is there as it was, though others were merged since.
+        // The original log is complete, although its segments have different bounds.
         check(&[(0, 1, 1, 5), (0, 1, 6, 9), (NEW, 1, 1, 9)], "0 1");
         check(&[(0, 1, 1, 5), (0, 1, 6, 7), (NEW, 1, 1, 5), (NEW, 1, 6, 9)], "2 3");
-        // Another turn may have seen something else.
+        // A segment of another epoch may hold different records.
         check(&[(0, 2, 1, 9), (NEW, 1, 1, 9), (0, 1, 10, 12)], "0 2 1");
         check(&[(NEW, 1, 1, 5), (NEW, 1, 6, 9), (NEW, 1, 1, 5)], "2 1");
     }
@@ -340,9 +340,9 @@ mod tests {
         check(&[(1, 10)], (1, 10), "1-10:1-10");
         check(&[(1, 10)], (4, 5), "1-10:4-5");
         check(&[(6, 10), (1, 5)], (1, 10), "1-5:1-5 6-10:6-10");
-        // Merged ones stand beside those that they were merged of.
+        // A merged segment coexists with its inputs.
         check(&[(1, 2), (3, 4), (5, 6), (1, 6), (7, 8)], (2, 7), "1-6:2-6 7-8:7-7");
-        // Of two writers.
+        // Overlapping segments from two writers.
         check(&[(1, 5), (3, 8), (7, 12)], (1, 12), "1-5:1-5 3-8:6-8 7-12:9-12");
         check(&[(1, 5), (7, 9)], (1, 9), "no 6");
         check(&[(1, 5)], (6, 6), "no 6");
@@ -354,7 +354,7 @@ mod tests {
         };
         assert_eq!(reached(&[(1, 5), (6, 9), (11, 12)], 3), Some(9));
         assert_eq!(reached(&[(1, 5)], 6), None);
-        // Those without a record say nothing of a record.
+        // Empty segments cover no revision.
         assert_eq!(reached(&[(1, 5), (6, 5), (6, 7), (8, 7)], 3), Some(7));
         check(&[(1, 5), (6, 5), (4, 3)], (4, 6), "no 6");
         let max = i64::MAX;

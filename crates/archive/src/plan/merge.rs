@@ -1,39 +1,44 @@
-//! Which segments become one next.
+//! Decides which segments to merge next.
 //!
-//! A segment goes through the levels in turn. At each it joins its neighbours of the same five minutes, hour or day, as soon
-//! as that time is over or no more of them fit. Lower levels stay small, so that whole ones fill the last level well.
+//! A segment passes through the levels in order. At each level it is merged with its neighbours
+//! from the same five minutes, hour or day, once that period has ended or the size limit is
+//! reached. Lower levels stay small, so that they fill segments of the last level well.
 //!
-//! What may never happen here: a segment split over two merged ones, for neither would stand for it; segments of two turns in
-//! one, or of both sides of a gap.
+//! Invariants: a segment is never split across two merged segments, because neither would supersede
+//! it. A merge never spans two epochs or a gap.
 
 use super::cover::SegmentEntry;
 use crate::format::header::Moment;
 use std::ops::Range;
 
-/// What a merged segment is made of at most.
+/// The limits on the period and size of a merged segment.
 struct Level {
     span_ms: i64,
     bytes: u64,
 }
 
-/// Bytes of a segment of which a reader may hold a few.
+/// A segment size, in bytes, at which a reader can hold several in memory.
 const SMALL: u64 = 12 << 20;
-/// One of so many bytes waits for the last level: it would be written again to spare a few objects for a short while.
+/// A segment of at least this many bytes is merged only at the last level. Merging it earlier would
+/// rewrite it to save a few objects for a short time.
 const WAITS: u64 = 3 << 20;
 
-/// From level 1 on. A full one of the last has more than 51 MiB, which makes fewer than 100 of 5 GB, and stays below the 64 MiB
-/// of one request.
+/// The limits of levels 1 and up. A full segment of the last level exceeds 51 MiB, so 5 GB need
+/// fewer than 100 objects. It stays below the 64 MiB limit of one request.
 const LEVELS: [Level; LAST as usize] = [
     Level { span_ms: 5 * 60_000, bytes: SMALL },
     Level { span_ms: 60 * 60_000, bytes: SMALL },
     Level { span_ms: 24 * 60 * 60_000, bytes: 63 << 20 },
 ];
 
-/// What has this level is merged no more.
+/// The highest merge level. Its segments are not merged again.
 pub(crate) const LAST: u8 = 3;
 
-/// The places of the segments that go on to the next level together; one that is alone does so as it is. `log` has each with the
-/// time of its last revision, in order; all that came before `until` is in it. What `is_signed` is only read as a whole, and stays small.
+/// The indices of the segments that advance to the next level together. A single segment advances
+/// without being rewritten.
+///
+/// `log` lists the segments in order, each with the time of its last revision, and includes all
+/// changes before `until`. Signed segments can only be read whole, so `is_signed` keeps them small.
 pub(crate) fn next(
     log: &[(&SegmentEntry, Moment)],
     until: Moment,
@@ -63,7 +68,7 @@ fn goes_on(one: &SegmentEntry, next: &SegmentEntry) -> bool {
     (one.epoch, one.level, one.last.later(1)) == (next.epoch, next.level, Some(next.first))
 }
 
-/// So many have no more than so many bytes together; one at least.
+/// The number of leading segments that fit in `bytes_max`, but at least one.
 fn fitting(group: &[(&SegmentEntry, Moment)], bytes_max: u64) -> usize {
     let fit = group.iter().scan(bytes_max, |room, (segment, _)| {
         room.checked_sub(segment.bytes).map(|left| *room = left)
@@ -84,7 +89,7 @@ mod tests {
         SegmentEntry { name: String::new(), bytes, level: 0, epoch: Epoch(1), first, last: first }
     }
 
-    /// Merges all that is due; nothing compresses.
+    /// Performs all merges that are due, assuming incompressible data.
     fn settle(log: &mut Vec<(SegmentEntry, Moment)>, until: Moment) {
         while let Some(places) =
             next(&log.iter().map(|(it, at)| (it, *at)).collect::<Vec<_>>(), until, false)

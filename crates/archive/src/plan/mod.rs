@@ -1,4 +1,4 @@
-//! Decisions about an archive. Pure: they are made from what was listed, and nothing is touched.
+//! Pure planning functions. They decide from listings and perform no I/O.
 
 pub(crate) mod cover;
 pub(crate) mod merge;

@@ -1,8 +1,8 @@
-//! Which base is newer than another one.
+//! Orders base backups from oldest to newest.
 //!
-//! Clocks of hosts differ, and one that was years ahead once would have the last word for years. So within a timeline raft says
-//! it; clocks are asked only of two timelines, between which nothing else says it, and of etcd 3.4, whose snapshots have no
-//! term: whoever restores one takes its index back.
+//! Clocks are unreliable: a backup from a clock that was years ahead would stay the newest for
+//! years. Within a timeline, the raft term and index therefore decide. Clocks decide only between
+//! timelines, and for etcd 3.4, whose snapshots have no term and whose index is reset by a restore.
 
 use crate::archive::BaseEntry;
 use rekindle_etcd::RaftTerm;
@@ -10,19 +10,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 impl BaseEntry {
-    /// Its place among the bases of its timeline, the newest last. Of two of which one was made of the other, and which are of
-    /// one time, that from which more was erased comes last: somebody wanted that, and from the log it is erased as well.
+    /// A sort key that orders the base backups of one timeline, newest last. Among versions of the
+    /// same backup, the one with the most erased records sorts last, because the erasure was
+    /// intended and also applies to the log.
     #[must_use]
     pub fn position(&self) -> impl Ord + use<> {
         let facts = &self.header.facts;
-        // Of two that are the same it is the one that a prune leaves.
+        // Of two duplicates, the one that prune keeps sorts last.
         let left = Reverse((facts.records, facts.logical_bytes, facts.id.0));
         let by_clock = (facts.term == RaftTerm::default()).then_some(facts.state);
         (facts.term, by_clock, facts.index, facts.state, facts.erased, left)
     }
 }
 
-/// Orders bases by time, the oldest first: none is as late as its clock said where raft has one of an earlier time behind it.
+/// Sorts base backups by time, oldest first. A backup's time is capped at the time of any backup
+/// that follows it in raft order.
 pub(crate) fn sort(bases: &mut Vec<BaseEntry>) {
     bases.sort_by_cached_key(BaseEntry::position);
     let (mut dated, mut behind) = (Vec::new(), BTreeMap::new());
@@ -32,7 +34,7 @@ pub(crate) fn sort(bases: &mut Vec<BaseEntry>) {
         *at = facts.state.min(*at);
         dated.push((*at, base));
     }
-    // Those of one time stay as they stand.
+    // Keep the raft order for equal times.
     dated.reverse();
     dated.sort_by_key(|(at, _)| *at);
     bases.extend(dated.into_iter().map(|(_, base)| base));
@@ -46,7 +48,7 @@ mod tests {
     use crate::format::{DIGEST, Generation, Header, Kind, TimelineId};
     use rekindle_etcd::RaftIndex;
 
-    /// Bases of a timeline, an index and a time each, in their order.
+    /// Asserts the sorted order of base backups, each given as timeline, raft index and time.
     #[track_caller]
     fn check(bases: &[(u8, u64, i64)], want: &[&str]) {
         check_in(RaftTerm(4), bases, want);
@@ -76,12 +78,13 @@ mod tests {
     #[test]
     fn a_clock_that_was_ahead_once_had_the_last_word_for_years() {
         check(&[(1, 5, 100), (1, 7, 9999), (1, 9, 130)], &["1:5", "1:7", "1:9"]);
-        // Nor is it newer than what another timeline has had since.
+        // That backup is also older than the backups of a later timeline.
         let restored = [(1, 7, 9999), (1, 9, 130), (2, 3, 140), (2, 4, 150)];
         check(&restored, &["1:7", "1:9", "2:3", "2:4"]);
     }
 
-    /// They counted as older than what the cluster was restored from, and a prune took them.
+    /// If they counted as older than the backup that the cluster was restored from, prune would
+    /// delete them.
     #[test]
     fn bases_of_a_restored_etcd_3_4_stay_the_newest() {
         let restored = [(1, 900, 100), (1, 5, 200), (1, 7, 300)];

@@ -1,9 +1,12 @@
-//! Which bases stay, and why.
+//! Decides which base backups to keep, and why.
 //!
-//! Rules keep: a base stays that any of them keeps. Limits take away, whatever keeps it. Each cluster
-//! is looked at by itself, and its newest base always stays; so do the newest one that was proven, the newest that
-//! was read and found good, the newest of a history that got further than those after it, and where anything is
-//! missing of what the newest needs, the newest of which all is there.
+//! A backup is kept if any rule keeps it, unless it exceeds a limit. Each cluster is evaluated
+//! separately. The following are kept regardless of rules and limits:
+//!
+//! - the newest backup;
+//! - the newest backup verified at level `proven`, and the newest verified by reading;
+//! - the newest backup of a timeline that reached a higher revision than all later timelines;
+//! - the newest complete backup, if newer ones lack objects.
 
 use crate::archive::BaseEntry;
 use crate::format::header::Moment;
@@ -15,31 +18,35 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What is to be kept. Times are milliseconds.
+/// Retention rules and limits. Durations are in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// All of the log that is younger, and the base on which it stands.
+    /// The point-in-time recovery window: keeps the log of this period and the base backups that it
+    /// needs.
     pub log: Option<i64>,
-    /// All bases that are younger.
+    /// Keeps all base backups up to this age.
     pub within: Option<i64>,
-    /// So many of the newest bases.
+    /// Keeps this number of the newest base backups.
     pub last: usize,
-    /// The newest base of each of so many hours of which there is one; of days, weeks and months.
+    /// Keeps the newest base backup of each hour, for this number of hours that have a backup.
     pub hourly: usize,
-    /// See there.
+    /// Keeps the newest base backup of each day, for this number of days that have a backup.
     pub daily: usize,
-    /// See there.
+    /// Keeps the newest base backup of each week, for this number of weeks that have a backup.
     pub weekly: usize,
-    /// See there.
+    /// Keeps the newest base backup of each month, for this number of months that have a backup.
     pub monthly: usize,
-    /// A limit: no base is older, but for those that stay whatever the rules say.
+    /// The maximum age of a base backup. Overrides the rules, but not the backups that are always
+    /// kept.
     pub ttl: Option<i64>,
-    /// A limit: so many bases are kept at most.
+    /// The maximum number of base backups. Overrides the rules, but not the backups that are always
+    /// kept.
     pub max_bases: Option<usize>,
 }
 
 impl Policy {
-    /// What becomes of backups of these moments, the newest first; the newest always stays.
+    /// Applies the policy to backups with these times, given newest first. The newest is always
+    /// kept.
     #[must_use]
     pub fn judge(&self, newest_first: &[Moment], now: Moment) -> Vec<Reason> {
         let dated = |at: &Moment| (*at, TimelineId([0; 16]), Revision::default());
@@ -47,62 +54,62 @@ impl Policy {
         of_one_cluster(&dated, &Self { log: None, ..self.clone() }, &BTreeSet::new(), now)
     }
 
-    /// No rule keeps anything by itself: all stays that the limits leave.
+    /// Whether no rule is set, so that every backup within the limits is kept.
     fn is_without_rules(&self) -> bool {
         let counts = [self.last, self.hourly, self.daily, self.weekly, self.monthly];
         self.log.is_none() && self.within.is_none() && counts == [0; 5]
     }
 }
 
-/// Why a base stays, or goes.
+/// The reason why a backup is kept or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// It stays: it is the newest of its cluster.
+    /// Kept: the newest backup of its cluster.
     Newest,
-    /// It stays: of newer ones something is missing or cut short, and of this one nothing.
+    /// Kept: the newest backup with no missing or truncated objects.
     Whole,
-    /// It stays: it is the newest that was proven.
+    /// Kept: the newest backup whose HashKV was verified.
     Proven,
-    /// It stays: it is the newest of which all was read and found good.
+    /// Kept: the newest backup that was fully read and matched its digests.
     Read,
-    /// It stays: it is the newest of a history that got further than those after it. An etcd that is started on an emptied
-    /// directory begins one with next to nothing in it.
+    /// Kept: the newest backup of a timeline that reached a higher revision than all later ones. An
+    /// etcd started on an emptied directory begins an almost empty timeline.
     Further,
-    /// It stays: it is the newest of a history that the cluster has left within the last week. What was lost with that may not
-    /// be missed yet.
+    /// Kept: the newest backup of a timeline that the cluster left within the last week. The
+    /// resulting data loss may not have been noticed yet.
     Left,
     /// The snapshot is kept because no later one can be read.
     NewestReadable,
-    /// It stays: there is no rule but limits.
+    /// Kept: the backup is within the limits, and no rule is set.
     NoRule,
-    /// It stays: it is among the last ones.
+    /// Kept by [`Policy::last`].
     Last,
-    /// It stays: it is young enough.
+    /// Kept by [`Policy::within`].
     Within,
-    /// It stays: the kept log goes on from it.
+    /// Kept: the retained change log continues from this backup.
     Log,
-    /// It stays: it is the newest of a period.
+    /// Kept: the newest backup of an hour, day, week or month.
     Period {
-        /// Hour, day, week or month.
+        /// The kind of period: `hour`, `day`, `week` or `month`.
         unit: &'static str,
-        /// Its beginning.
+        /// The start of the period in UTC, formatted for display.
         begins: String,
     },
-    /// It stays: another one stands for it, from which records were erased, and whoever erased them has
-    /// still to remove it. It goes with that one.
+    /// Kept: an erasure has replaced this backup but has not deleted it yet. Prune deletes it only
+    /// together with its replacement.
     Replaced,
-    /// It goes: another one is the same, for two have erased the same at once, or one did so again.
+    /// Deleted: a duplicate, left by concurrent or repeated erasures of the same records.
     Twin {
-        /// That one's name.
+        /// The object name of the identical backup that is kept.
         base: String,
     },
-    /// It stays until the next time: enough go at once.
+    /// Kept until the next prune, because this prune has reached its limit of deletions.
     Postponed,
-    /// It goes: nothing keeps it.
+    /// Deleted: no rule keeps the backup.
     Unkept,
-    /// It goes: it is older than the limit.
+    /// Deleted: the backup exceeds the maximum age.
     TooOld,
-    /// It goes: newer ones are as many as the limit.
+    /// Deleted: newer backups already reach the maximum number.
     TooMany,
 }
 
@@ -122,7 +129,7 @@ impl Reason {
         (now.0.saturating_sub(noticed.0) < WEEK).then_some(Self::Left)
     }
 
-    /// Whether it stays.
+    /// Whether the backup is kept.
     #[must_use]
     pub fn stays(&self) -> bool {
         !matches!(self, Self::Twin { .. } | Self::Unkept | Self::TooOld | Self::TooMany)
@@ -160,31 +167,33 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The bases on which the kept log stands.
+/// The timelines and revisions of the base backups that the retained log needs.
 pub(crate) type Standing = BTreeSet<(TimelineId, Revision)>;
 
-/// What is known of bases beside what their headers say.
+/// The inputs to retention that are not in the headers of base backups.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     pub standing: Standing,
-    /// The histories that clusters are in.
+    /// The current timeline of each cluster.
     pub current: BTreeSet<TimelineId>,
-    /// Up to where each history can be brought back.
+    /// The last restorable revision of each timeline.
     pub reached: BTreeMap<TimelineId, Revision>,
-    /// Names of the newest base of each cluster of which nothing is missing.
+    /// The name of each cluster's newest complete base backup.
     pub whole: BTreeSet<String>,
-    /// Of those that verifications have proven, and of those that they have found good at all.
+    /// The names of the base backups verified at level `proven`, and of those verified at any
+    /// level.
     pub found: [BTreeSet<String>; 2],
 }
 
-/// In milliseconds.
+/// One week in milliseconds.
 const WEEK: i64 = 7 * 24 * 60 * 60 * 1000;
 
-/// A base as rules know it.
+/// The time, timeline and revision of a base backup.
 type Dated = (Moment, TimelineId, Revision);
 
-/// The places of bases by their clusters, the newest first, where they are listed in the order of time. A cluster that was
-/// restored has its newest one in the history that it is in: what the clock said of another one's last base may be later.
+/// Groups the indices of `bases` by cluster ID, newest first. `bases` must be sorted by time. The
+/// newest backup of the current timeline comes first, even if a backup of an abandoned timeline has
+/// a later timestamp.
 pub(crate) fn newest_first(
     bases: &[BaseEntry],
     current: &BTreeSet<TimelineId>,
@@ -205,7 +214,7 @@ pub(crate) fn newest_first(
     clusters
 }
 
-/// What becomes of each of these bases, by their places; they are listed in the order of time.
+/// Returns the retention decision for each of `bases`, which must be sorted by time.
 pub(crate) fn retain(
     bases: &[BaseEntry],
     policy: &Policy,
@@ -276,21 +285,22 @@ pub(crate) fn retain(
     reasons
 }
 
-/// Whether a base is what erasing has made of another one, or the other way round.
+/// Whether one of two base backups is the result of erasing records from the other.
 pub(crate) fn stands_for(one: &Facts, other: &Facts) -> bool {
     let Facts { id, records, keys, logical_bytes, erased, .. } = *other;
     one.id != id && Facts { id, records, keys, logical_bytes, erased, ..one.clone() } == *other
 }
 
-/// Whether nothing but their names tells two bases from each other.
+/// Whether the headers of two base backups are equal except for their IDs.
 pub(crate) fn is_twin(one: &Facts, other: &Facts) -> bool {
     one.id != other.id && Facts { id: one.id, ..other.clone() } == *one
 }
 
-/// Bases of one moment, by their places.
+/// Base backups of the same cluster state, each with its index.
 type Twins<'a> = Vec<(usize, &'a Facts)>;
 
-/// Places of bases for which others stand, and of the one of these from which the most was erased.
+/// Maps the index of each base backup that an erasure replaced to the index of the replacement with
+/// the most erased records.
 fn replaced(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
     let mut moments: BTreeMap<_, Twins<'_>> = BTreeMap::new();
     for (place, base) in bases.iter().enumerate() {
@@ -313,7 +323,7 @@ fn replaced(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
     replaced
 }
 
-/// What becomes of the bases of these moments, the newest first.
+/// Returns the retention decision for each base backup of one cluster, given newest first.
 fn of_one_cluster(
     newest_first: &[Dated],
     policy: &Policy,
@@ -339,9 +349,13 @@ fn of_one_cluster(
     newest_first.iter().enumerate().map(judge).collect()
 }
 
-/// The places of the bases on which the kept log stands; and of the history of the newest base, which may have come
-/// without a log, the newest one that is as old as the log is kept, or else the first one. Of each day within it one stays:
-/// once the log before it is not kept any more, it stands on that.
+/// The indices of the base backups that point-in-time recovery needs:
+///
+/// - those that the retained log continues from;
+/// - in the newest backup's timeline, which may have no log, the newest backup that is at least as
+///   old as the window, or else the oldest;
+/// - the newest of each day in the window, because the log will continue from it when the window
+///   moves.
 fn stands(
     newest_first: &[Dated],
     policy: &Policy,
@@ -350,7 +364,7 @@ fn stands(
 ) -> BTreeSet<usize> {
     let Some(log) = policy.log else { return BTreeSet::new() };
     let place = |found: Option<(usize, &Dated)>| found.map(|(place, _)| place);
-    // Of one revision the newest has the newest users.
+    // Of several backups with the same revision, the newest has the latest users and roles.
     let of_log = |base: &(TimelineId, Revision)| {
         place(newest_first.iter().enumerate().find(|(_, it)| (it.1, it.2) == *base))
     };
@@ -366,9 +380,10 @@ fn stands(
     standing.iter().filter_map(of_log).chain(oldest).chain(daily).collect()
 }
 
-/// The periods of which a base was kept.
+/// Tracks the periods for which a base backup has been kept.
 struct Periods {
-    /// Unit, how many of it, and those that have one.
+    /// For each kind of period: its name, the number to keep, and the periods that already have a
+    /// backup.
     units: [(&'static str, usize, BTreeSet<String>); 4],
 }
 
@@ -383,7 +398,8 @@ impl Periods {
         Self { units: units.map(|(unit, count)| (unit, count, BTreeSet::new())) }
     }
 
-    /// Why a base of that moment stays; the newest of a period comes first.
+    /// The reason to keep a backup with this time, if any. Must be called for the newest backup
+    /// first.
     fn keep(&mut self, at: Moment) -> Option<Reason> {
         let mut reason = None;
         for (unit, count, seen) in &mut self.units {
@@ -396,7 +412,7 @@ impl Periods {
     }
 }
 
-/// When the period began in which that moment lies, in UTC; weeks begin on Monday.
+/// The start of the period that contains `at`, in UTC. Weeks start on Monday.
 fn begin(unit: &str, at: Moment) -> String {
     let at = Timestamp::from_millisecond(at.0).unwrap_or_default();
     let time = TimeZone::UTC.to_datetime(at);
@@ -419,7 +435,7 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const DAY: i64 = 24 * HOUR;
 
-    /// What becomes of bases of these ages, in hours, the newest first.
+    /// Asserts the decisions for base backups with these ages in hours, newest first.
     fn check(policy: &Policy, ages: &[i64], want: &str) {
         // A Wednesday.
         let now = "2026-11-18T12:30:00Z".parse::<Timestamp>().unwrap().as_millisecond();
@@ -446,7 +462,7 @@ mod tests {
         check(&within, &[40, 50], "Newest; Unkept");
         check(&within, &[1, 24, 25], "Newest; Within; Unkept");
         let daily = Policy { daily: 2, ..Policy::default() };
-        // Of days that have none, none is counted.
+        // Days without a backup are not counted.
         check(&daily, &[1, 2, 70, 71, 100], "Newest; Unkept; day of 2026-11-15; Unkept; Unkept");
         let hourly = Policy { hourly: 2, ..Policy::default() };
         check(&hourly, &[0, 0, 1], "Newest; Unkept; hour of 2026-11-18T11:00Z");
@@ -461,12 +477,13 @@ mod tests {
     #[test]
     fn the_log_needs_a_base_to_stand_on() {
         let log = Policy { log: Some(2 * DAY), ..Policy::default() };
-        // The second one is the newest of its day: tomorrow the log may stand on it.
+        // The second backup is the newest of its day, so tomorrow's log may continue from it.
         check(&log, &[1, 14, 30, 49, 60], "Newest; Log; Unkept; Log; Unkept");
-        // It once went where none was older than the log that is kept.
+        // The oldest backup is kept even if no backup is older than the window.
         check(&log, &[1, 20, 30], "Newest; Log; Log");
         check(&log, &[1], "Newest");
-        // A history that a take-over has ended, of which the log is young; and one whose log is not kept.
+        // A timeline with a recent log that a takeover ended, and a timeline whose log is not
+        // retained.
         let [one, two, old] = [1, 2, 3].map(|number| TimelineId([number; 16]));
         let ages = [(1, two), (3, one), (4, one), (5, one), (50, old)];
         let revision = |number| Revision::new(number).unwrap();

@@ -1,49 +1,50 @@
-//! What a base goes on using of an older one, and where its records go.
+//! Decides which parts of an older base backup are reused, and where new records are written.
 
 use crate::format::base::Part;
 use rekindle_etcd::{RecordKey, Revision};
 
-/// A part of which more than this share is dead is written anew: so a restore reads at most about
-/// twice what lives.
+/// A part is rewritten if more than this share of it is dead, so that a restore reads at most about
+/// twice the live data.
 const DEAD_SHARE_MAX: f64 = 0.5;
-/// A part with fewer living bytes is small.
+/// A part with fewer live bytes than this counts as small.
 const SMALL: u64 = 1 << 20;
-/// So many small neighbours become one: each costs a request of a restore.
+/// The number of adjacent small parts at which they are combined, because each costs a request
+/// during a restore.
 const SMALL_MAX: usize = 16;
-/// Of the living bytes at most a tenth is written anew by one base,
+/// One base backup rewrites at most the live bytes divided by this number.
 const REWRITTEN_SHARE: u64 = 10;
-/// or so many bytes.
+/// The minimum budget for rewriting, in bytes.
 const REWRITTEN_MIN: u64 = 4 << 20;
 
-/// Where records go.
+/// The destination of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum To {
-    /// Nowhere: the archive has them.
+    /// Not written, because the archive already has the records.
     Known,
-    /// Into packs.
+    /// Written to packs.
     Pack,
-    /// Into the log: they are all records of their revisions.
+    /// Written to segments. Requires all records of their revisions.
     Log,
 }
 
-/// Where the records up to a certain one go; they come behind those of the route before.
+/// The destination of the records after the previous route, up to and including `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// The last one; none where all that follow go there.
+    /// The last record of the route, or `None` for all remaining records.
     pub last: Option<RecordKey>,
     pub to: To,
 }
 
-/// An older base, as far as the next one needs to know it.
+/// The properties of an older base backup that are needed to plan the next one.
 #[derive(Clone, Debug)]
 pub(crate) struct Older {
     pub parts: Vec<Part>,
-    /// Its revision.
+    /// The older base backup's revision.
     pub revision: Revision,
 }
 
-/// The routes of a base's records. `compact` is the compact revision of its snapshot; what came behind the older
-/// base goes to `rest`.
+/// Plans the destinations of a base backup's records. `compact` is the snapshot's compact revision.
+/// Records after the older base backup go to `rest`.
 pub(crate) fn routes(older: Option<&Older>, compact: Option<Revision>, rest: To) -> Vec<Route> {
     let Some(older) = older else { return vec![Route { last: None, to: To::Pack }] };
     let mut routes = Vec::new();
@@ -52,7 +53,8 @@ pub(crate) fn routes(older: Option<&Older>, compact: Option<Revision>, rest: To)
     }
     let head = last_of(older.revision);
     push(&mut routes, head, To::Known);
-    // Of what was compacted since then only some is there: that is no part of a log.
+    // Revisions compacted since the older backup are incomplete, so they cannot become part of the
+    // log.
     if let Some(compact) = compact.filter(|compact| *compact > older.revision) {
         push(&mut routes, last_of(compact), To::Pack);
     }
@@ -70,12 +72,12 @@ fn push(routes: &mut Vec<Route>, last: RecordKey, to: To) {
     }
 }
 
-/// Behind every record of a revision.
+/// A record key that sorts after every record of `revision`.
 fn last_of(revision: Revision) -> RecordKey {
     RecordKey { revision, sub: i64::MAX, tombstone: true }
 }
 
-/// Which parts are written anew.
+/// Returns for each part whether it is rewritten.
 pub(crate) fn rewritten(parts: &[Part]) -> Vec<bool> {
     let all: u64 = parts.iter().map(living_bytes).sum();
     let mut budget = (all / REWRITTEN_SHARE).max(REWRITTEN_MIN);
@@ -99,7 +101,7 @@ pub(crate) fn rewritten(parts: &[Part]) -> Vec<bool> {
     rewritten
 }
 
-/// Neighbours of which each is small, by their places.
+/// The index ranges of adjacent small parts.
 fn small_neighbours(parts: &[Part]) -> impl Iterator<Item = std::ops::Range<usize>> {
     let is_small = |part: &Part| living_bytes(part) < SMALL;
     let mut start = 0;
@@ -115,7 +117,7 @@ fn dead_share(part: &Part) -> f64 {
     part.dead.len() as f64 / part.records.max(1) as f64
 }
 
-/// About so many bytes of it live.
+/// The approximate stored size of a part's live records, in bytes.
 fn living_bytes(part: &Part) -> u64 {
     let product = u128::from(part.bytes) * u128::from(part.living());
     u64::try_from(product / u128::from(part.records.max(1))).unwrap_or(u64::MAX)
@@ -129,7 +131,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A part of a hundred revisions with a record each, so many of them dead.
+    /// A part with 100 revisions of one record each, of which `dead` are dead.
     fn a_part(number: i64, bytes: u64, dead: u32) -> Part {
         let at = |revision| RecordKey::first_of(Revision::new(revision).unwrap());
         let what =
@@ -163,7 +165,8 @@ mod tests {
         let mut many = [(16 * MIB, 0); 12];
         many[3].1 = 51;
         check_rewritten(&many, &[3]);
-        // The worst first, and no more than a tenth: 15.8 MiB would be two of them.
+        // The parts with the most dead records come first, within a tenth of the live bytes: 15.8
+        // MiB fits two.
         many[7].1 = 90;
         many[8].1 = 55;
         check_rewritten(&many, &[7, 8]);

@@ -1,23 +1,24 @@
-//! What it takes so that revisions of the log can be brought back: a base, and all that leads from there.
+//! Determines which base backups and segments are needed to restore revisions of the change log.
 
 use super::cover::{SegmentEntry, cover, merged, only_in, ranges_of, reach};
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 
-/// First and last revision.
+/// An inclusive range of revisions.
 pub(crate) type Range = (Revision, Revision);
 
-/// What the kept part of a timeline's log stands on.
+/// The objects that the retained part of a timeline's log depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// The revisions of bases.
+    /// The revisions of the required base backups.
     pub bases: BTreeSet<Revision>,
-    /// Names of older segments, between these and what is kept.
+    /// The names of the older segments between those base backups and the retained log.
     pub segments: BTreeSet<String>,
 }
 
-/// Of each range of what is kept the newest base from before it, with all that leads from there to it; behind a gap
-/// the first base within.
+/// For each retained range, selects the newest earlier base backup and the segments that connect it
+/// to the range. If there is a gap between them, selects the first base backup within the range
+/// instead.
 pub(crate) fn standing(
     log: &[SegmentEntry],
     kept: &[SegmentEntry],
@@ -33,7 +34,7 @@ pub(crate) fn standing(
                 return Some((base, Vec::new()));
             }
             cover(log, from, until).ok()?;
-            // All of them: one that is damaged needs others.
+            // Keep all overlapping segments, because they can substitute for a corrupt one.
             let leading =
                 log.iter().filter(|it| !it.is_empty() && it.first <= until && it.last >= from);
             Some((base, leading.map(|segment| segment.name.clone()).collect()))
@@ -46,14 +47,15 @@ pub(crate) fn standing(
             None => standing.bases.extend(bases.range(first..=last).next()),
         }
     }
-    // A heartbeat behind all that is left would tell of a loss.
+    // A heartbeat later than all remaining data would look like data loss.
     let beat = kept.iter().filter(|it| it.is_empty()).map(|it| it.last).max();
     standing.bases.extend(bases.last().filter(|newest| Some(**newest) <= beat));
     standing
 }
 
-/// Segments of another log with the same history that have what this one has lost. A prune takes away the older part: from
-/// the first segment on that `only_kept` says nothing needs, and behind the newest base, all should be there.
+/// The segments of `other`, a copy of the same log, with revisions that `log` has lost. Older
+/// revisions may have been pruned on purpose. The log must be complete only after the newest base
+/// backup, and from the first segment that is retained for its own sake (`only_kept`).
 pub(crate) fn lost<'a>(
     log: &[SegmentEntry],
     only_kept: impl Fn(&SegmentEntry) -> bool,
@@ -70,20 +72,20 @@ pub(crate) fn lost<'a>(
     having.flatten().map(|piece| piece.segment).collect()
 }
 
-/// All revisions that such bases bring back, of each of which is known up to where it was compacted: with the log behind it,
-/// and what it has itself of those before.
+/// All revisions restorable from these base backups, each given as compact revision and revision.
+/// Includes the log after each backup and the uncompacted history within it.
 pub(crate) fn brought_back(
     log: &[SegmentEntry],
     bases: &[(Option<Revision>, Revision)],
 ) -> Vec<Range> {
     let mut ranges = restorable(log, &bases.iter().map(|(_, last)| *last).collect());
-    // The first revision has no record.
+    // Revision 1 has no record.
     let first = |compact: Option<Revision>| compact.or(Revision::FIRST.later(1));
     ranges.extend(bases.iter().filter_map(|(compact, last)| Some((first(*compact)?, *last))));
     merged(ranges)
 }
 
-/// The revisions of the log that can be brought back of such bases.
+/// The revisions in the log that are restorable from base backups with these revisions.
 pub(crate) fn restorable(log: &[SegmentEntry], bases: &BTreeSet<Revision>) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for base in bases {
@@ -140,13 +142,13 @@ mod tests {
         check(&log, &[(31, 40), (41, 50)], &[10, 30, 45], (&[30], &[]));
         check(&log, &[(31, 40), (41, 50)], &[10], (&[10], &["11-20", "21-30"]));
         check(&log, &[], &[10], (&[], &[]));
-        // A heartbeat alone is kept.
+        // Only a heartbeat is retained.
         check(&[(51, 50)], &[(51, 50)], &[10, 50], (&[50], &[]));
-        // A segment reaches over the base.
+        // A segment spans the base backup's revision.
         check(&log, &log[2..], &[25], (&[25], &["21-30"]));
     }
 
-    /// The base behind a gap once went, and with it all that the log has from there on.
+    /// The base backup after a gap must be kept, or the log after it cannot be restored.
     #[test]
     fn behind_a_gap_it_stands_on_the_first_base_there() {
         let log = [(22, 26), (47, 56)];

@@ -1,4 +1,4 @@
-//! What becomes of restore points, by what was seen of the objects that they need.
+//! Derives the status of restore points from the observed state of the objects that they need.
 
 use crate::archive::BaseEntry;
 use rekindle_etcd::Revision;
@@ -6,31 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// How much is known of a restore point.
+/// The depth to which a restore point is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Every object that it needs is there, with the right size.
+    /// Every required object exists and has the expected size.
     Listed,
-    /// Every byte of them was compared with its digests.
+    /// Every byte of the required objects matches its digest.
     Read,
-    /// Its records give the HashKV that the cluster's snapshot had.
+    /// The records produce the same HashKV as the original snapshot.
     Proven,
 }
 
-/// What is to be said of an object.
+/// The category of a finding, most severe first. The `Display` text appears in JSON output and must
+/// not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Word {
-    /// It is missing or damaged.
+    /// The object is missing or corrupt.
     Lost,
-    /// A member has said that its keyspace was another one.
+    /// A member reported a HashKV that differs from the archived data.
     Contradicts,
     /// Another segment or base backup holds different records for the same revisions.
     Forked,
-    /// The store does not hand it out now; that may pass.
+    /// The store failed to return the object. A retry may succeed.
     Delayed,
-    /// No base names it yet, and it is young: a save is under way, or was cut off.
+    /// No base backup refers to this recent object yet: a save is running or was interrupted.
     Uploading,
-    /// No base names it.
+    /// No base backup refers to the object.
     Orphan,
 }
 
@@ -47,110 +48,112 @@ impl fmt::Display for Word {
     }
 }
 
-/// Something that is not as it should be.
+/// A problem or anomaly found by verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What is to be said of it.
+    /// The category of the finding.
     pub word: Word,
-    /// The object's name, or that of a base.
+    /// The name of the affected object or base backup.
     pub object: String,
-    /// What was seen.
+    /// A human-readable description of the finding.
     pub reason: String,
-    /// The revisions that the object holds, where its name or a base tells.
+    /// The first and last revision in the object, if known from its name or from a base backup.
     pub revisions: Option<(Revision, Revision)>,
-    /// Names of the bases that cannot be brought back without it.
+    /// The names of the base backups that cannot be restored without the object.
     pub takes: Vec<String>,
-    /// It is a base, and good, but these revisions of the log that it needs are missing.
+    /// Whether the object is an intact base backup whose required log range, `revisions`, is
+    /// missing.
     pub is_gap: bool,
 }
 
-/// A restore point, and what is known of it.
+/// A restore point and its verification result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// Its base.
+    /// The restore point's base backup.
     pub entry: BaseEntry,
-    /// How much is known of it; none where it cannot be brought back now.
+    /// The level that the restore point passed, or `None` if it cannot currently be restored.
     pub level: Option<Level>,
 }
 
-/// What a verification has found.
+/// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The restore points that were verified, in the order of time.
+    /// The restore points that were verified, oldest first.
     pub points: Vec<Point>,
-    /// So many times a member had said of its keyspace what the archive has.
+    /// The number of member hashes that match the archived data.
     pub witnesses: usize,
-    /// Names of the bases that a member contradicts: they are what their snapshots were, and no more is known.
+    /// The names of the base backups that a member hash contradicts. They match their snapshots,
+    /// but may not match the cluster.
     pub contradicted: BTreeSet<String>,
     /// Base backups that could not be compared with the rest of their timeline, by object name, with the reason.
     pub not_compared: BTreeMap<String, String>,
-    /// All that is not as it should be, the worst first.
+    /// All findings, most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Verdict {
-    /// The worst first.
+    /// Sorts the findings, most severe first.
     pub(crate) fn sort(&mut self) {
         self.findings.sort_by(|one, other| {
             (one.word, &one.object, &one.reason).cmp(&(other.word, &other.object, &other.reason))
         });
     }
 
-    /// Whether that is to be said of anything.
+    /// Whether any finding has this category.
     #[must_use]
     pub fn has(&self, word: Word) -> bool {
         self.findings.iter().any(|found| found.word == word)
     }
 }
 
-/// What was seen of an object.
+/// The observed state of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sight {
     Good,
-    /// It is missing or damaged.
+    /// The object is missing or corrupt, for this reason.
     Bad(String),
-    /// The store fails with it.
+    /// The store failed to return the object, for this reason.
     Withheld(String),
-    /// No base needs it; it is too young to be left over, or old enough.
+    /// No base backup needs the object, but a running save may. After the grace period it is `Old`.
     Young,
     Old,
 }
 
-/// What was seen of a restore point.
+/// The observed state of a restore point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub entry: BaseEntry,
-    /// Names of the objects that it needs, but for its own.
+    /// The names of the objects that the restore point needs, other than the base backup itself.
     pub needs: Vec<Arc<str>>,
-    /// What is wrong with it where all those may be good.
+    /// A problem that the restore point has even if all those objects are intact.
     pub trouble: Option<Trouble>,
 }
 
-/// What is wrong with a restore point, and not with one object of it.
+/// A problem of a restore point as a whole, rather than of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub word: Word,
     pub reason: String,
-    /// The revisions of the log that are missing, where that is the trouble.
+    /// The log range that is incomplete, if that is the problem.
     pub revisions: Option<(Revision, Revision)>,
 }
 
-/// What was seen, all of it.
+/// All observations of a verification.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observed {
     pub points: Vec<Seen>,
-    /// Objects by their names.
+    /// The state of each object, by name.
     pub objects: BTreeMap<Arc<str>, Sight>,
-    /// Bases, by their names, of which not even the header can be read.
+    /// The names of the base backups whose headers cannot be read.
     pub headless: BTreeSet<Arc<str>>,
-    /// Revisions of objects, as far as they are known.
+    /// The revision range of each object, if known.
     pub revisions: BTreeMap<Arc<str>, (Revision, Revision)>,
-    /// Names of what a prune has marked to go.
+    /// The names of the objects marked for deletion.
     pub marked: BTreeSet<String>,
 }
 
 impl Observed {
-    /// Names of the bases that cannot be brought back without an object.
+    /// The names of the base backups that cannot be restored without this object.
     fn needing(&self, name: &Arc<str>) -> Vec<String> {
         let needs = |point: &&Seen| *point.entry.name == **name || point.needs.contains(name);
         let headless = self.headless.get(name).into_iter().map(ToString::to_string);
@@ -158,13 +161,14 @@ impl Observed {
         headless.chain(needing).collect()
     }
 
-    /// Whether an object is about to go and no base needs it: nobody misses it.
+    /// Whether an object is marked for deletion and no base backup needs it, so that its loss is
+    /// harmless.
     pub(crate) fn is_left_over(&self, name: &Arc<str>) -> bool {
         self.marked.contains(&**name) && self.needing(name).is_empty()
     }
 }
 
-/// Judges what was seen at a level.
+/// Turns the observations made at `level` into a verdict.
 pub(crate) fn judge(level: Level, observed: &Observed) -> Verdict {
     let mut verdict = Verdict::default();
     let mut taken = BTreeSet::new();
@@ -187,7 +191,8 @@ pub(crate) fn judge(level: Level, observed: &Observed) -> Verdict {
         verdict.findings.push(Finding { word, object, reason, revisions, takes, is_gap });
     }
     for Seen { entry, trouble, .. } in &observed.points {
-        // What fails for want of a good object is not told twice.
+        // Do not report a restore point again if a finding about one of its objects already covers
+        // it.
         if let Some(trouble) = trouble.as_ref().filter(|_| !taken.contains(&entry.name)) {
             verdict.findings.push(Finding {
                 word: trouble.word,
@@ -227,7 +232,8 @@ mod tests {
         }
     }
 
-    /// Two bases, `x` of `a` and `b`, and `y` of `b` and `c`: what is found, and what remains.
+    /// Asserts the findings and the restorable points for two base backups: `x` needs `a` and `b`,
+    /// and `y` needs `b` and `c`.
     fn check(objects: &[(&str, Sight)], trouble: Option<Word>, want: &[&str]) {
         let objects = objects.iter().map(|(name, sight)| ((*name).into(), sight.clone()));
         let observed = Observed {
@@ -263,15 +269,15 @@ mod tests {
         check(&[("timeline.json", bad())], None, &["LOST timeline.json: ", "x y"]);
         check(&[("c", withheld())], None, &["DELAYED c: y", "x"]);
         check(&[("c", withheld()), ("a", bad())], None, &["LOST a: x", "DELAYED c: y", ""]);
-        // What nobody needs takes nothing away.
+        // Unreferenced objects affect no restore point.
         let rest = [("o", Sight::Old), ("n", Sight::Young)];
         check(&rest, None, &["UPLOADING n: ", "ORPHAN o: ", "x y"]);
-        // Nor does what is about to go, damaged or not; what was marked and is needed again does.
+        // Neither do marked objects, even if corrupt, unless a base backup needs them again.
         check(&[("m", Sight::Good)], None, &["x y"]);
         check(&[("m", bad())], None, &["ORPHAN m: ", "x y"]);
         check(&[("m", withheld())], None, &["ORPHAN m: ", "x y"]);
         check(&[("m", Sight::Young)], None, &["ORPHAN m: ", "x y"]);
-        // What fails for want of an object is told once.
+        // A restore point that fails because of an object is reported only once.
         check(&[], Some(Word::Lost), &["LOST x: x", "y"]);
         check(&[], Some(Word::Delayed), &["DELAYED x: x", "y"]);
         check(&[("a", bad())], Some(Word::Lost), &["LOST a: x", "y"]);

@@ -1,7 +1,7 @@
-//! Verifying an archive: looking at what its bases need, and judging by what was seen.
+//! Verifies an archive: checks the objects that its base backups need, and derives a verdict.
 //!
-//! What may never happen here: an object that is changed; a restore point called good of which a
-//! needed object was not seen; a store that fails for a moment taken for data that are lost.
+//! Invariants: no object is modified, a restore point passes only if every object that it needs was
+//! checked, and a temporary storage failure is never reported as data loss.
 
 mod consistency;
 pub(crate) mod proof;
@@ -33,28 +33,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What no base names is left over when it is so old, in milliseconds: half of that is the longest
-/// that a save may take.
+/// The age, in milliseconds, at which an unreferenced object is an orphan. A save may take at most
+/// half of this time.
 const GRACE: i64 = 24 * 60 * 60 * 1000;
 
-/// What is to be verified.
+/// The parameters of a verification.
 #[derive(Clone, Debug)]
 pub struct VerifyRequest {
-    /// How thoroughly.
+    /// The depth of the verification.
     pub level: Level,
-    /// Names of the bases that are verified, and of segments behind them; none: all of them, and what nobody needs is told,
-    /// too.
+    /// The names of the base backups and later segments to verify. `None` verifies everything and
+    /// also reports unreferenced objects.
     pub only: Option<Vec<String>>,
-    /// The clock.
+    /// The current time by this host's clock.
     pub now: Moment,
 }
 
-/// What is told of a verification, and what it listens to.
+/// The progress counter and stop flag of a verification.
 #[derive(Clone, Copy, Debug)]
 pub struct VerifyProgress<'a> {
-    /// Bytes that were read; of a proof the bytes of its records.
+    /// The number of bytes read. At [`Level::Proven`], the bytes of the records.
     pub done: &'a AtomicU64,
-    /// Set to end it.
+    /// Set to true to interrupt the operation.
     pub stop: &'a AtomicBool,
 }
 
@@ -63,7 +63,7 @@ impl VerifyProgress<'_> {
         self.done.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Whether somebody wants that.
+    /// Fails with [`Error::Stopped`] if the stop flag is set.
     pub(crate) fn go_on(&self) -> Result<(), Error> {
         match self.stop.load(Ordering::Relaxed) {
             true => Err(Error::Stopped),
@@ -72,36 +72,36 @@ impl VerifyProgress<'_> {
     }
 }
 
-/// An archive of which is known what its bases need.
+/// A verification in progress. The archive has been listed, and the dependencies of its base
+/// backups are known.
 pub struct Verification<'a> {
     pub(crate) archive: &'a Archive,
     level: Level,
     pub(crate) observed: Observed,
-    /// What is read, by its name; bases are not among it, they were read already.
+    /// The objects to read, by name. Excludes base backups, which were already read.
     pub(crate) readings: BTreeMap<Arc<str>, Reading>,
-    /// All objects that were listed, with their bytes.
+    /// The size of every listed object in bytes, by name.
     listed: BTreeMap<String, u64>,
-    /// The segments among them.
+    /// The listed packs and segments.
     pub(crate) stock: Stock,
-    /// What restore points take of the log, each by its place among these.
+    /// The pieces of the log that restore points need, each with the index of its restore point.
     pieces: Vec<(usize, TailPiece)>,
-    /// What restore points, by their places, know of their log: it is compared with that, for another turn may have seen
-    /// something else than the one that is gone. Whatever was compared is taken out.
+    /// The log ranges still to verify, by restore point index. Their digests must be checked,
+    /// because a substitute segment from another epoch may hold different records.
     log: BTreeMap<usize, Vec<Part>>,
-    /// Restore points that were proven, by their places.
+    /// The indices of the restore points whose HashKV was verified.
     proven: BTreeSet<usize>,
-    /// Only some restore points are asked for.
+    /// Whether only selected restore points are verified.
     is_part: bool,
     /// All base backups, including those that are not verified.
     bases: Vec<BaseEntry>,
 }
 
 impl<'a> Verification<'a> {
-    /// Lists the archive and reads its bases.
+    /// Lists the archive and reads its base backups.
     ///
     /// # Errors
-    /// [`Error::Store`] where the archive cannot be listed; what a later version of this program has
-    /// written.
+    /// [`Error::Store`] if the archive cannot be listed. Also fails on formats of a later release.
     pub fn begin(archive: &'a Archive, request: &VerifyRequest) -> Result<Self, Error> {
         let mut listed = archive.store().list(names::TIMELINES)?;
         listed.extend(archive.store().list(names::KEYS)?);
@@ -137,7 +137,7 @@ impl<'a> Verification<'a> {
                 Err(error) => this.add_bad_base(entry, error)?,
             }
         }
-        // What holds what was erased is no part of the log any more.
+        // Segments with erased records are no longer part of the log.
         let erased = this.readable(prune::erased_objects(archive))?;
         this.observed.marked = this.readable(prune::marked_objects(archive))?;
         this.need_keys();
@@ -155,7 +155,8 @@ impl<'a> Verification<'a> {
         Ok(this)
     }
 
-    /// Names in marks; none where one of these cannot be read, which is found then: nobody knows what must not come back.
+    /// Unwraps the names read from deletion marks. An unreadable mark becomes a finding and yields
+    /// no names, because the erased objects are then unknown.
     fn readable(
         &mut self,
         marked: Result<BTreeSet<String>, Error>,
@@ -177,7 +178,8 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// What the log has behind a gap is no restore point where no base comes behind that.
+    /// Reports gaps in the log after the last base backup, which make the later revisions
+    /// unrestorable.
     fn look_behind_bases(&mut self) {
         for timeline in self.stock.timelines() {
             let bases = self.observed.points.iter().map(|point| &point.entry.header.facts);
@@ -186,9 +188,10 @@ impl<'a> Verification<'a> {
             let going = &self.observed.marked;
             let living = self.stock.log(timeline).iter().filter(|it| !going.contains(&it.name));
             let living: Vec<_> = living.cloned().collect();
-            // A heartbeat tells how far the log had come.
+            // A heartbeat shows how far the log had reached.
             let beat = living.iter().filter(|it| it.is_empty()).map(|it| (it.first, it.last)).max();
-            // A listing may have the later of two segments alone that were flushed meanwhile; the one before it has neither.
+            // A listing may include only the later of two concurrent flushes, so consider only
+            // segments that the earlier listing also had.
             let settled = living.iter().filter(|it| self.listed.contains_key(&it.name));
             let settled = settled.map(|it| it.first).max();
             for (first, end) in ranges_of(&living).chain(beat).filter(|it| Some(it.0) <= settled) {
@@ -205,7 +208,8 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Each sealed key, though others may open the same: whoever has only this one would be locked out without it.
+    /// Requires every key file, even if others hold the same secret key, because a recipient may be
+    /// able to decrypt only one of them.
     fn need_keys(&mut self) {
         let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Object(..)));
         let keys = self.listed.iter().filter(|(name, _)| is_key(name));
@@ -215,9 +219,9 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// What no base needs is wanted all the same: the log, witnesses, files of hosts.
+    /// Requires the objects that no base backup refers to: the log, member hashes and host files.
     fn need_all(&mut self, erased: &BTreeSet<String>) {
-        // Of those without a record the last one alone says anything, and others go at any time.
+        // Skip heartbeats: only the last one matters, and the others may be deleted at any time.
         self.need_log(|segment| !segment.is_empty() && !erased.contains(&segment.name));
         let what = |name: &str| match names::parse_witness(name) {
             Some(_) => Some(What::Witness),
@@ -235,8 +239,8 @@ impl<'a> Verification<'a> {
         log.iter().for_each(|segment| _ = self.need_segment(segment));
     }
 
-    /// Where a segment is damaged and others have the same, restore points need these instead. Whether there are any
-    /// such.
+    /// Makes restore points depend on substitutes for corrupt segments. Returns whether any
+    /// substitute was found.
     fn stand_in(&mut self) -> bool {
         let is_bad = |name: &str| matches!(self.observed.objects.get(name), Some(Sight::Bad(_)));
         let (mut pieces, mut instead) = (Vec::new(), Vec::new());
@@ -274,7 +278,8 @@ impl<'a> Verification<'a> {
         !changed.is_empty()
     }
 
-    /// Bytes that [`VerifyProgress::done`] will come to, about; witnesses add to it.
+    /// The approximate final value of [`VerifyProgress::done`], excluding the checks of member
+    /// hashes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let logical = |point: &Seen| point.entry.header.facts.logical_bytes;
@@ -285,11 +290,11 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Reads what is to be read, and judges.
+    /// Reads the objects that the level requires, and returns the verdict.
     ///
     /// # Errors
-    /// [`Error::Stopped`]; what keeps this machine from verifying; what a later version of this
-    /// program has written.
+    /// [`Error::Stopped`]; a local failure, such as a missing key. Also fails on formats of a later
+    /// release.
     pub fn run(mut self, progress: VerifyProgress<'_>) -> Result<Verdict, Error> {
         while self.level >= Level::Read {
             match self.level {
@@ -297,7 +302,7 @@ impl<'a> Verification<'a> {
                 _ => self.compare_log(progress)?,
             }
             self.read(progress, |_| true)?;
-            // What stands in for a damaged one is compared as it was.
+            // Substitutes for corrupt segments are verified in another round.
             if !self.stand_in() {
                 break;
             }
@@ -336,8 +341,8 @@ impl<'a> Verification<'a> {
         Ok(verdict)
     }
 
-    /// What a prune took meanwhile is as if it had gone before: restore points that are listed no more, and what none of the
-    /// others needs.
+    /// Ignores objects that were pruned during the verification: restore points that are no longer
+    /// listed, and objects that no remaining point needs.
     fn leave_out_pruned(&mut self) -> Result<(), Error> {
         let is_bad = |sight: &Sight| matches!(sight, Sight::Bad(_));
         let Observed { points, objects, headless, .. } = &mut self.observed;
@@ -350,13 +355,13 @@ impl<'a> Verification<'a> {
         there.extend(self.archive.store().list(names::PRUNE)?);
         let there: BTreeSet<_> = there.into_iter().map(|found| found.name).collect();
         if !points.iter().any(|point| there.contains(&point.entry.name)) {
-            // A prune leaves the newest one.
+            // A prune always keeps the newest backup, so this is not the result of one.
             return Ok(());
         }
         points.retain(|point| there.contains(&point.entry.name));
         headless.retain(|name| there.contains(&**name));
         let needed: BTreeSet<_> = points.iter().flat_map(|point| &point.needs).collect();
-        // No prune takes these.
+        // A prune never deletes keys or timeline files.
         let stays = |name: &str| {
             name.starts_with(names::KEYS)
                 || names::timeline_of(name)
@@ -368,7 +373,7 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Segments that are good and tell different things.
+    /// Finds intact segments that have different records for the same revisions.
     fn forks(&self, progress: VerifyProgress<'_>) -> Result<Vec<Finding>, Error> {
         let mut logs: BTreeMap<TimelineId, Vec<SegmentEntry>> = BTreeMap::new();
         for (name, reading) in &self.readings {
@@ -398,8 +403,8 @@ impl<'a> Verification<'a> {
         Ok(findings)
     }
 
-    /// Reads only what this base needs, which could not be brought back: which others can, as far as
-    /// they share the damage with it or the listing shows it.
+    /// Reads only the objects of a base backup that failed to restore. The verdict shows which
+    /// other backups share its corruption or lack objects in the listing.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -419,7 +424,7 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Reads and compares what is there and was not proven.
+    /// Reads and verifies the `wanted` objects that exist and have not been verified yet.
     fn read(
         &mut self,
         progress: VerifyProgress<'_>,
@@ -438,7 +443,7 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Proves the restore points of which nothing is known to be bad, each once.
+    /// Verifies the HashKV of each restore point that has no known problem, once per point.
     fn prove(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
         for place in 0..self.observed.points.len() {
             if self.is_good(place) && !self.proven.contains(&place) {
@@ -455,8 +460,8 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Compares the log of restore points of which nothing is known to be bad with what they know of it. Much of it
-    /// is that of others, too, and compared once.
+    /// Verifies the log digests of each restore point that has no known problem. Ranges that
+    /// several points share are verified once.
     fn compare_log(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
         for place in 0..self.observed.points.len() {
             if !self.is_good(place) {
@@ -491,7 +496,7 @@ impl<'a> Verification<'a> {
         })
     }
 
-    /// Keeps what a proof has found; whether the restore point is what it should be.
+    /// Records the result of checking a restore point's records. Returns whether the point passed.
     fn is_shown(&mut self, place: usize, proven: Proven) -> bool {
         for (name, reason) in proven.damaged {
             self.observed.objects.insert(name.into(), Sight::Bad(reason));
@@ -501,7 +506,7 @@ impl<'a> Verification<'a> {
         point.trouble.is_none()
     }
 
-    /// How an object of the archive is read and compared, if it is known.
+    /// Describes how to read and verify an object. `None` if the object is unknown.
     pub(crate) fn reading_of(&self, name: &Arc<str>) -> Option<Reading> {
         let base = || {
             let mut entries = self.observed.points.iter().map(|point| &point.entry);
@@ -511,7 +516,7 @@ impl<'a> Verification<'a> {
         reading.or_else(|| Some(Reading::new(What::Base, base()?.bytes)))
     }
 
-    /// Names of the segments that have any of these revisions.
+    /// The names of the segments that overlap a range of revisions.
     pub(crate) fn segments_of(&self, first: Revision, last: Revision) -> Vec<Arc<str>> {
         let has_any = |name: &&Arc<str>| {
             let revisions = self.observed.revisions.get(*name);
@@ -521,8 +526,8 @@ impl<'a> Verification<'a> {
         segments.map(|(name, _)| name).filter(has_any).cloned().collect()
     }
 
-    /// Names of what these bases need and another archive has lost. It cannot read them, and so its verification did not know
-    /// what they need.
+    /// The names of the objects that `bases` need and the archive `other` has lost. `other` cannot
+    /// read those base backups, so its own verification did not know their dependencies.
     pub(crate) fn lost_in(
         &self,
         other: &Verification<'_>,
@@ -530,7 +535,7 @@ impl<'a> Verification<'a> {
         level: Level,
         progress: VerifyProgress<'_>,
     ) -> Result<Vec<Arc<str>>, Error> {
-        // This was verified with the bases that can be read.
+        // These objects were already verified with the readable base backups.
         let known: BTreeSet<_> =
             other.observed.points.iter().flat_map(|point| &point.needs).collect();
         let timeline = |base: &&Seen| names::timeline(base.entry.header.facts.timeline).into();
@@ -555,7 +560,7 @@ impl<'a> Verification<'a> {
         Ok(lost)
     }
 
-    /// A base whose very header cannot be read.
+    /// Records a base backup whose header cannot be read.
     fn add_headless(&mut self, error: Error, wanted: &dyn Fn(&str) -> bool) -> Result<(), Error> {
         let Some(object) = error.object() else { return Err(error) };
         let place = self.archive.store().full_name("");
@@ -576,7 +581,7 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// A base whose own bytes were read and compared.
+    /// Records an intact base backup and the objects that it needs.
     fn add_base(&mut self, entry: BaseEntry, base: &Base) {
         let (mut needs, mut trouble) = (Vec::new(), None);
         self.observed.objects.insert(entry.name.as_str().into(), Sight::Good);
@@ -621,7 +626,7 @@ impl<'a> Verification<'a> {
         name
     }
 
-    /// An object is to be read; its name is kept once.
+    /// Registers an object to read, and returns its shared name.
     fn need(&mut self, name: String, reading: impl FnOnce() -> Reading) -> Arc<str> {
         if let Some((name, _)) = self.readings.get_key_value(name.as_str()) {
             return Arc::clone(name);
@@ -631,7 +636,8 @@ impl<'a> Verification<'a> {
         name
     }
 
-    /// Compares what is needed, and was not looked at yet, with the listing; what that does not show is asked for.
+    /// Checks the needed objects that have no state yet against the listing. Unlisted objects and
+    /// segment headers are requested from the store.
     fn look_at_needed(&mut self) -> Result<(), Error> {
         let (mut unlisted, mut segments) = (Vec::new(), Vec::new());
         let objects = &mut self.observed.objects;
@@ -673,7 +679,8 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// The size of an object is the one that its header says. Tells when it was ended.
+    /// Checks that an object has the size that its header specifies. Returns the time when the
+    /// object was written.
     fn check_size(&self, found: &Listed, kind: Kind, start: &[u8]) -> Result<Moment, Error> {
         let name = self.archive.store().full_name(&found.name);
         let header = object::parse(self.archive, &name, kind, start)?;
@@ -694,9 +701,9 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Looks at what is there and not needed by any base that can be read.
+    /// Classifies the listed objects that no readable base backup needs.
     fn look_at_the_rest(&mut self, erased: &BTreeSet<String>, now: Moment) -> Result<(), Error> {
-        // Of claims and signs none is needed for a restore point.
+        // No restore point needs claims, liveness markers or heartbeats.
         let is_empty = |name: &str| {
             names::parse_segment(name).is_some_and(|segment| segment.first > segment.last)
         };
@@ -728,9 +735,9 @@ impl<'a> Verification<'a> {
     }
 }
 
-/// What an object's reading comes to. What says nothing of the object is an error of its own: so does
-/// what only a later version of this program knows, or what is sealed to others. Where the key is lost that it was
-/// sealed to, it is lost with that.
+/// Converts the result of reading an object into its state. An object whose encryption key is lost
+/// counts as lost. Errors that say nothing about the object's integrity are returned, such as a
+/// later format or a private key that was not given.
 pub(crate) fn sight_of(seen: Result<(), Error>) -> Result<Sight, Error> {
     let Err(error) = seen else { return Ok(Sight::Good) };
     Ok(match error {

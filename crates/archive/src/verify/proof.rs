@@ -1,4 +1,4 @@
-//! Proving a base: its keyspace, put together from the archive, has the HashKV of the snapshot.
+//! Verifies that the keyspace assembled from a base backup has the HashKV of the original snapshot.
 
 use super::{VerifyProgress, sight_of};
 use crate::archive::{Archive, BaseEntry};
@@ -9,15 +9,15 @@ use crate::read::{BaseRecords, read_base};
 use rekindle_bolt::Pair;
 use rekindle_etcd::{Backend, HashRequest, Records, RecordsError, RecordsFault};
 
-/// What came of a proof.
+/// The result of checking a base backup's records.
 pub(super) struct Proven {
-    /// Why its records are not what the snapshot had.
+    /// The reason why the records do not match the snapshot, if any.
     pub trouble: Option<Trouble>,
-    /// Segments that others had to stand in for, by their names, with what is wrong.
+    /// The name and error of each corrupt segment that was replaced by other segments.
     pub damaged: Vec<(String, String)>,
 }
 
-/// Goes through all records of a base.
+/// Reads all records of a base backup and compares their HashKV with the stored one.
 pub(super) fn prove(
     archive: &Archive,
     entry: &BaseEntry,
@@ -43,7 +43,7 @@ pub(super) fn prove(
     Ok(Proven { trouble, damaged })
 }
 
-/// Goes through what a base has of the log, in these parts.
+/// Reads the given log ranges of a base backup and verifies their digests.
 pub(super) fn compare_log(
     archive: &Archive,
     entry: &BaseEntry,
@@ -71,10 +71,10 @@ fn trouble_of(error: Error) -> Result<Trouble, Error> {
     Ok(Trouble { word, reason, revisions: None })
 }
 
-/// HashKV of the records of a base.
+/// Computes the HashKV of a base backup's records.
 ///
 /// # Errors
-/// Any of them cannot be read, or is not what the base says.
+/// Fails if a record cannot be read or does not match the base backup's digests.
 pub(crate) fn hash_of(
     archive: &Archive,
     entry: &BaseEntry,
@@ -84,7 +84,7 @@ pub(crate) fn hash_of(
     Ok(hash_and_damage(archive, entry, base, progress)?.0)
 }
 
-/// The same, with the segments that others had to stand in for.
+/// Like [`hash_of`], but also returns the corrupt segments that were replaced by others.
 fn hash_and_damage(
     archive: &Archive,
     entry: &BaseEntry,
@@ -97,7 +97,7 @@ fn hash_and_damage(
     Ok((hash.map_err(of_records)?.hash, counted.records.stood_in_for()))
 }
 
-/// What has ended the reading of records.
+/// Extracts the archive error from a failure to hash records.
 pub(crate) fn of_records(error: RecordsError) -> Error {
     match error {
         RecordsError::Database(error) => error.into(),
@@ -106,12 +106,12 @@ pub(crate) fn of_records(error: RecordsError) -> Error {
     }
 }
 
-/// The same of [`BaseRecords`] alone.
+/// Extracts the archive error from a failure of [`BaseRecords`].
 pub(crate) fn of_fault(fault: RecordsFault) -> Error {
     fault.downcast::<Error>().map_or(Error::Panicked, |error| *error)
 }
 
-/// Counts records on their way.
+/// Wraps a record stream to report progress and check the stop flag.
 pub(super) struct Counted<'a> {
     pub records: BaseRecords,
     pub progress: VerifyProgress<'a>,

@@ -1,4 +1,4 @@
-//! Reading whole objects, several at once, and comparing them with what is known of them.
+//! Reads whole objects in parallel and verifies them against their expected properties.
 
 use super::VerifyProgress;
 use crate::archive::Archive;
@@ -17,30 +17,31 @@ use bytes::Bytes;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Most threads that compare: each holds two objects.
+/// The maximum number of verifying threads. Each holds two objects in memory.
 const THREADS_MAX: usize = 4;
-/// The same where some objects are large.
+/// The maximum number of verifying threads if any object is large.
 const THREADS_MAX_LARGE: usize = 2;
-/// Most bytes of a segment; one is a single request.
+/// Maximum size of a segment in bytes. A segment is fetched in one request.
 const SEGMENT_MAX: u64 = 1 << 30;
 
-/// An object that is to be read.
+/// An object to read and verify.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading {
     pub what: What,
-    /// Its bytes; of a timeline's file nobody knows them.
+    /// The expected size in bytes. Unknown, and therefore 0, for a timeline file.
     pub bytes: u64,
-    /// Every byte of it was compared, or went into a proof.
+    /// Whether every byte was already verified, directly or while computing a HashKV.
     pub is_compared: bool,
 }
 
-/// What an object should be.
+/// The expected kind of an object.
 #[derive(Clone, Debug)]
 pub(crate) enum What {
     Timeline,
-    /// The secret of a generation of keys, sealed: to be compared it need not be opened.
+    /// An encrypted key file. It can be verified without decrypting it.
     Key,
-    /// A pack, as bases know it: all in the same way, unless one is wrong.
+    /// A pack, with the base backups' descriptions of it. There is only one description unless a
+    /// backup is wrong.
     Pack(Vec<Part>),
     Segment,
     Witness,
@@ -53,12 +54,13 @@ impl Reading {
         Self { what, bytes, is_compared: false }
     }
 
-    /// A base's records were read of it: that has compared every byte, unless it is large.
+    /// Records that a base backup's records were read from this object. That verifies every byte,
+    /// unless the object is large and was read in slices.
     pub(crate) fn compared(&mut self) {
         self.is_compared |= !is_large(self.bytes);
     }
 
-    /// A base says of a pack that it is this.
+    /// Adds a base backup's description of this pack.
     pub(crate) fn expect(&mut self, part: &Part) {
         let What::Pack(known) = &mut self.what else { return };
         let same = |there: &Part| {
@@ -118,11 +120,11 @@ impl Reading {
     }
 }
 
-/// What came of objects.
+/// The verification result of each object, by name.
 pub(crate) type Outcomes = Vec<(Arc<str>, Result<(), Error>)>;
 
-/// Reads these objects, each once and as a whole, compares them with what is known of them, and does
-/// something with those that are good; where that fails, it ends.
+/// Reads and verifies each object once, and passes the intact ones to `with_good`. Stops if
+/// `with_good` fails.
 pub(crate) fn read_all(
     archive: &Archive,
     readings: &[(&Arc<str>, &Reading)],
@@ -142,7 +144,7 @@ pub(crate) fn read_all(
             let mut outcomes = Vec::new();
             let mut coming = None;
             while let Some((name, reading, bytes)) = coming.or_else(take) {
-                // The next one comes while a small one is compared.
+                // Prefetch the next object while a small one is verified.
                 coming = if is_large(reading.bytes) { None } else { take() };
                 progress.go_on()?;
                 let read = bytes.wait().map_err(Error::from).and_then(|bytes| {

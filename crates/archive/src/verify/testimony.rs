@@ -1,5 +1,5 @@
-//! Comparing an archive with what members have said of their keyspaces: the archive, put together at the same
-//! revision as if compacted at the same one, has to have the same HashKV.
+//! Compares an archive with the hashes that members reported. At the same revision and compact
+//! revision, the archived data must have the same HashKV.
 
 use super::proof::{Counted, of_records};
 use super::{VerifyProgress, sight_of};
@@ -12,8 +12,8 @@ use crate::witness::{self, WitnessEntry};
 use rekindle_etcd::{Backend, HashRequest, Revision, TombstonesAtCompaction, Version};
 use std::collections::BTreeMap;
 
-/// Compares with the newest witness of each restore point: of those that came before the next one. Whoever was
-/// asked at the same revision is compared, too.
+/// Checks each restore point against its newest member hashes before the next restore point. All
+/// members' hashes at that revision are compared.
 pub(super) fn compare(
     archive: &Archive,
     verdict: &mut Verdict,
@@ -35,7 +35,7 @@ pub(super) fn compare(
         };
         let behind: Vec<_> = witnesses.iter().filter(is_behind).collect();
         let newest = behind.last().map(|entry| entry.facts.last);
-        // What several members have said of the same is put together once.
+        // Compute the archive's hash once for all members that hashed the same state.
         let mut known = BTreeMap::new();
         for entry in behind.into_iter().filter(|entry| Some(entry.facts.last) == newest) {
             match check(archive, base, entry, (&mut known, progress))? {
@@ -54,7 +54,8 @@ pub(super) fn compare(
     Ok(())
 }
 
-/// HashKV of an archive at a revision as if compacted at another, by a rule; none where it does not have that.
+/// Caches the archive's HashKV at one revision, by compact revision and tombstone rule. `None` if
+/// the archive lacks that state.
 type Known = BTreeMap<(Option<Revision>, bool), Option<u32>>;
 
 fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
@@ -75,8 +76,8 @@ fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
 
 enum Outcome {
     Agrees,
-    /// The archive does not have what it was of, or has it otherwise compacted, or erased; or the witness
-    /// cannot be read, which is said elsewhere.
+    /// The hashed state is missing, further compacted or erased in the archive. Or the member hash
+    /// is unreadable, which is reported separately.
     Unknown,
     Contradicts {
         said: u32,
@@ -117,7 +118,8 @@ fn check(
     })
 }
 
-/// HashKV of what the archive has at the revision of a witness; none where it has not come so far.
+/// The archive's HashKV at the revision of a member hash. `None` if the log does not reach that
+/// revision or has erased records.
 fn hash_at(
     archive: &Archive,
     entry: &BaseEntry,

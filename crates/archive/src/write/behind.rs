@@ -1,8 +1,9 @@
-//! What the log of a timeline has behind its last base, and whether the next base may build on it.
+//! Decides whether a new base backup may refer to the change log after the timeline's last base
+//! backup.
 //!
-//! A base names ranges of the log, and is lost where they hold anything else than it says. So it names only
-//! what this host knows to be what the cluster has: what it has fed from its own journal, or can read itself.
-//! Of anything else it needs nothing: its records come in packs.
+//! A base backup is unrestorable if a log range that it refers to differs from its digest. It
+//! therefore refers only to ranges that this host can compare with the snapshot: those written from
+//! its own journal, or those it can decrypt. All other records are written as packs.
 
 use super::table::{Marks, Row};
 use super::{BaseRequest, Contradiction, ContradictionKind};
@@ -22,19 +23,19 @@ use rekindle_etcd::restore::Records;
 use rekindle_etcd::{Backend, RecordKey, Revision, read_record, schema};
 use std::collections::BTreeMap;
 
-/// What the log has there.
+/// The state of the change log after the last base backup.
 pub(super) enum Behind {
-    /// Nothing.
+    /// The log has no records after the base backup.
     Nothing,
-    /// These records.
+    /// The log has this range, and this host can read it.
     Known(LogRange),
-    /// Something, of which nobody here can say what.
+    /// The log has records that this host cannot read or rely on.
     Unknown,
 }
 
-/// What the log of a timeline has behind a revision, and whether the timeline goes on with a base at revision
-/// `to`. It does where the cluster is known to have been `followed` into it. The last answer is whether the base may
-/// name that log.
+/// Inspects the log after revision `from` for a snapshot at revision `to`. Returns the log's state,
+/// whether the snapshot continues the timeline, and whether the new base backup may refer to the
+/// log. `followed` means that the cluster is already known to continue the timeline.
 pub(super) fn look(
     request: &BaseRequest<'_>,
     timeline: TimelineId,
@@ -56,35 +57,37 @@ pub(super) fn look(
     let Some((behind, stays)) = to_compare(request, behind)? else { return Ok(unknown) };
     let known = known(request, timeline, &behind, (first, end.min(to)))?;
     Ok(match known {
-        // What came behind the snapshot came while it was taken, or the cluster went back.
+        // Revisions after the snapshot were either written while it was taken, or the cluster was
+        // rolled back.
         Some(range) => (Behind::Known(range), followed || end <= to, stays),
         None => unknown,
     })
 }
 
-/// Whether a snapshot of what the cluster agrees on is behind what its log had before.
+/// Whether an up-to-date snapshot is older than the log was before it was requested, which means a
+/// rollback.
 fn went_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> bool {
     let of_it = request.logged.iter().filter(|range| range.timeline == timeline);
     request.origin.current && of_it.map(|range| range.last).max() > Some(to)
 }
 
-/// What a snapshot says of the log.
+/// The result of comparing the log with a snapshot.
 pub(super) enum Verdict {
-    /// It has the same records, or there are none.
+    /// The records are equal, or there are none.
     Same,
     /// The snapshot has compacted the whole range, and none of the remaining records differs.
     Compacted {
         /// A record of the range's last revision remains.
         has_last: bool,
     },
-    /// The records cannot be read.
+    /// The log's records cannot be read.
     Unknown,
-    /// It has something else.
+    /// The log and the snapshot differ.
     Differs(Contradiction),
 }
 
 impl Behind {
-    /// Holds it against a snapshot. What cannot be read is put down.
+    /// Compares the log with a snapshot. Errors from reading the log are appended to `unreadable`.
     pub(super) fn compare<S: ReadAt>(
         self,
         backend: &Backend<S>,
@@ -105,8 +108,9 @@ impl Behind {
     }
 }
 
-/// Whether a snapshot has what a base has last, record by record, as far as neither was compacted. True where nothing can be
-/// compared: the base may be sealed or damaged, or records may have been erased from it.
+/// Whether a snapshot has the same records as the last part of a base backup, in the revisions that
+/// neither has compacted. Also true if no comparison is possible, because the backup is
+/// undecryptable, corrupt or has erased records.
 pub(super) fn goes_on_from<S: ReadAt>(
     archive: &Archive,
     entry: &BaseEntry,
@@ -118,7 +122,7 @@ pub(super) fn goes_on_from<S: ReadAt>(
     match has_last_of(archive, entry, backend) {
         Err(error @ Error::Source(_)) => Err(error),
         Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => Err(fault.into()),
-        // Whatever it has lost says nothing of the cluster.
+        // Corruption in the base backup says nothing about the cluster.
         Err(_) => Ok(true),
         compared => compared,
     }
@@ -134,7 +138,7 @@ fn has_last_of<S: ReadAt>(
     let (Some(part), Some(bucket)) = (base.parts.last(), backend.bucket(schema::KEY)?) else {
         return Ok(true);
     };
-    // A part may begin within a revision.
+    // A part may start in the middle of a revision.
     let floor = facts.compact.max(own.compaction.revision()).max(Some(part.first.revision));
     let Some(first) = floor.and_then(|floor| floor.later(1)) else { return Ok(true) };
     let compared = first..=facts.last.min(own.revision());
@@ -159,8 +163,8 @@ fn has_last_of<S: ReadAt>(
     comes_next(None)
 }
 
-/// Compares a range of the log with a snapshot, which may lack what compaction could take. What is left of that alone does not
-/// show that both are of one history.
+/// Compares a range of the log with a snapshot, which may lack compacted records. If the whole
+/// range was compacted, the remaining records alone do not prove a common history.
 pub(super) fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, Error> {
     let (revisions, marks) = ((range.first, range.last), Marks::random()?);
     let mut rows = range.rows(marks);
@@ -177,7 +181,7 @@ pub(super) fn compare_rows<S: ReadAt>(
     let compact = backend.facts()?.compaction.revision().unwrap_or_default();
     let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(Verdict::Unknown) };
     let (start, mut has_last) = (RecordKey::first_of(first).to_bytes(), false);
-    // The next row that is the record, or that the snapshot has to have.
+    // Returns the next row that matches the record or that compaction cannot have removed.
     let mut next = |record: Option<RecordKey>| loop {
         match next_row()? {
             Some(row) if row.key.revision <= compact && record.is_none_or(|it| row.key < it) => {}
@@ -210,14 +214,15 @@ pub(super) fn compare_rows<S: ReadAt>(
     })
 }
 
-/// The log without what a prune may take before the base is there; or all of it, and false, where that is needed. None
-/// where any of it waits for a prune because it has what was erased, for a base that names it would keep it; or was written
-/// anew without that.
+/// Selects the segments to compare, and returns whether the base backup may refer to them. Segments
+/// that a prune may soon delete are dropped; if that leaves a gap, all are returned with false.
+/// Returns `None` if an erasure marked or rewrote any of them, because a backup that refers to them
+/// would keep erased data.
 fn to_compare(
     request: &BaseRequest<'_>,
     behind: Vec<SegmentEntry>,
 ) -> Result<Option<(Vec<SegmentEntry>, bool)>, Error> {
-    // These were listed before: what was erased since then is marked by now.
+    // The segments were listed first, so any erasure since then has a mark by now.
     let [erased, going] = match prune::erased_and_going(request.archive, (request.now)()) {
         Err(Error::Json { .. } | Error::TooNew { .. } | Error::Requires { .. }) => return Ok(None),
         marked => marked?,
@@ -233,7 +238,7 @@ fn to_compare(
     }))
 }
 
-/// The log as far as it goes, if this host knows all of it, and nothing lies beyond a gap.
+/// The log from `first` to `to`, if it has no gap and this host can read all of it.
 fn known(
     request: &BaseRequest<'_>,
     timeline: TimelineId,
@@ -244,7 +249,7 @@ fn known(
     if reach(behind, first).last().map(|piece| piece.to) != end {
         return Ok(None);
     }
-    // Those that are read for the base afterwards.
+    // Use the same segments that a restore of the base backup will read.
     let Ok(pieces) = cover_earliest(behind, first, to) else { return Ok(None) };
     let facts = facts_of(request.archive, behind)?;
     let fed = request.log.filter(|log| {
@@ -272,7 +277,7 @@ fn known(
     Ok(Some(LogRange { first, last: to, sources }))
 }
 
-/// What the headers of segments say, by their names; none of one that is damaged.
+/// Reads the header fields of segments, by name. Corrupt segments are omitted.
 pub(super) fn facts_of(
     archive: &Archive,
     segments: &[SegmentEntry],
@@ -288,8 +293,8 @@ pub(super) fn facts_of(
     Ok(facts)
 }
 
-/// Whether a segment was made of pieces of a journal. What two hosts have followed, or what one has followed of
-/// two histories, did not come to them at the same milliseconds.
+/// Whether a segment was written from this journal's cuts. Captures on two hosts, or of two
+/// histories, never have the same timestamps to the millisecond.
 pub(super) fn is_fed(log: &LogView, segment: &SegmentEntry, facts: &Facts) -> bool {
     let pieces = log.pieces(segment.first, segment.last);
     let Some(last) = pieces.last() else { return false };

@@ -43,7 +43,7 @@ pub struct Continuity<'a> {
     pub reader: &'a Archive,
     /// Minimum time to wait for a running `capture`, if no other evidence is available.
     pub wait: Duration,
-    /// Receives what the user should know.
+    /// Receives the notices to show to the user.
     pub notify: &'a (dyn Fn(ContinuityNotice) + Sync),
 }
 
@@ -56,7 +56,7 @@ pub enum ContinuityNotice {
     Unconfirmed(TimelineId),
 }
 
-/// The result of the check.
+/// The result of the continuity check.
 pub(super) enum Decision {
     Continues,
     Unconfirmed,

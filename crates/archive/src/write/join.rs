@@ -1,17 +1,17 @@
-//! The oracle: an older base and a snapshot, compared record by record.
+//! Compares a snapshot with an older base backup, record by record.
 //!
-//! What compaction at C would have kept is, for each key, its newest record up to C, unless that is
-//! a delete. So, with E for the older base and the log since then, and C for the greatest compact
-//! revision of both:
+//! Compaction at revision C keeps each key's newest record up to C, unless that is a delete. Let E
+//! be the older base backup plus the log since, and C the higher compact revision of E and the
+//! snapshot:
 //!
-//! - above C, both have the same records;
-//! - what compaction keeps of E, the snapshot has; a delete exactly at C may be there or not, by
-//!   etcd's version;
-//! - what the snapshot has up to C is in E, or it is garbage: records that compaction has still to
-//!   remove at one member, and that were removed already at the other.
+//! - Above C, both have the same records.
+//! - The snapshot has every record of E that compaction keeps. A delete exactly at C may be present
+//!   or not, depending on the etcd version.
+//! - Every record of the snapshot up to C is in E or is garbage: a record that compaction has
+//!   removed on one member but not yet on the other.
 //!
-//! Where records between both bases were compacted before anybody saw them (a gap), what was deleted
-//! in it cannot be told from what was lost: it is counted.
+//! If revisions between the two were compacted without being captured (a gap), deleted keys cannot
+//! be distinguished from lost ones. Such records are counted as unverified.
 
 use crate::error::Error;
 use crate::format::filter::KeyHash;
@@ -21,25 +21,25 @@ use rekindle_etcd::{RecordKey, Revision};
 use std::collections::HashMap;
 use std::fmt;
 
-/// Why a snapshot does not go on from an older base.
+/// Evidence that a snapshot does not continue an older base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contradiction {
-    /// The record in question.
+    /// The first record found to be inconsistent.
     pub record: RecordKey,
-    /// What is wrong with it.
+    /// The kind of inconsistency.
     pub kind: ContradictionKind,
 }
 
-/// What contradicts an older base.
+/// The way in which a record contradicts an older base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContradictionKind {
-    /// It is in the older base, and not in the snapshot.
+    /// The record is in the older base backup but not in the snapshot.
     Missing,
-    /// It is in the snapshot, and not in the older base.
+    /// The record is in the snapshot but not in the older base backup.
     Added,
-    /// It is in both, and differs.
+    /// The record is in both, with different contents.
     Changed,
-    /// It does not follow on the one before: what lies between them is missing.
+    /// Records are missing between this record and the previous one in the snapshot.
     Hole,
 }
 
@@ -61,50 +61,51 @@ impl fmt::Display for Contradiction {
 }
 
 impl Contradiction {
-    /// The last revision before it.
+    /// The last revision before the contradicting record.
     pub(crate) fn agreed(&self) -> Revision {
         Revision::new(self.record.revision.get() - 1).unwrap_or_default()
     }
 }
 
-/// The revisions that a comparison turns on.
+/// The revisions that determine the rules of a comparison.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// The older base's revision.
+    /// The older base backup's revision.
     pub older: Revision,
-    /// The greatest compact revision of both.
+    /// The higher compact revision of the older base backup and the snapshot.
     pub compact: Option<Revision>,
 }
 
-/// What becomes of a record of the snapshot.
+/// The classification of a snapshot record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// The older base has it, as that number of its part.
+    /// The archive has the record, at this index within its part.
     Known { number: u64 },
-    /// Nobody had it yet.
+    /// The record is not in the archive yet.
     New,
-    /// It is on its way out, and the older base has it no more.
+    /// The record awaits compaction, and the older base backup no longer has it.
     Garbage,
 }
 
-/// What was counted in a comparison.
+/// The record counts of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Records of the snapshot that the archive had.
+    /// The number of snapshot records that the archive already had.
     pub known: u64,
-    /// Records that came after the older base.
+    /// The number of records written after the older base backup.
     pub new: u64,
-    /// Records that compaction has still to remove, and that the older base has no more.
+    /// The number of records that await compaction and that the older base backup no longer has.
     pub garbage: u64,
-    /// Records that are gone, and were deleted or not when nobody watched.
+    /// The number of records that disappeared in an uncaptured gap, so that their deletion could
+    /// not be confirmed.
     pub unverified: u64,
 }
 
-/// What the archive has, one record after the other.
+/// The rows of the records that the archive already has, in order.
 pub(crate) struct Known {
-    /// Those of the older base.
+    /// The rows of the older base backup.
     pub table: Rows,
-    /// Those of the log behind it.
+    /// The rows of the log after that backup.
     pub log: Option<LogRows>,
 }
 
@@ -117,16 +118,16 @@ impl Known {
     }
 }
 
-/// A comparison that is under way.
+/// A merge join of the archive's rows with the snapshot's records.
 pub(crate) struct Join {
     rows: Known,
     next: Option<Row>,
     bounds: Bounds,
-    /// Of keys whose newest record up to C so far is gone: that record.
+    /// For each key, its newest record up to C so far, if the snapshot lacks that record.
     gone: HashMap<KeyHash, RecordKey>,
-    /// Of keys whose newest record up to C so far is one that only the snapshot has: that record.
+    /// For each key, its newest record up to C so far, if only the snapshot has that record.
     strange: HashMap<KeyHash, RecordKey>,
-    /// The record that was come to last, of those that belong to a log.
+    /// The last new record after C, which the next one must follow without a gap.
     log: Option<RecordKey>,
     counts: Counts,
 }
@@ -138,7 +139,7 @@ impl Join {
         Ok(Self { rows, next, bounds, gone, strange, log: None, counts: Counts::default() })
     }
 
-    /// Compares the next record of the snapshot. Rows of the older base that are gone before it go to
+    /// Compares the next record of the snapshot. Earlier rows that the snapshot lacks are passed to
     /// `dead`.
     pub(crate) fn next(
         &mut self,
@@ -176,7 +177,8 @@ impl Join {
         }
     }
 
-    /// Ends it: what is left of the older base goes to `dead`. Tells what the log behind it was, too.
+    /// Finishes the comparison, passing the remaining rows to `dead`. Returns the counts and the
+    /// summary of the log range.
     pub(crate) fn finish(
         mut self,
         mut dead: impl FnMut(&Row),
@@ -189,7 +191,7 @@ impl Join {
         if let Some(record) = self.strange.values().min() {
             return Err(contradiction(*record, ContradictionKind::Added));
         }
-        // What was deleted in a gap nobody saw.
+        // Deletions within a gap were not captured, so they cannot be checked.
         let gap = self.bounds.compact > Some(self.bounds.older);
         match self.gone.values().min() {
             Some(record) if !gap => Err(contradiction(*record, ContradictionKind::Missing)),
@@ -216,7 +218,7 @@ impl Join {
         Ok(())
     }
 
-    /// Behind the older base and behind C, nothing may be missing between two records.
+    /// Counts a new record. After both the older base backup and C, records must be consecutive.
     fn is_new(&mut self, key: RecordKey, compacted: bool) -> Result<Found, Error> {
         self.counts.new += 1;
         if compacted {

@@ -1,8 +1,8 @@
-//! A base of a snapshot.
+//! Writes a snapshot to an archive as a base backup.
 //!
-//! One thread walks the snapshot in the order of its records, some digest and compress, one compares
-//! with the cluster's last base and puts what is new into packs and segments. The base itself comes
-//! last: what it names is there by then.
+//! One thread walks the snapshot in record order, and workers hash and compress its blocks. Another
+//! thread compares the records with the cluster's last base backup and writes the new ones to packs
+//! and segments. The base backup object is written last, after everything that it refers to.
 
 mod behind;
 mod continuity;
@@ -48,78 +48,81 @@ use table::{Table, TableWriter};
 use timeline::Choice;
 use walk::{Small, Walk, Walked};
 
-/// Threads that digest and compress.
+/// The number of threads that hash and compress blocks.
 const WORKERS: usize = 2;
-/// Blocks that wait between threads.
+/// The capacity of the queues between threads, in blocks.
 const WAITING: usize = 4;
-/// A base must be published so long after its beginning, in milliseconds: half of the time for which
-/// a prune leaves alone what nobody names.
+/// The time limit for publishing a base backup, in milliseconds. Half of prune's grace period for
+/// unreferenced objects.
 pub(crate) const TIME_MAX: i64 = 12 * 60 * 60 * 1000;
 
-/// So far, in milliseconds, clocks of two hosts may be apart when they tell what came first.
+/// The clock skew tolerated when ordering events of two hosts, in milliseconds.
 const CLOCKS: i64 = 60 * 60 * 1000;
 
-/// What a snapshot does not say of itself.
+/// Information about a snapshot that the snapshot itself does not contain.
 #[derive(Clone, Debug)]
 pub struct Origin {
-    /// The cluster that it is of.
+    /// The ID of the snapshot's cluster.
     pub cluster: ClusterId,
-    /// The member that gave it.
+    /// The ID of the member that sent the snapshot.
     pub member: MemberId,
-    /// That member's version.
+    /// That member's etcd version.
     pub etcd: String,
-    /// When the first bytes of the snapshot had come: its state is of then or before.
+    /// The time when the first bytes arrived. The snapshot's state is from this time or earlier.
     pub state: Moment,
-    /// A linearizable read had been answered before, so it does not lag behind an older one.
+    /// Whether a linearizable read succeeded first, so that the snapshot cannot lag behind an
+    /// earlier one.
     pub current: bool,
 }
 
-/// What is told of the making of a base, and what it listens to.
+/// The progress counter and stop flag for writing a base backup.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
-    /// Bytes of the records that were walked over.
+    /// The bytes of the records processed so far.
     pub walked: &'a AtomicU64,
-    /// Set to end it.
+    /// Set to true to interrupt the backup.
     pub stop: &'a AtomicBool,
 }
 
-/// A base that is to be made.
+/// The parameters for writing a base backup.
 #[derive(Clone, Copy)]
 pub struct BaseRequest<'a> {
-    /// The archive that it goes into.
+    /// The destination archive.
     pub archive: &'a Archive,
-    /// What its snapshot does not say of itself.
+    /// The source and time of the snapshot.
     pub origin: &'a Origin,
-    /// Where this host keeps its digest tables; without one, every base is written in full.
+    /// The directory of this host's digest tables. If `None`, every base backup is written in full.
     pub tables: Option<&'a Path>,
-    /// What whoever follows the cluster has put into the archive's log, and still has at hand.
+    /// The journal cuts that `capture` has written to the archive's log and still holds.
     pub log: Option<&'a LogView>,
-    /// The cluster is known to be another one than what this timeline of the archive has: no base goes on from that.
+    /// A timeline that the cluster is known to have left. The base backup never continues it.
     pub leaves: Option<TimelineId>,
-    /// The cluster is known to have what the archive's log has; otherwise that is looked at, and where it
-    /// cannot be, a history begins.
+    /// Whether the cluster is known to continue the archive's log. If false, that is checked, and a
+    /// new timeline starts if it cannot be confirmed.
     pub followed: bool,
     /// Set by a writer that does not watch the cluster: the snapshot then joins a timeline only with evidence that it continues
     /// the timeline's log.
     pub continuity: Option<Continuity<'a>>,
-    /// What the archive's log had before the snapshot was asked for, as [`Archive::log`] tells it: a cluster that is not there
-    /// yet went back.
+    /// The result of [`Archive::log`] from before the snapshot was requested. A cluster below those
+    /// revisions was rolled back.
     pub logged: &'a [LogRange],
-    /// The cluster is known to have no base: where it has one by now, another host was quicker, and what that follows is
-    /// not known here.
+    /// Whether the cluster is expected to have no base backup yet. If it has one, another host was
+    /// faster and the backup fails, because this host does not know that host's history.
     pub first: bool,
-    /// Write all records anew, and share none with an older base.
+    /// Whether to write all records again instead of sharing them with an older base backup.
     pub full: bool,
-    /// What contradicts the last base begins a history; otherwise it is an error, and nothing is written.
+    /// Whether a snapshot that contradicts the last base backup starts a new timeline. If false,
+    /// the backup fails and nothing is written.
     pub forks: bool,
-    /// The clock.
+    /// Returns the current time.
     pub now: &'a (dyn Fn() -> Moment + Sync),
-    /// See there.
+    /// The progress counter and stop flag.
     pub progress: Progress<'a>,
 }
 
 impl<'a> BaseRequest<'a> {
-    /// One that follows nothing: what came since the last base comes from the snapshot.
+    /// Creates a request without a journal: all changes since the last base backup are taken from
+    /// the snapshot.
     pub fn new(
         archive: &'a Archive,
         origin: &'a Origin,
@@ -146,57 +149,58 @@ impl<'a> BaseRequest<'a> {
     }
 }
 
-/// How a base came to share records with an older one, or why it does not.
+/// The result of comparing a new base backup with the previous one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// It is the first one of its timeline.
+    /// The backup is the first of its timeline.
     First,
-    /// The host knows nothing of an older base: it was written in full.
+    /// This host has no usable digest table of an older backup, or was told to ignore it, so the
+    /// backup was written in full.
     Unknown {
-        /// Why it does not.
+        /// A human-readable reason.
         reason: String,
     },
-    /// It goes on from an older base, record by record.
+    /// The backup continues an older one, as verified record by record.
     Agreed {
-        /// That base's revision.
+        /// The older base backup's revision.
         older: Revision,
-        /// What was counted.
+        /// The record counts of the comparison.
         counts: Counts,
-        /// The log has something between both that this host could not compare.
+        /// Whether the log between the two backups has records that this host could not compare.
         skips_log: bool,
     },
-    /// It contradicts the last base, and was written in full into a timeline of its own.
+    /// The backup contradicts the previous one, and was written in full to a new timeline.
     Contradicted {
-        /// That base's revision.
+        /// The older base backup's revision.
         older: Revision,
-        /// The first record that does.
+        /// The first contradicting record.
         contradiction: Contradiction,
     },
 }
 
 impl Comparison {
-    /// Whether all that the archive has since the older base was found to be what the cluster has.
+    /// Whether everything archived since the older base backup was verified against the cluster.
     #[must_use]
     pub fn is_proof(&self) -> bool {
         matches!(self, Self::Agreed { counts, skips_log: false, .. } if counts.unverified == 0)
     }
 }
 
-/// A base that was written.
+/// A base backup that was published.
 #[derive(Clone, Debug)]
 pub struct BaseWritten {
-    /// Its object.
+    /// The object name, relative to the archive.
     pub name: String,
-    /// What its header says.
+    /// The fields of the backup's header.
     pub facts: Facts,
-    /// Packs and segments that were written.
+    /// The number of packs and segments written.
     pub objects: usize,
-    /// What the comparison with the last base said.
+    /// The result of the comparison with the previous base backup.
     pub comparison: Comparison,
 }
 
-/// A base whose packs are written. It becomes one when it is published; dropped before, it takes its
-/// packs away again.
+/// A base backup whose data is written but that is not published yet. Dropping it unpublished
+/// deletes that data.
 pub struct PreparedBase<'a> {
     request: BaseRequest<'a>,
     began: Moment,
@@ -210,11 +214,11 @@ pub struct PreparedBase<'a> {
     published: bool,
 }
 
-/// Compares what `backend` holds with the cluster's last base, writes what the archive does not have,
-/// and prepares a base of it.
+/// Compares `backend` with the cluster's last base backup, writes the records that the archive
+/// lacks, and prepares a base backup.
 ///
 /// # Errors
-/// [`Error`]; nothing that was written is part of a base then.
+/// Any [`Error`]. No base backup then refers to the objects that were written.
 pub fn prepare_base<'a, S: ReadAt>(
     request: &BaseRequest<'a>,
     backend: &Backend<S>,
@@ -260,7 +264,7 @@ pub fn prepare_base<'a, S: ReadAt>(
         let skips_log = has_moved && matches!(behind, Behind::Unknown);
         let made = making.make(last.take(), std::mem::replace(&mut behind, Behind::Nothing));
         match (made, older) {
-            // It is made again without what cannot be read.
+            // Retry without the unreadable log.
             (Err(error @ Error::Journal { .. }), Some((_, timeline))) if !is_apart => {
                 unreadable.push(error);
                 (behind, is_apart) = (Behind::Unknown, true);
@@ -291,24 +295,25 @@ pub fn prepare_base<'a, S: ReadAt>(
     }
 }
 
-/// Another host has begun that history meanwhile.
+/// The error for a timeline that another host started first.
 fn overtaken(archive: &Archive, timeline: TimelineId) -> Result<Error, Error> {
     let claim = archive.activity(timeline)?.claim;
     let host = claim.map_or_else(|| "another host".to_owned(), |claim| claim.host);
     Ok(Error::Overtaken { place: archive.store().place().to_owned(), host })
 }
 
-/// What becomes of a timeline with a snapshot, by the log behind its last base.
+/// The relation of a snapshot to a timeline, judging by the log after the last base backup.
 enum Outlook {
     GoesOn(Behind),
-    /// Nothing shows that the snapshot is of it.
+    /// There is no evidence that the snapshot belongs to the timeline.
     Leaves(Behind),
-    /// What was followed behind the base of that revision is not what the snapshot has, which starts this timeline.
+    /// The snapshot contradicts the log after the base backup of this revision, and starts the
+    /// given timeline.
     Contradicts(Revision, Contradiction, Choice),
 }
 
-/// What the log of a timeline has behind its last base, and whether the timeline goes on with the snapshot. `from`: the
-/// revision of the last base, where this host has digests of that.
+/// Inspects the log after a timeline's last base backup, and decides whether the snapshot continues
+/// the timeline. `from` is the revision of that backup, if this host has its digest table.
 fn look_behind<S: ReadAt>(
     request: &BaseRequest<'_>,
     backend: &Backend<S>,
@@ -321,9 +326,11 @@ fn look_behind<S: ReadAt>(
     let range = (begin, backend.facts()?.revision());
     let (mut behind, mut goes_on, may_name) = behind::look(request, timeline, followed, range)?;
     if from.is_none() || !may_name {
-        // Without digests of the last base, or where the base does not name it, nothing else compares the log.
+        // Without a digest table, or if the new backup will not refer to the log, the join does not
+        // compare the log, so do it here.
         let found = std::mem::replace(&mut behind, Behind::Unknown);
-        // A save that found a difference could not tell a wrong log from a restore: it leaves that to capture.
+        // A plain save cannot distinguish a wrong log from a restore, so it leaves this comparison
+        // to capture.
         if !followed || request.log.is_some() {
             match found.compare(backend, unreadable)? {
                 Verdict::Same => {}
@@ -363,7 +370,7 @@ fn look_behind<S: ReadAt>(
     Ok(if goes_on { Outlook::GoesOn(behind) } else { Outlook::Leaves(behind) })
 }
 
-/// The base that one of this revision goes on from, or how it comes that there is none.
+/// Finds the base backup to build on for a snapshot of `revision`, or the reason why there is none.
 fn last_base(
     request: &BaseRequest<'_>,
     listing: &Listing,
@@ -383,7 +390,7 @@ fn last_base(
     })
 }
 
-/// The facts of a base that is to be made, as far as they are known before it is.
+/// The header fields of a new base backup that are known before its records are read.
 fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<Facts, Error> {
     Ok(Facts {
         kind: Kind::Base,
@@ -408,8 +415,8 @@ fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<Fact
     })
 }
 
-/// A base that is damaged takes nothing away from one that is made now. Anything else may: the store may
-/// not show what is there, or a later version of this program may have written it.
+/// Returns `Ok` for errors of corrupt base backups, which do not affect a new one. Other errors are
+/// fatal, because the store may be hiding objects or a later release may have written them.
 fn says_nothing_of_others(error: Error) -> Result<Error, Error> {
     match &error {
         Error::Damaged { fault, .. } if fault.is_too_new() => Err(error),
@@ -422,14 +429,14 @@ fn says_nothing_of_others(error: Error) -> Result<Error, Error> {
     }
 }
 
-/// Most bytes of a version that a header holds.
+/// Maximum length of the etcd version in a header, in bytes.
 const ETCD_MAX: usize = 16;
 
 fn version(text: &str) -> String {
     text.chars().filter(char::is_ascii_graphic).take(ETCD_MAX).collect()
 }
 
-/// The last base of the cluster that this host has written.
+/// The last base backup of the cluster that this host wrote.
 struct LastBase {
     revision: Revision,
     compact: Option<Revision>,
@@ -440,8 +447,9 @@ struct LastBase {
 }
 
 impl LastBase {
-    /// Finds it for a snapshot of `revision`, or says why there is none to go on from: its table may be gone or damaged, it may be
-    /// of another timeline, or objects of it may be gone.
+    /// Finds the base backup to build on for a snapshot of `revision`. The inner error says why
+    /// there is none, such as a missing or corrupt digest table, another timeline or missing
+    /// objects.
     fn find(
         request: &BaseRequest<'_>,
         listing: &Listing,
@@ -465,11 +473,11 @@ impl LastBase {
         if facts.timeline != timeline {
             return Ok(Err("this host's last base backup belongs to another timeline".to_owned()));
         }
-        // A save beside a capture may have taken a later snapshot, and been done first.
+        // A save that runs alongside capture may have taken a later snapshot and finished first.
         if facts.ended >= request.origin.state && facts.last > revision {
             return Ok(Err("this host's last base backup is newer than this snapshot".to_owned()));
         }
-        // Whoever only saves need not be able to read it.
+        // Rely on the verification results, because a writer may be unable to decrypt the backup.
         if request.archive.was_found_damaged(&entry.name) {
             return Ok(Err(
                 "verification found that this host's last base backup is corrupt".to_owned()
@@ -495,11 +503,12 @@ fn table_path(request: &BaseRequest<'_>) -> Option<PathBuf> {
 }
 
 impl Archive {
-    /// Makes this host forget its last base of each cluster that is older than that: the next one is written in full, and
-    /// needs nothing of what the archive had then, whatever of that is lost. Tells whether there was any.
+    /// Deletes this host's digest tables for the archive that were written before `before`. The
+    /// next base backup is then written in full, and depends on no older object that may be lost.
+    /// Returns whether any table was deleted.
     ///
     /// # Errors
-    /// The spool cannot be read, or nothing can be removed from it.
+    /// Fails if the spool cannot be read or a table cannot be deleted.
     pub fn share_nothing(&self, tables: &Path, before: SystemTime) -> io::Result<bool> {
         let files = match std::fs::read_dir(tables) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -519,13 +528,13 @@ impl Archive {
     }
 }
 
-/// The first object that parts need and that is not there whole.
+/// The first object or log revision that the parts need and that is missing or has the wrong size.
 pub(crate) fn missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
     let stock = archive.stock(parts.iter().map(|part| part.timeline))?;
     missing_of(archive, &stock, parts)
 }
 
-/// The same by what was listed before.
+/// Like [`missing`], but uses an existing listing.
 pub(crate) fn missing_of(
     archive: &Archive,
     stock: &Stock,
@@ -566,15 +575,15 @@ pub(crate) fn missing_of(
     Ok(None)
 }
 
-/// A base that is being made of a snapshot.
+/// The context for writing one base backup from a snapshot.
 struct Making<'a, 'r, S> {
     request: &'r BaseRequest<'a>,
     backend: &'r Backend<S>,
-    /// Those that all its objects share.
+    /// The header fields that all objects of the backup share.
     facts: &'r Facts,
 }
 
-/// The last base, with what the log has behind it.
+/// Extends the last base backup with the known log after it.
 fn with_log(last: LastBase, behind: Behind) -> LastBase {
     let Behind::Known(log) = behind else { return last };
     let LastBase { compact, timeline, mut parts, rows, .. } = last;
@@ -584,7 +593,7 @@ fn with_log(last: LastBase, behind: Behind) -> LastBase {
     LastBase { revision, compact, state, timeline, parts, rows }
 }
 
-/// What was made.
+/// The output of writing a base backup's records.
 struct Made {
     packed: Packed,
     small: Small,
@@ -593,7 +602,7 @@ struct Made {
 }
 
 impl<S: ReadAt> Making<'_, '_, S> {
-    /// Writes what the last base does not have; without one, everything.
+    /// Writes the records that the last base backup lacks, or all records if there is none.
     fn make(&self, last: Option<LastBase>, behind: Behind) -> Result<Made, Error> {
         let rest = match behind {
             Behind::Unknown => To::Pack,
@@ -634,12 +643,13 @@ impl<S: ReadAt> Making<'_, '_, S> {
     }
 
     fn run(&self, routes: &[Route], packer: Packer<'_>, marks: &Marks) -> Result<Made, Error> {
-        // What was not walked over to its end is no snapshot to be compared.
+        // Set when the walk completes. An incomplete walk must not be compared as if it were the
+        // whole snapshot.
         let whole = &AtomicBool::new(false);
         std::thread::scope(|threads| {
             let (to_work, filled) = sync_channel(WAITING);
             let (to_pack, worked) = sync_channel(WAITING);
-            // Only the workers hold it: when they are gone, the walk cannot wait for them.
+            // Only the workers hold the receiver, so the walk cannot block after they exit.
             let filled = Arc::new(Mutex::new(filled));
             for _ in 0..WORKERS {
                 let (filled, to_pack) = (Arc::clone(&filled), to_pack.clone());
@@ -653,7 +663,7 @@ impl<S: ReadAt> Making<'_, '_, S> {
             whole.store(walked.is_ok(), Ordering::Relaxed);
             drop(to_work);
             let packed = packer.join().unwrap_or(Err(Error::Panicked));
-            // A packer that has failed has ended the walk, too: what it says comes first.
+            // A failure of the packer also stops the walk, so the packer's error takes precedence.
             match (packed, walked) {
                 (Err(Error::Stopped), Err(error)) | (Err(error), _) => Err(error),
                 (Ok((packed, _)), Err(error)) => {
@@ -706,22 +716,22 @@ impl Made {
 }
 
 impl PreparedBase<'_> {
-    /// Older bases that cannot be read.
+    /// The errors of older base backups and log ranges that could not be read.
     #[must_use]
     pub fn unreadable(&self) -> &[Error] {
         &self.unreadable
     }
 
-    /// What the snapshot holds, and whether it is sound.
+    /// The snapshot's status, including the result of its integrity check.
     #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// Creates the base.
+    /// Publishes the base backup.
     ///
     /// # Errors
-    /// [`Error`]; there is no base then.
+    /// Any [`Error`]. The backup must then be treated as not written.
     pub fn publish(mut self, now: Moment) -> Result<BaseWritten, Error> {
         if now.0.saturating_sub(self.began.0) > TIME_MAX {
             return Err(Error::TooLate);
@@ -733,26 +743,28 @@ impl PreparedBase<'_> {
         let object = object::build(archive, facts, &[&content])?;
         archive.check_newest_keys()?;
         if archive.store().locks() {
-            // Before the base is: one that is there is locked with all that it needs.
+            // Extend the locks first, so that an existing base backup is always locked together
+            // with its dependencies.
             archive.lock_for_longer(&self.base.parts, |name| !self.written.contains(name))?;
         }
         let created = archive.store().create(&name, object.bytes);
-        // After a fault that says nothing of it, it may be there after all, and needs its packs.
+        // After an ambiguous failure the backup may exist anyway, so its packs must be kept.
         self.published = match &created {
             Ok(()) => true,
             Err(fault) => fault.may_be_done(),
         };
         created?;
-        // What was written into another place of that name is no base of it.
+        // The path may now refer to another directory, for example after an unmount.
         archive.check_place()?;
-        // Who was removed from the readers meanwhile reads nothing that comes later.
+        // A recipient who was removed in the meantime must not be able to read this backup.
         if let Err(error) = archive.check_newest_keys() {
             self.withdraw(&name)?;
             return Err(error);
         }
         self.still_there(&name)?;
         if let Some(table) = self.table.take() {
-            // The base is there. Where its table cannot be, the next one is compared with the one before.
+            // The backup is published. If its table cannot be saved, the next backup is compared
+            // with the previous one.
             let _ = table.commit(&name, &object.body_digest, &self.base);
         }
         Ok(BaseWritten {
@@ -769,9 +781,9 @@ impl PreparedBase<'_> {
         Ok(())
     }
 
-    /// What the base shares with an older one, or has written itself, may have been pruned since
-    /// then: a prune did not know of this base. Nor did who erased something from the log behind it: the base may have that
-    /// still, and with it what was deleted there would be alive again. Then it is none.
+    /// Withdraws the backup if a concurrent prune or erasure, which did not know about it, has
+    /// invalidated it. A prune may have deleted its objects. An erasure may have emptied a delete
+    /// in the later log, which would revive a key that this backup still contains.
     fn still_there(&self, name: &str) -> Result<(), Error> {
         let (archive, parts, facts) = (self.request.archive, &self.base.parts, &self.facts);
         let timelines = parts.iter().map(|part| part.timeline).chain([facts.timeline]);
@@ -806,7 +818,7 @@ mod tests {
     use rekindle_bolt::{BulkWriter, Layout};
     use rekindle_etcd::{RecordKey, schema};
 
-    /// A backend without a record but one.
+    /// A backend with a single record.
     fn a_backend() -> Backend<Vec<u8>> {
         let layout = Layout::new(4096, 4096).unwrap();
         let mut bucket = BulkWriter::new(Vec::new(), layout).unwrap().bucket(schema::KEY).unwrap();
@@ -819,7 +831,7 @@ mod tests {
         Backend::open(bytes).unwrap()
     }
 
-    /// Its packs once stayed, and the user was told that they had been removed.
+    /// The error tells the user that the packs were removed, so none may remain.
     #[test]
     fn a_base_that_could_not_be_created_takes_its_packs_away() {
         let archive = Archive::init_unencrypted(Store::memory().unwrap(), Moment(0)).unwrap();

@@ -1,5 +1,5 @@
-//! From blocks to objects: some threads digest and compress, one compares what comes with the older
-//! base, puts what is new into packs and segments, and sends these off.
+//! Turns blocks into objects. Workers hash and compress the blocks. One thread compares them with
+//! the older base backup, and uploads the new records as packs and segments.
 
 use super::join::{Counts, Found, Join};
 use super::table::{Marks, Row, TableWriter};
@@ -22,15 +22,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::sync::{Mutex, PoisonError};
 
-/// A pack or a segment is closed when its blocks have so many bytes: few enough to be held in memory while they
-/// are read, and so many that a restore makes few requests.
+/// The size in bytes at which a pack or segment is closed. Small enough to read in memory, and
+/// large enough that a restore needs few requests.
 pub(crate) const PACK_TARGET: usize = 8 << 20;
-/// Bytes of memory that a run is put together in: it ends with the block that makes it full.
+/// The buffer size for building a run, in bytes. Includes room for the block that exceeds the
+/// target size.
 const RUN_ROOM: usize = PACK_TARGET + 2 * Packing::QUICK.bytes;
-/// Objects that are on their way to the store at once.
+/// The maximum number of concurrent uploads.
 const SENDING: usize = 2;
 
-/// A block that is to be worked on, with its place among all.
+/// A block to hash and compress, with its sequence number.
 pub(super) struct ToWork {
     pub number: u64,
     pub route: usize,
@@ -38,18 +39,19 @@ pub(super) struct ToWork {
     pub block: Filled,
 }
 
-/// A block that was worked on.
+/// A block that was hashed and compressed.
 pub(super) struct Worked {
     number: u64,
     route: usize,
     to: To,
-    /// Of those that go into the log with the digests of their values; their numbers are to come.
+    /// The block's rows, with value digests if they go to the log. Their indices are assigned
+    /// later.
     rows: Vec<(Row, Option<[u8; DIGEST]>)>,
-    /// As it is stored, unless the archive has it.
+    /// The compressed block, or `None` if the archive already has its records.
     stored: Option<Result<(Vec<u8>, Entry), Error>>,
 }
 
-/// Digests and compresses until nothing comes any more.
+/// Hashes and compresses blocks until the input channel is closed.
 pub(super) fn work(filled: &Mutex<Receiver<ToWork>>, marks: &Marks, worked: &SyncSender<Worked>) {
     let (digests, mut press) = (ValueDigests::default(), None);
     loop {
@@ -72,51 +74,51 @@ pub(super) fn work(filled: &Mutex<Receiver<ToWork>>, marks: &Marks, worked: &Syn
     }
 }
 
-/// What a base is made of, but for its frame.
+/// The contents of a base backup, except for its frame.
 #[derive(Default)]
 pub(super) struct Packed {
-    /// In the order of their records.
+    /// The backup's parts, in record order.
     pub parts: Vec<Part>,
-    /// Objects that were written.
+    /// The names of the objects that were written.
     pub written: Vec<String>,
-    /// Records of the base.
+    /// The number of live records in the backup.
     pub records: u64,
-    /// Bytes of the objects that were written.
+    /// The total size of the written objects in bytes.
     pub new_bytes: u64,
     pub counts: Counts,
 }
 
-/// What all objects of one base share.
+/// The context that all objects of one base backup share.
 pub(super) struct Shared<'a> {
     pub archive: &'a Archive,
     pub facts: &'a Facts,
     pub now: &'a (dyn Fn() -> Moment + Sync),
-    /// Of the log.
+    /// The sections to write in each segment.
     pub notes: Notes,
 }
 
-/// Compares, and puts blocks into objects.
+/// Compares blocks with the older base backup and assembles them into objects.
 pub(super) struct Packer<'a> {
     shared: Shared<'a>,
     join: Option<Join>,
     table: Option<TableWriter>,
-    /// Parts of the older base, whose dead sets grow.
+    /// The reused parts of the older base backup. Their dead sets grow during the comparison.
     older: Vec<Part>,
-    /// Which of them holds the row that was come to last.
+    /// The index in `older` of the part that holds the last row visited.
     at: usize,
     run: run::Builder,
-    /// Where the blocks of the run belong.
+    /// The route and destination of the blocks in the current run.
     route: Option<(usize, To)>,
-    /// Records of the pack or of the log so far.
+    /// The number of records in the current pack or log range.
     numbers: u64,
-    /// Those of them that are none of the base's.
+    /// The indices of those records that do not belong to the base backup.
     dead: RoaringBitmap,
     log: LogSoFar,
     sending: VecDeque<Pending<()>>,
     packed: Packed,
 }
 
-/// The range of the log, as far as it was written.
+/// The range of the log written so far.
 #[derive(Default)]
 struct LogSoFar {
     span: Option<(RecordKey, RecordKey)>,
@@ -147,8 +149,8 @@ impl<'a> Packer<'a> {
         }
     }
 
-    /// Works until nothing comes any more; `whole` says then whether that was all. What fails takes
-    /// away what was written.
+    /// Processes blocks until the channel is closed. `whole` then says whether the walk completed.
+    /// On failure, the written objects are deleted.
     pub(super) fn run(
         mut self,
         worked: &Receiver<Worked>,
@@ -165,7 +167,7 @@ impl<'a> Packer<'a> {
     }
 
     fn pack(&mut self, worked: &Receiver<Worked>, whole: &AtomicBool) -> Result<(), Error> {
-        // Those that overtook the next one.
+        // Blocks that arrived out of order.
         let mut early = BTreeMap::new();
         let mut next = 0;
         for block in worked {
@@ -176,7 +178,7 @@ impl<'a> Packer<'a> {
             }
         }
         if !whole.load(Ordering::Relaxed) {
-            // What did not come is not missing.
+            // The walk stopped early, so the remaining records must not be reported as missing.
             return Err(Error::Stopped);
         }
         if !early.is_empty() {
@@ -198,14 +200,15 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// What was not known of the log behind the older base before all of it had come.
+    /// Fills in the bounds, count and digest of the log range after the older base backup, once all
+    /// of it was read.
     fn settle(&mut self, log: Option<LogFound>) {
         let Some((LogFound { records, digest, .. }, (first, last))) =
             log.and_then(|log| Some((log, log.span?)))
         else {
             return;
         };
-        // Where it is small, it may be in a pack by now.
+        // A small range may have been rewritten as a pack.
         let is_it = |part: &&mut Part| part.first.revision == first.revision;
         if let Some(part) = self.older.iter_mut().rev().take(1).find(is_it) {
             (part.first, part.last, part.records) = (first, last, records);
@@ -231,7 +234,7 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// Segments hold whole revisions.
+    /// Uploads the current run if it is full. A segment is never closed within a revision.
     fn send_if_full(&mut self, next: &Entry) -> Result<(), Error> {
         let last = self.run.entries().last().map(|entry| entry.last.revision);
         let is_log = matches!(self.route, Some((_, To::Log)));
@@ -258,7 +261,8 @@ impl<'a> Packer<'a> {
             }
         };
         if found == Found::Garbage {
-            // It is in the pack, and it is none of the base's: of what goes with it some is gone.
+            // The record is stored in the pack but is dead, because related records were already
+            // compacted.
             self.dead.extend(u32::try_from(number));
             return Ok(());
         }
@@ -274,7 +278,7 @@ impl<'a> Packer<'a> {
         }
     }
 
-    /// Whatever comes next goes somewhere else.
+    /// Closes the current pack or log range, because the next records have another destination.
     fn end_route(&mut self) -> Result<(), Error> {
         self.send()?;
         let log = std::mem::take(&mut self.log);
@@ -299,7 +303,7 @@ impl<'a> Packer<'a> {
         self.packed.parts.push(Part { timeline, first, last, records, bytes, dead, what });
     }
 
-    /// Sends off the run so far.
+    /// Uploads the current run as a pack or segment.
     fn send(&mut self) -> Result<(), Error> {
         let run = std::mem::take(&mut self.run);
         let Some(span) = Span::of(run.entries()) else { return Ok(()) };
@@ -318,7 +322,7 @@ impl<'a> Packer<'a> {
             Some((_, To::Log)) => self.send_segment(facts, &content)?,
             _ => self.send_pack(facts, &span, &content, index_digest)?,
         }
-        // The next run will have about as much, and does not grow to that step by step.
+        // Reuse the buffer, because the next run will have a similar size.
         self.run = run::Builder::with_memory(content);
         Ok(())
     }
@@ -331,7 +335,7 @@ impl<'a> Packer<'a> {
         index_digest: [u8; DIGEST],
     ) -> Result<(), Error> {
         if self.dead.len() == span.records {
-            // It is garbage alone: no base would name it.
+            // The pack would hold only garbage, so no base backup would refer to it.
             self.dead.clear();
             self.numbers = 0;
             return Ok(());
@@ -370,30 +374,31 @@ impl<'a> Packer<'a> {
     }
 }
 
-/// Marks a row of the older base as dead in its part.
+/// Marks a row of the older base backup as dead in its part.
 fn bury(parts: &mut [Part], at: &mut usize, row: &Row) {
     let rest = parts.get_mut(*at..).unwrap_or_default();
     *at += rest.iter().take_while(|part| part.last < row.key).count();
-    // What belongs to a part that is written anew is in none of these.
+    // Rows of a rewritten part are not in any of these parts.
     let part = parts.get_mut(*at).filter(|part| part.first <= row.key);
     if let Some((part, number)) = part.zip(u32::try_from(row.number).ok()) {
         part.dead.insert(number);
     }
 }
 
-/// Takes away objects that no base names. What cannot be removed is collected later.
+/// Deletes objects that no base backup refers to. Failures are ignored, because prune collects them
+/// later.
 pub(super) fn remove(archive: &Archive, names: &[String]) {
     for name in names {
         let _ = archive.store().remove(name);
     }
 }
 
-/// What the blocks of a run hold.
+/// A summary of the blocks in a run.
 struct Span {
     first: RecordKey,
     last: RecordKey,
     records: u64,
-    /// Bytes before compression.
+    /// The uncompressed size in bytes.
     raw: u64,
 }
 

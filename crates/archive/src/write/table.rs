@@ -1,21 +1,21 @@
-//! The digest table: what the last base of a cluster holds, kept in the spool of the host that wrote
-//! it, so that the next snapshot can be compared with it record by record without reading the
-//! archive. It is no part of the archive: without it, a base is written in full.
+//! The digest table lists the records of a cluster's last base backup. It is kept in the spool of
+//! the host that wrote the backup, so that the next snapshot can be compared record by record
+//! without reading the archive. If the table is missing, the next base backup is written in full.
 //!
 //! ```text
 //! 16   "rekindle table 2"
-//! 32   key of the marks
-//! rows, in the order of their records
-//!    varint  revision, less that of the row before
+//! 32   key of the value hashes
+//! rows, in record order
+//!    varint  revision, minus that of the previous row
 //!    varint  2 x sub-revision, + 1 for a tombstone
-//!    varint  number of the record in its part
-//!    16      KeyHash of the key that it is about
-//!    16      mark of its value
-//! sized  name of the base
-//! 32     digest of the base's body
-//! the base without its frame
-//! 8    where the rows end
-//! 32   BLAKE3 of all before
+//!    varint  index of the record in its part
+//!    16      KeyHash of the record's etcd key
+//!    16      keyed hash of the record's value
+//! sized  name of the base backup
+//! 32     digest of the base backup's body
+//! the base backup without its frame
+//! 8    offset at which the rows end
+//! 32   BLAKE3 of all preceding bytes
 //! ```
 
 use crate::error::Error;
@@ -35,28 +35,29 @@ const MAGIC: &[u8; 16] = b"rekindle table 2";
 const MARK: usize = 16;
 const KEY: usize = 32;
 const BUFFER: usize = 1 << 20;
-/// So many bytes are synced at once: etcd may have its log on the same disk, and waits for each of its own syncs.
+/// The table is synced after this many bytes. A large sync would delay etcd's own syncs if its WAL
+/// is on the same disk.
 const SYNCED: u64 = 4 << 20;
 
-/// A record as the table knows it.
+/// The digest table's entry for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub key: RecordKey,
-    /// Its number in its part.
+    /// The record's index within its part.
     pub number: u64,
-    /// The key that it is about.
+    /// The hash of the record's etcd key.
     pub name: KeyHash,
-    /// Its value's.
+    /// The keyed hash of the record's value.
     pub value: [u8; MARK],
 }
 
-/// Marks of values: HighwayHash, which takes a fraction of the time of the archive's digests, and under a key that
-/// nobody but this host knows has no value that could be made to look like another.
+/// Computes keyed hashes of values with HighwayHash, which is much faster than the archive's
+/// digests. Only this host knows the key, so collisions cannot be crafted.
 #[derive(Clone, Copy)]
 pub(crate) struct Marks([u8; KEY]);
 
 impl Marks {
-    /// Those of a table that goes on from none.
+    /// Generates a new key, for a table that does not continue another.
     ///
     /// # Errors
     /// [`Error::Machine`].
@@ -69,7 +70,7 @@ impl Marks {
         Ok(Self(key))
     }
 
-    /// Of the KeyValue bytes of a record.
+    /// Hashes the encoded `KeyValue` of a record.
     pub(crate) fn of(&self, value: &[u8]) -> [u8; MARK] {
         let (words, _) = self.0.as_chunks();
         let mut key = [0; 4];
@@ -79,7 +80,7 @@ impl Marks {
     }
 }
 
-/// A table that is being written, beside the one that it will replace.
+/// Writes a new digest table to a temporary file next to the one that it replaces.
 pub(crate) struct TableWriter {
     path: PathBuf,
     file: BufWriter<File>,
@@ -91,14 +92,14 @@ pub(crate) struct TableWriter {
 }
 
 impl TableWriter {
-    /// Begins one that is to become `path`.
+    /// Starts a table that will be renamed to `path`.
     pub(crate) fn create(path: &Path, marks: &Marks) -> Result<Self, Error> {
         let failed = |error| at(path, &error);
         let part = part_of(path);
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).map_err(failed)?;
         }
-        // What a killed run has left may have another mode.
+        // A file left by a killed process may have other permissions.
         let _ = std::fs::remove_file(&part);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&part).map_err(failed)?;
@@ -130,7 +131,7 @@ impl TableWriter {
         written
     }
 
-    /// Ends it with what it is the table of, and puts it in place.
+    /// Appends the description of the base backup, syncs the table and renames it into place.
     pub(crate) fn commit(
         mut self,
         name: &str,
@@ -173,25 +174,25 @@ impl TableWriter {
 
 impl Drop for TableWriter {
     fn drop(&mut self) {
-        // Once it is in place, nothing is there.
+        // After a commit, the temporary file no longer exists.
         let _ = std::fs::remove_file(part_of(&self.path));
     }
 }
 
-/// A table whose digest is good.
+/// A digest table whose checksum was verified.
 pub(crate) struct Table {
-    /// The base that it is of.
+    /// The object name of the base backup that the table describes.
     pub base: String,
-    /// Digest of that base's body.
+    /// The digest of that base backup's body.
     pub body: [u8; DIGEST],
-    /// That base's parts.
+    /// The parts of that base backup.
     pub parts: Vec<Part>,
     rows: Rows,
 }
 
-/// The rows of a table, in order.
+/// Reads the rows of a digest table in order.
 pub(crate) struct Rows {
-    /// What marks their values.
+    /// The keyed hasher that produced the rows' value hashes.
     pub marks: Marks,
     file: io::Take<BufReader<File>>,
     path: PathBuf,
@@ -199,7 +200,7 @@ pub(crate) struct Rows {
 }
 
 impl Table {
-    /// Opens the table at `path`; none where there is none.
+    /// Opens and verifies the table at `path`. Returns `None` if the file does not exist.
     pub(crate) fn open(path: &Path) -> Result<Option<Self>, Error> {
         let failed = |error: io::Error| at(path, &error);
         let mut file = match File::open(path) {
@@ -232,7 +233,8 @@ impl Table {
 const WHAT: &str = "the digest table";
 const CHANGED: FormatFault = FormatFault::Digest { what: WHAT };
 
-/// Compares the digest of a table, and gives where its rows end and what stands behind them.
+/// Verifies a table's checksum. Returns the offset at which the rows end and the trailer after
+/// them, which is `None` if the table is invalid.
 fn read_end(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
     let len = file.metadata()?.len();
     let Some(digested) = len.checked_sub(DIGEST as u64) else { return Ok((0, None)) };
@@ -266,7 +268,7 @@ fn read_end(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
 }
 
 impl Rows {
-    /// The next row; none at the end.
+    /// The next row, or `None` at the end of the table.
     pub(crate) fn next_row(&mut self) -> Result<Option<Row>, Error> {
         let path = self.path.clone();
         self.read_row().map_err(|error| at(&path, &error))
@@ -376,13 +378,13 @@ mod tests {
             assert!(Table::open(&path).is_err(), "cut at {at}");
         }
     }
-    /// Puts the digest behind what is a table or not.
+    /// Appends a valid checksum to arbitrary bytes.
     fn digested(bytes: &[u8]) -> Vec<u8> {
         [bytes, &Domain::Table.digest(&[bytes])].concat()
     }
 
     proptest! {
-        /// Whatever stands in a table of which the digest is good: it is read to its end, or refused.
+        /// Any table with a valid checksum is either read to its end or rejected.
         #[test]
         fn any_table_is_read_or_refused(
             changes in vec((any::<Index>(), any::<u8>()), 0..6),

@@ -1,4 +1,4 @@
-//! Which history of a cluster a snapshot belongs to.
+//! Chooses the timeline that a snapshot belongs to.
 
 use super::{BaseRequest, Contradiction, ContradictionKind, Origin};
 use crate::archive::{Archive, BaseEntry, Listing, TimelineOrigin};
@@ -8,34 +8,35 @@ use crate::format::header::Moment;
 use crate::format::{Facts, TimelineId};
 use rekindle_etcd::{ClusterId, Revision};
 
-/// A timeline.
+/// The timeline chosen for a new base backup.
 pub(super) enum Choice {
-    /// One that is there.
+    /// The backup continues an existing timeline.
     GoesOn(TimelineId),
-    /// One that begins.
+    /// The backup starts a new timeline.
     Begins(TimelineOrigin),
 }
 
 impl Choice {
-    /// One that leaves another, whose last base or log the cluster contradicts.
+    /// A new timeline whose parent's last base backup or log is contradicted by the cluster.
     pub(super) fn forks(
         request: &BaseRequest<'_>,
         (base, parent): (Revision, TimelineId),
         found: Contradiction,
     ) -> Self {
         let fork = found.agreed();
-        // No log changes a record of the base before it.
+        // A log cannot change a record of the base backup before it.
         let is_of_log = found.kind != ContradictionKind::Changed || fork >= base;
-        // No restore explains it where a watch went on all the time.
+        // If the watch was never interrupted, a restore cannot explain the contradiction.
         let (fork, reason) = match is_of_log && request.followed && request.log.is_some() {
-            // A delete that the log lacks shows at a record of the base, which was compared itself.
+            // A delete missing from the log shows up at a record of the base backup, which was
+            // already verified.
             true => (fork.max(base), DISPUTES),
             false => (fork, "the cluster's data contradicts its last base backup"),
         };
         Self::Begins(TimelineOrigin { parent: Some(parent), fork, reason })
     }
 
-    /// One that leaves another, of which nobody knows where.
+    /// A new timeline that leaves its parent at an unknown revision.
     pub(super) fn leaves(parent: TimelineId) -> Self {
         Self::Begins(TimelineOrigin {
             parent: Some(parent),
@@ -44,7 +45,7 @@ impl Choice {
         })
     }
 
-    /// Its id; it is made if it is not there.
+    /// Returns the timeline's ID, and creates the timeline if necessary.
     pub(super) fn open(
         &self,
         archive: &Archive,
@@ -58,15 +59,15 @@ impl Choice {
     }
 }
 
-/// The base of a timeline that has got furthest.
+/// The base backup with the highest revision in a timeline.
 pub(super) fn newest_base(listing: &Listing, timeline: TimelineId) -> Option<&BaseEntry> {
     let of_it = listing.bases.iter().filter(|base| base.header.facts.timeline == timeline);
     of_it.max_by_key(|base| base.header.facts.last)
 }
 
-/// The timeline that a snapshot belongs to: that of the cluster's newest base, unless the cluster
-/// went back behind it, as one that was restored has. Bases that were being made at the same time
-/// say nothing of that, nor does a position that is not known.
+/// Chooses the cluster's current timeline for a snapshot, unless the cluster was rolled back or
+/// restored since its newest base backup. Concurrent base backups and unknown raft positions are
+/// not evidence of that.
 pub(super) fn choose(
     archive: &Archive,
     listing: &Listing,
@@ -95,19 +96,21 @@ pub(super) fn choose(
         }
         _ => return Ok(Choice::GoesOn(timeline)),
     };
-    // Where it parts is not known.
+    // The revision at which the timelines diverge is unknown.
     Ok(Choice::Begins(TimelineOrigin { parent: Some(timeline), fork: Revision::default(), reason }))
 }
 
-/// Neither falls within a history. The database of etcd 3.4 has no term, and between two writes its members note the index at
-/// times of their own (`mvcc/kvstore.go`, `Commit`).
+/// Whether the raft index or term decreased, which never happens within a timeline. An etcd 3.4
+/// database has no term, and between writes each member saves its index at different times
+/// (`mvcc/kvstore.go`, `Commit`).
 fn went_back(base: &Facts, snapshot: &rekindle_etcd::Facts) -> bool {
     let is_telling = snapshot.term.is_some() || snapshot.revision() != base.last;
     snapshot.consistent_index.is_some_and(|index| is_telling && index < base.index)
         || snapshot.term.is_some_and(|term| term < base.term)
 }
 
-/// An entry of raft's log makes one revision at most, and `etcdutl snapshot restore --bump-revision` compacts all that it skips.
+/// Whether the revision grew faster than raft allows. A raft entry creates at most one revision,
+/// and `etcdutl snapshot restore --bump-revision` compacts all that it skips.
 fn was_bumped(base: &Facts, snapshot: &rekindle_etcd::Facts) -> bool {
     let entries = snapshot.consistent_index.map(|index| index.0.saturating_sub(base.index.0));
     let most = entries.and_then(|entries| base.last.later(entries));

@@ -1,8 +1,10 @@
-//! Whether whoever wrote the log and this host have followed the same cluster, where nobody here can read the log.
+//! Determines, without decrypting the log, whether this host captured the same history as the log's
+//! writer.
 //!
-//! Two who saw the same revisions at the same moments, with as many records between them, told by members of one cluster,
-//! saw one history: a cluster that goes back does not come to the same revision again within seconds. So did two who saw it
-//! come to one revision together and rest there.
+//! Two hosts captured the same history if members of one cluster reported the same revisions to
+//! them at the same times, with equal record counts in between. A rolled-back cluster does not
+//! reach the same revision again within seconds. The same holds if both saw the cluster reach a
+//! revision together and stay there.
 
 use super::Marks;
 use crate::archive::Archive;
@@ -14,16 +16,17 @@ use crate::plan::cover::SegmentEntry;
 use crate::tail::{self, Erased};
 use std::cmp::Reverse;
 
-/// Two who are told of a revision at moments no further apart, in milliseconds and by clocks of their own, are told of it
-/// together.
+/// Two hosts received a revision simultaneously if their clocks show times at most this many
+/// milliseconds apart.
 const TOGETHER: i64 = 2000;
-/// So far must the first and the last of these moments lie apart.
+/// The minimum time that the simultaneous observations must span, in milliseconds.
 const APART: i64 = 2 * TOGETHER;
-/// So many segments are looked at, the newest first.
+/// The maximum number of segments to compare, starting with the newest.
 const LOOKED_AT: usize = 16;
 
 impl Archive {
-    /// Whether this host has seen together with its writers how the log of a timeline ends: what came here goes on from that.
+    /// Whether this host observed the end of a timeline's log at the same time as its writer, so
+    /// that the journal continues that log.
     ///
     /// # Errors
     /// [`Error::Store`], [`Error::Journal`].
@@ -49,7 +52,8 @@ impl Archive {
             let (first, last) = span.unwrap_or((facts.state, facts.state));
             let (first, last) = (first.min(facts.state), last.max(facts.state));
             if last.0.saturating_sub(first.0) >= APART {
-                // What came before that, one of them may have been told later than the other, after a new start.
+                // Do not compare earlier segments: after a restart, one host may have received them
+                // later than the other.
                 return Ok(true);
             }
             span = Some((first, last));
@@ -58,7 +62,8 @@ impl Archive {
     }
 }
 
-/// Until when the cluster stayed at the last revision of these segments, unless this host saw it go on before that.
+/// The time until which the cluster stayed at the last revision of these segments. `None` if this
+/// host saw a later revision before that time.
 fn rested_until(
     archive: &Archive,
     segments: &[SegmentEntry],
@@ -72,11 +77,12 @@ fn rested_until(
     Ok(until.filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= TOGETHER)))
 }
 
-/// Whether the pieces of a journal have what a segment has, as far as its header says.
+/// Whether journal cuts match a segment in cluster ID, time and record count, judging by its
+/// header.
 fn is_same(pieces: &[Kept], segment: &SegmentEntry, facts: &Facts) -> Result<bool, Error> {
     let Some(last) = pieces.last() else { return Ok(false) };
     let Some(at) = last.seen(segment.last)? else { return Ok(false) };
-    // Their terms may differ: one of them may have cut before an election, and the other behind it.
+    // The terms may differ: one host may have cut before an election, and the other after.
     let is_of_it = last.witness.cluster == facts.cluster;
     if !is_of_it || (at.0 - facts.state.0).abs() > TOGETHER {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! The walk over a snapshot: records go into blocks for where they belong, the rest is kept.
+//! Walks a snapshot. Records are grouped into blocks by destination, and the other buckets are
+//! collected in the frame.
 
 use super::pack::ToWork;
 use crate::error::Error;
@@ -14,34 +15,34 @@ use rekindle_etcd::{
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 
-/// The walk.
+/// The visitor that walks a snapshot.
 pub(super) struct Walk<'a> {
     to_work: &'a SyncSender<ToWork>,
     progress: &'a Progress<'a>,
     routes: &'a [Route],
-    /// The route of the block that is being filled.
+    /// The index of the route of the block being filled.
     route: usize,
     block: block::Builder,
     blocks: u64,
     bucket: Vec<u8>,
     hasher: Option<HashKvHasher>,
-    /// The last record of all.
+    /// The snapshot's last record.
     last: Option<RecordKey>,
     pub(super) small: Small,
 }
 
-/// What the walk has found out.
+/// The status and HashKV of a completely walked snapshot.
 pub(super) struct Walked {
     pub status: Status,
     pub hash: u32,
 }
 
-/// All buckets but the records.
+/// The frame and other totals collected during a walk.
 #[derive(Default)]
 pub(super) struct Small {
     pub(super) frame: Frame,
     pub(super) kubernetes: bool,
-    /// Bytes of the records' blocks before compression.
+    /// The uncompressed size of the record blocks in bytes.
     pub(super) record_bytes: u64,
 }
 
@@ -65,12 +66,12 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Walks over all of it, and tells its status and its HashKV on the way.
+    /// Walks the whole snapshot, and computes its status and HashKV in the same pass.
     pub(super) fn run<S: ReadAt>(&mut self, backend: &Backend<S>) -> Result<Walked, Error> {
         let facts = backend.facts()?;
         self.hasher = Some(HashKvHasher::new(&HashRequest::default(), &facts)?);
         self.last = facts.last_record;
-        // Memory stays small, however many keys there are.
+        // Estimating the key count keeps memory use constant.
         let status = backend.status_along(KeyCount::Reckoned, self);
         let status = status.map_err(|ended| match ended {
             Ended::Status(error) => Error::Source(error),
@@ -86,7 +87,7 @@ impl<'a> Walk<'a> {
             read_record(pair).map_err(|fault| rekindle_etcd::Error::from(damage(pair, fault)))?;
         self.small.kubernetes |= schema::is_kubernetes_record(&kv);
         if let Some(hasher) = &mut self.hasher {
-            // None is of a later revision than the last.
+            // No record is later than the last revision, so the hasher accepts all of them.
             let _ = hasher.add(pair)?;
         }
         let bytes = (pair.key.len() + pair.value.len()) as u64;
@@ -103,7 +104,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The route of this record; what was filled for another one is handed over.
+    /// Advances to the route of this record, and sends off the block of the previous route.
     fn go_on_to(&mut self, key: RecordKey) -> Result<(), Error> {
         let is_behind = |route: &Route| route.last.is_some_and(|last| last < key);
         if self.routes.get(self.route).is_some_and(is_behind) {
@@ -118,7 +119,7 @@ impl<'a> Walk<'a> {
         self.routes.get(self.route).map_or(To::Pack, |route| route.to)
     }
 
-    /// A segment has whole revisions, so its blocks have.
+    /// Whether a block may end before this record. Blocks of a segment never split a revision.
     fn may_end_before(&self, key: RecordKey) -> bool {
         self.to() != To::Log || self.block.last().is_none_or(|last| last.revision < key.revision)
     }
@@ -131,7 +132,7 @@ impl<'a> Walk<'a> {
         self.small.record_bytes += block.bytes();
         let work = ToWork { number: self.blocks, route: self.route, to: self.to(), block };
         self.blocks += 1;
-        // Who is gone has failed, and is asked why.
+        // The receiver exits only on failure, and its error is collected when its thread is joined.
         self.to_work.send(work).map_err(|_| Error::Stopped)
     }
 }
