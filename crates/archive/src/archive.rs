@@ -9,13 +9,13 @@ use crate::keys::{
     Sealing, Secret, Secrets, Signer, SigningKey,
 };
 use crate::names::KeyName;
-use crate::plan::cover::{Piece, SegmentEntry, cover_earliest, superseded, superseding};
 use crate::plan::order;
+use crate::stock::Stock;
 use crate::store::{Listed, Store, StoreFaultKind};
 use crate::{names, object};
 use rekindle_etcd::{ClusterId, Revision};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// An open archive: its store, its ID and the keys available to this process.
@@ -788,90 +788,6 @@ impl Archive {
                 Err(Error::Stranger { object, got, want })
             }
         }
-    }
-}
-
-/// A listing of packs and segments.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Stock {
-    /// The size of each pack in bytes, by object name.
-    pub packs: BTreeMap<String, u64>,
-    logs: BTreeMap<TimelineId, Vec<SegmentEntry>>,
-}
-
-impl Stock {
-    /// Collects the packs and segments among listed objects.
-    pub(crate) fn of(listed: impl IntoIterator<Item = Listed>) -> Self {
-        let mut stock = Self::default();
-        for Listed { name, bytes } in listed {
-            if let Some(segment) = SegmentEntry::named(&name, bytes)
-                && let Some(timeline) = names::timeline_of(&name)
-            {
-                stock.logs.entry(timeline).or_default().push(segment);
-            } else if name.ends_with(".pack") {
-                stock.packs.insert(name, bytes);
-            }
-        }
-        stock
-    }
-
-    /// The segments that overlap the revisions of a base backup's part.
-    pub(crate) fn touching(&self, part: &Part) -> impl Iterator<Item = &SegmentEntry> {
-        let (first, last) = (part.first.revision, part.last.revision);
-        let log = self.log(part.timeline).iter().filter(|it| !it.is_empty());
-        log.filter(move |it| it.first <= last && it.last >= first)
-    }
-
-    /// The segments of a timeline.
-    pub(crate) fn log(&self, timeline: TimelineId) -> &[SegmentEntry] {
-        self.logs.get(&timeline).map_or(&[], Vec::as_slice)
-    }
-
-    /// The timelines that have a change log.
-    pub(crate) fn timelines(&self) -> impl Iterator<Item = TimelineId> {
-        self.logs.keys().copied()
-    }
-
-    /// The segments of all timelines.
-    pub(crate) fn segments(&self) -> impl Iterator<Item = &SegmentEntry> {
-        self.logs.values().flatten()
-    }
-
-    /// The names of segments that are contained in an intact merged segment of the same epoch that
-    /// is not being deleted.
-    pub(crate) fn superseded(
-        &self,
-        going: impl Fn(&str) -> bool,
-        is_whole: impl Fn(&SegmentEntry) -> Result<bool, Error>,
-    ) -> Result<BTreeSet<String>, Error> {
-        let mut names = BTreeSet::new();
-        for log in self.logs.values() {
-            let mut staying: Vec<_> = log.iter().filter(|it| !going(&it.name)).cloned().collect();
-            // A corrupt merged segment replaces nothing, so repeat without it: other merged
-            // segments may contain its inputs.
-            let (mut whole, mut damaged) = (BTreeSet::new(), BTreeSet::new());
-            loop {
-                let before = damaged.len();
-                for merged in superseding(&staying) {
-                    if !whole.contains(&merged.name) {
-                        let known = if is_whole(merged)? { &mut whole } else { &mut damaged };
-                        known.insert(merged.name.clone());
-                    }
-                }
-                if damaged.len() == before {
-                    break;
-                }
-                staying.retain(|segment| !damaged.contains(&segment.name));
-            }
-            names.extend(superseded(&staying).into_iter().map(|(it, _)| it.name.clone()));
-        }
-        Ok(names)
-    }
-
-    /// The segments needed to read a base backup's part. Fails with the first missing revision.
-    pub(crate) fn cover(&self, part: &Part) -> Result<Vec<Piece<'_>>, Revision> {
-        let whole = self.log(part.timeline).iter().filter(|segment| !segment.is_redacted());
-        cover_earliest(whole, part.first.revision, part.last.revision)
     }
 }
 

@@ -34,6 +34,7 @@ mod read;
 mod spare;
 mod stand_in;
 mod stats;
+mod stock;
 mod store;
 mod tail;
 mod transfer;

@@ -13,7 +13,7 @@
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
 
-use crate::archive::{Archive, BaseEntry, Listing, Stock, from_json, shown, to_json};
+use crate::archive::{Archive, BaseEntry, Listing, from_json, shown, to_json};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{HEADER_MAX, Moment};
@@ -24,6 +24,7 @@ pub use crate::plan::retain::{Policy, Reason};
 use crate::plan::standing::{Range, brought_back, restorable, standing};
 use crate::plan::verdict::Level;
 use crate::read::read_base;
+use crate::stock::Stock;
 use crate::store::{Listed, Store, StoreFaultKind};
 use crate::tail::LogRange;
 use crate::write::missing_of;

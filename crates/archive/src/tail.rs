@@ -1,6 +1,6 @@
 //! Plans point-in-time restores from the tail: the change log after a base backup.
 
-use crate::archive::{Archive, BaseEntry, Listing, Stock, is_to_come};
+use crate::archive::{Archive, BaseEntry, Listing, is_to_come};
 use crate::error::Error;
 use crate::forks;
 use crate::format::base::Base;
@@ -19,6 +19,7 @@ use crate::plan::standing::brought_back;
 use crate::prune;
 use crate::read::read_base;
 use crate::stand_in::{Whose, others};
+use crate::stock::Stock;
 use crate::store::Listed;
 use rekindle_bolt::Pair;
 use rekindle_etcd::schema::{self, is_kubernetes_record};

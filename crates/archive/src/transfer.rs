@@ -6,7 +6,7 @@
 //! Invariants: an object is verified before it is created, a corrupt object is removed only when an
 //! intact one is available, and a base backup never appears before its data.
 
-use crate::archive::{Archive, BaseEntry, Stock};
+use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::names::{self, KeyName};
 use crate::plan::cover::{SegmentEntry, cover};
@@ -16,6 +16,7 @@ use crate::plan::verdict::{Level, Seen, Sight, Verdict, Word};
 use crate::prune;
 use crate::read::read_base;
 use crate::stand_in::{Whose, others};
+use crate::stock::Stock;
 use crate::store::{Listed, Store, StoreFaultKind};
 use crate::tail::Erased;
 use crate::verify::reading::{Reading, What, read_all};

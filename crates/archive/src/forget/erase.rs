@@ -3,7 +3,7 @@
 use super::expect::expected;
 use super::search::{Losses, Range, each_record, open_piece, pieces, range_of};
 use super::{ForgetRequest, Forgotten};
-use crate::archive::{Archive, BaseEntry, Stock};
+use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::block::{self, Packing};
@@ -14,6 +14,7 @@ use crate::names::{self, SegmentName};
 use crate::object::{self, OpenedRun};
 use crate::plan::cover::SegmentEntry;
 use crate::read::{is_known, read_base};
+use crate::stock::Stock;
 use crate::store::StoreFaultKind;
 use crate::verify::proof::hash_of;
 use crate::write::{PACK_TARGET, TIME_MAX, missing};

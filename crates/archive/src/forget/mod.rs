@@ -23,13 +23,14 @@ mod erase;
 mod expect;
 mod search;
 
-use crate::archive::{Archive, BaseEntry, Stock};
+use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::prune;
+use crate::stock::Stock;
 use crate::tail::LogRange;
 use crate::verify::VerifyProgress;
 use erase::{Eraser, Renewed};

@@ -1,7 +1,7 @@
 //! Finds the records to erase in packs and segments, and the base backups that contain them.
 
 use super::{ForgetPoint, ForgetRequest, Forgotten};
-use crate::archive::{Archive, BaseEntry, Stock};
+use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::filter::{self, KeyHash};
@@ -10,6 +10,7 @@ use crate::object::{self, OpenedRun};
 use crate::plan::cover::{Piece, SegmentEntry, superseded};
 use crate::plan::verdict::Sight;
 use crate::read::{is_known, read_base};
+use crate::stock::Stock;
 use crate::store::{Listed, StoreFaultKind};
 use crate::verify::sight_of;
 use crate::{names, prune};

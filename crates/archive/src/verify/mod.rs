@@ -10,7 +10,7 @@ mod testimony;
 
 pub use crate::plan::verdict::{Finding, Level, Point, Verdict, Word};
 
-use crate::archive::{Archive, BaseEntry, Stock, shown};
+use crate::archive::{Archive, BaseEntry, shown};
 use crate::error::Error;
 use crate::forks;
 use crate::format::base::{Base, Part, PartKind};
@@ -23,6 +23,7 @@ use crate::plan::verdict::{Observed, Seen, Sight, Trouble, judge};
 use crate::prune;
 use crate::read::read_base;
 use crate::stand_in::{Whose, others};
+use crate::stock::Stock;
 use crate::store::{Listed, StoreFaultKind};
 use crate::tail::TailPiece;
 use proof::Proven;

@@ -19,7 +19,7 @@ pub use join::{Contradiction, ContradictionKind, Counts};
 pub(crate) use pack::PACK_TARGET;
 pub(crate) use table::{Marks, Row};
 
-use crate::archive::{Archive, BaseEntry, Listing, Stock};
+use crate::archive::{Archive, BaseEntry, Listing};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{Facts, HEADER_MAX, Moment};
@@ -28,6 +28,7 @@ use crate::format::{Header, Kind, TimelineId};
 use crate::log::LogView;
 use crate::plan::cover::SegmentEntry;
 use crate::plan::reuse::{Older, Route, To, routes};
+use crate::stock::Stock;
 use crate::store::{Listed, StoreFaultKind};
 use crate::tail::{self, LogRange};
 use crate::{names, object};
