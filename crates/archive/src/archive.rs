@@ -612,7 +612,7 @@ impl Archive {
         }
         let want = (header.size() as u64).saturating_add(header.body_bytes);
         if found.bytes < want {
-            return Err(Error::damaged(&name, FormatFault::Ends { what: "the body" }));
+            return Err(Error::damaged(&name, FormatFault::Ends { what: "the object body" }));
         }
         Ok(BaseEntry { name: found.name, bytes: found.bytes, header })
     }

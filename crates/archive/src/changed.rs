@@ -37,8 +37,9 @@ impl Following<'_> {
                 let slice = opened.slice((from, to))?;
                 let mut records = slice.within(from, to);
                 while let Some(key) = records.advance().map_err(|fault| opened.damaged(fault))? {
-                    let kv = KeyValue::parse(records.value())
-                        .map_err(|_| opened.damaged(FormatFault::Senseless { what: "a record" }))?;
+                    let kv = KeyValue::parse(records.value()).map_err(|_| {
+                        opened.damaged(FormatFault::Senseless { what: "a key version" })
+                    })?;
                     changes.add(key, &kv);
                 }
             }

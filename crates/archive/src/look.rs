@@ -111,7 +111,8 @@ impl Archive {
         let name = self.store().full_name(&entry.name);
         let mut newest = BTreeMap::new();
         while let Some(pair) = records.next_record().map_err(of_fault)? {
-            let senseless = || Error::damaged(&name, FormatFault::Senseless { what: "a record" });
+            let senseless =
+                || Error::damaged(&name, FormatFault::Senseless { what: "a key version" });
             let key = RecordKey::parse(pair.key).map_err(|_| senseless())?;
             let kv = KeyValue::parse(pair.value).map_err(|_| senseless())?;
             if keys.contains(kv.key) {
@@ -408,7 +409,8 @@ impl When {
 /// The etcd key of a record. Empty for an erased record.
 fn name_of<'a>(opened: &Indexed, value: &'a [u8]) -> Result<&'a [u8], Error> {
     let kv = KeyValue::parse(value);
-    kv.map(|kv| kv.key).map_err(|_| opened.damaged(FormatFault::Senseless { what: "a record" }))
+    kv.map(|kv| kv.key)
+        .map_err(|_| opened.damaged(FormatFault::Senseless { what: "a key version" }))
 }
 
 fn is_in(revision: Revision, (from, to): Clip) -> bool {

@@ -304,9 +304,10 @@ impl BaseRecords {
         let ((count, want), (last, should)) = (self.count, self.last);
         match !self.is_whole || last == should && want.is_none_or(|want| want == count) {
             true => Ok(()),
-            false => {
-                Err(Error::damaged(&self.base, FormatFault::Ends { what: "the list of records" }))
-            }
+            false => Err(Error::damaged(
+                &self.base,
+                FormatFault::Ends { what: "the list of key versions" },
+            )),
         }
     }
 }

@@ -639,8 +639,8 @@ impl End {
         let mut records = opened.within(from, to);
         while let Some(key) = records.advance()? {
             let value = records.value();
-            let kv =
-                KeyValue::parse(value).map_err(|_| FormatFault::Senseless { what: "a record" })?;
+            let kv = KeyValue::parse(value)
+                .map_err(|_| FormatFault::Senseless { what: "a key version" })?;
             kubernetes |= is_kubernetes_record(&kv);
             if key.revision == to {
                 last = Some((key, value.to_vec()));

@@ -39,7 +39,7 @@ impl Cursor {
         self.key = None;
         while let Some(pair) = self.records.next_record().map_err(of_fault)? {
             let key = RecordKey::parse(pair.key).map_err(|_| {
-                Error::damaged(&self.name, FormatFault::Senseless { what: "a record" })
+                Error::damaged(&self.name, FormatFault::Senseless { what: "a key version" })
             })?;
             if key.revision > last {
                 break;

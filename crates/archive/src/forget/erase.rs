@@ -353,7 +353,8 @@ fn add(
     value: &[u8],
     what: &Forgotten,
 ) -> Result<(), FormatFault> {
-    let kv = KeyValue::parse(value).map_err(|_| FormatFault::Senseless { what: "a record" })?;
+    let kv =
+        KeyValue::parse(value).map_err(|_| FormatFault::Senseless { what: "a key version" })?;
     match what.takes(kv.key, key.revision) {
         true => block.add(key, &[], &[]),
         false => block.add(key, value, kv.key),

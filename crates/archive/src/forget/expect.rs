@@ -45,7 +45,7 @@ pub(super) fn expected(
         _ = now.add(pair)?;
         let senseless = || {
             let name = archive.store().full_name(&entry.name);
-            Error::damaged(&name, FormatFault::Senseless { what: "a record" })
+            Error::damaged(&name, FormatFault::Senseless { what: "a key version" })
         };
         let key = RecordKey::parse(pair.key).map_err(|_| senseless())?;
         let kv = KeyValue::parse(pair.value).map_err(|_| senseless())?;

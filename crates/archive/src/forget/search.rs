@@ -322,7 +322,7 @@ fn hits_in(opened: &OpenedRun, what: &Forgotten) -> Result<Vec<Hit>, FormatFault
             while let Some(key) = records.advance() {
                 let value = records.value();
                 let kv = KeyValue::parse(value)
-                    .map_err(|_| FormatFault::Senseless { what: "a record" })?;
+                    .map_err(|_| FormatFault::Senseless { what: "a key version" })?;
                 if what.is(kv.key) {
                     let goes = what.takes(kv.key, key.revision);
                     let (name, bytes) = (KeyHash::of(kv.key), value.len() as u64);

@@ -157,7 +157,7 @@ impl Cutter {
         }
         for (key, value) in records {
             let failed = |fault| Error::Record { record: key.to_string(), fault };
-            let senseless = |_| FormatFault::Senseless { what: "a record" };
+            let senseless = |_| FormatFault::Senseless { what: "a key version" };
             let name = KeyValue::parse(value).map_err(senseless).map_err(failed)?.key;
             self.block.add(*key, value, name).map_err(failed)?;
         }

@@ -192,7 +192,7 @@ impl LogRows {
             let value = records.value();
             let name = KeyValue::parse(value).map(|kv| KeyHash::of(kv.key));
             let name =
-                name.map_err(|_| damaged(key, FormatFault::Senseless { what: "a record" }))?;
+                name.map_err(|_| damaged(key, FormatFault::Senseless { what: "a key version" }))?;
             self.log.add(key, &self.digests.of(value));
             let row = Row { key, number: self.found.records, name, value: self.marks.of(value) };
             self.found.records += 1;

@@ -686,7 +686,7 @@ impl<'a> Verification<'a> {
         let name = self.archive.store().full_name(&found.name);
         let header = object::parse(self.archive, &name, kind, start)?;
         let want = (header.size() as u64).saturating_add(header.body_bytes);
-        let what = "the body";
+        let what = "the object body";
         let (facts, told) = (&header.facts, names::parse_segment(&found.name));
         let is_its_own = |it: SegmentName| (it.first, it.last) == (facts.first, facts.last);
         if kind == Kind::Segment && !told.is_some_and(is_its_own) {
