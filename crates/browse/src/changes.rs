@@ -1,4 +1,4 @@
-//! What became of a value, field by field.
+//! Field-by-field differences between two values.
 
 use crate::value::Secrets;
 use rekindle_k8s::Object;
@@ -8,28 +8,28 @@ use std::collections::BTreeMap;
 /// A field that differs between two values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldChange {
-    /// Where it lies: `spec.template.containers[app].image`.
+    /// Path of the field, such as `spec.template.containers[app].image`.
     pub path: String,
-    /// As it was; none where it was not there.
+    /// The old value, or `None` if the field did not exist.
     pub before: Option<Value>,
-    /// As it is; none where it is not there.
+    /// The new value, or `None` if the field was removed.
     pub after: Option<Value>,
 }
 
-/// The fields that differ, in their order. What lies in a list is known by its name where all of the list have one, as
-/// Kubernetes' containers do, and else by its place. Where named ones have changed places, the list is said to differ,
-/// from the names in one order to those in the other.
+/// Returns the fields that differ, in order. List items are matched by name if all have one, as
+/// Kubernetes containers do, and otherwise by index. Reordered named items are reported as a change
+/// of the list, from one order of names to the other.
 pub(crate) fn changes(before: &Value, after: &Value) -> Vec<FieldChange> {
     let mut found = Vec::new();
     compare("", Some(before), Some(after), &mut found);
     found
 }
 
-/// What Kubernetes writes with every change, and says nothing of it.
+/// Fields that Kubernetes updates on every write, and that are therefore ignored.
 const ALWAYS: [&str; 2] = ["metadata.managedFields", "metadata.resourceVersion"];
 
-/// The fields that differ between two versions of an object, but for those that always do. Where secrets are hidden, it
-/// is said of them that they differ, and nothing else.
+/// Returns the fields that differ between two versions of an object, except those that change on
+/// every write. If secrets are hidden, a changed secret field is reported without its values.
 pub(crate) fn object_changes(
     before: &Object,
     after: &Object,
@@ -50,7 +50,8 @@ pub(crate) fn object_changes(
     all.into_iter().map(shown).collect()
 }
 
-/// Values nest as deep as whoever has read them allows: serde_json 128 levels.
+/// Appends the differences to `found`. The parser bounds the recursion: serde_json allows 128
+/// levels.
 fn compare(
     path: &str,
     before: Option<&Value>,
@@ -74,7 +75,7 @@ fn compare(
                     let (one, other) = (ones.get(name).copied(), others.get(name).copied());
                     compare(&format!("{path}[{name}]"), one, other, found);
                 }
-                // Containers start in their order, and variables refer to those before them.
+                // Order matters: containers start in order, and variables refer to earlier ones.
                 let (before, after) = (order(one, &others), order(other, &ones));
                 if before != after {
                     let (before, after) = (Some(before.into()), Some(after.into()));
@@ -99,13 +100,13 @@ fn name_of(item: &Value) -> Option<&str> {
     item.get("name")?.as_str()
 }
 
-/// What lies in a list by its names, if all have one and no two the same.
+/// Indexes a list by name, if every item has a unique name.
 fn named(list: &[Value]) -> Option<BTreeMap<&str, &Value>> {
     let all: Option<BTreeMap<_, _>> = list.iter().map(|it| Some((name_of(it)?, it))).collect();
     all.filter(|all| all.len() == list.len())
 }
 
-/// The names in a list, in their order, of what is in another, too.
+/// Returns the names in `list` that are also in `other`, in the order of `list`.
 fn order<'a>(list: &'a [Value], other: &BTreeMap<&str, &Value>) -> Vec<&'a str> {
     list.iter().filter_map(name_of).filter(|name| other.contains_key(name)).collect()
 }

@@ -1,17 +1,17 @@
-//! Two keyspaces that need have nothing in common, compared in little memory.
+//! Compares two arbitrary keyspaces with little memory.
 //!
-//! Each is gone through twice. The first time only digests are remembered, 32 bytes for each key that exists; the second
-//! time those that differ get their names.
+//! Each keyspace is read twice. The first pass keeps only digests, 32 bytes per existing key. The
+//! second pass collects the names of the keys that differ.
 
 use crate::differences::{Change, Differences, Seen};
 use crate::digest::KeyDigest;
 use crate::wanted::Wanted;
 use rekindle_etcd::{KeyValue, RecordKey};
 
-/// Of so many records nothing is thrown away.
+/// Minimum number of entries before superseded ones are discarded.
 const MARKS_MIN: usize = 1 << 16;
 
-/// What goes into the digests of values. Where it comes from chance, nobody can prepare two values that seem equal.
+/// Key for the value digests. A random seed prevents crafted collisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Seed(pub [u8; 32]);
 
@@ -24,7 +24,7 @@ impl Seed {
     }
 }
 
-/// Hears of the records of both keyspaces, of each in the order of its revisions.
+/// The first pass of a comparison. It takes the records of both keyspaces, each in revision order.
 #[derive(Debug)]
 pub struct Comparison {
     seed: Seed,
@@ -34,27 +34,27 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Of these keys.
+    /// Starts a comparison of the keys in `wanted`.
     #[must_use]
     pub fn new(seed: Seed, wanted: Wanted) -> Self {
         Self { seed, wanted, before: Side::default(), after: Side::default() }
     }
 
-    /// Takes the next record of the one.
+    /// Adds the next record of the first keyspace.
     pub fn before(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if self.wanted.has(kv.key) {
             self.before.add(&self.seed, key, kv);
         }
     }
 
-    /// Takes the next record of the other.
+    /// Adds the next record of the second keyspace.
     pub fn after(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if self.wanted.has(kv.key) {
             self.after.add(&self.seed, key, kv);
         }
     }
 
-    /// The keys that differ.
+    /// Ends the first pass, and returns the digests of the keys that differ.
     #[must_use]
     pub fn finish(self) -> Found {
         let (before, after) = (self.before.finish(), self.after.finish());
@@ -77,13 +77,13 @@ impl Comparison {
     }
 }
 
-/// What is remembered of a record.
+/// The digests of one record.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     key: KeyDigest,
-    /// Its place among all; the lowest bit marks a delete.
+    /// Sequence number of the record. The lowest bit marks a delete.
     order: u64,
-    /// Of value and lease.
+    /// Digest of the value and the lease.
     value: u64,
 }
 
@@ -93,12 +93,12 @@ impl Mark {
     }
 }
 
-/// One keyspace.
+/// The record digests of one keyspace.
 #[derive(Debug, Default)]
 struct Side {
     marks: Vec<Mark>,
     count: u64,
-    /// With so many marks the superseded ones go.
+    /// Number of entries at which superseded ones are next discarded.
     full: usize,
 }
 
@@ -117,7 +117,7 @@ impl Side {
         self.count += 1;
     }
 
-    /// Leaves the newest mark of each key that exists, in the order of their digests.
+    /// Keeps only the newest entry of each existing key, sorted by key digest.
     fn thin(&mut self) {
         self.marks.sort_unstable_by_key(|mark| (mark.key, mark.order));
         self.marks.dedup_by(|next, kept| {
@@ -137,18 +137,19 @@ impl Side {
     }
 }
 
-/// The keys that differ, by their digests. Hears of all records once more, to know what they are called.
+/// The second pass of a comparison. It takes all records again to find the names of the differing
+/// keys.
 #[derive(Debug)]
 pub struct Found {
     names: Vec<u8>,
-    /// In the order of their digests.
+    /// The differing keys, sorted by digest.
     rows: Vec<Row>,
 }
 
 #[derive(Debug)]
 struct Row {
     key: KeyDigest,
-    /// Where its name begins, and its bytes; 0 until it was heard.
+    /// Offset and length of the key in `names`. The length is 0 until the key has been seen.
     name: (usize, u32),
     change: Change,
     before: Seen,
@@ -162,20 +163,20 @@ impl Row {
 }
 
 impl Found {
-    /// Whether none differs: then nothing is to be heard.
+    /// Whether no key differs, in which case the second pass can be skipped.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Takes the next record of the one.
+    /// Adds the next record of the first keyspace.
     pub fn before(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if let Some(row) = self.row(key, kv) {
             row.before = Seen::of(kv);
         }
     }
 
-    /// Takes the next record of the other.
+    /// Adds the next record of the second keyspace.
     pub fn after(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if let Some(row) = self.row(key, kv) {
             row.after = Seen::of(kv);
@@ -196,7 +197,7 @@ impl Found {
         Some(row)
     }
 
-    /// What the keyspaces differ in.
+    /// Ends the second pass, and returns the differences sorted by key.
     #[must_use]
     pub fn finish(self) -> Differences {
         let Self { names, rows } = self;
@@ -256,7 +257,7 @@ mod tests {
         assert!(back.iter().eq(reversed.iter()));
     }
 
-    /// Puts and deletes of few keys.
+    /// Generates puts and deletes on a small set of keys.
     fn some_records() -> impl Strategy<Value = Vec<String>> {
         let record = ("[a-f]{1,2}", proptest::option::of("[xy]{0,2}"));
         let text = |(key, value): (String, Option<String>)| match value {
@@ -296,8 +297,8 @@ mod tests {
             prop_assert_eq!(got, want);
         }
 
-        /// The records between two revisions say the same as both keyspaces, but for keys that were written again with
-        /// the value that they had.
+        /// The records between two revisions give the same result as a full comparison, except for
+        /// keys that were rewritten with the same value.
         #[test]
         fn what_lies_between_is_what_differs(records in some_records(), part in 0..60_usize) {
             let records: Vec<_> = records.iter().map(String::as_str).collect();

@@ -1,32 +1,32 @@
-//! What two keyspaces differ in.
+//! The differences between two keyspaces.
 
 use crate::wanted::Wanted;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// How a key differs.
+/// The way in which a key differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It exists afterwards only.
+    /// The key exists only in the second keyspace.
     Added,
-    /// It exists before only.
+    /// The key exists only in the first keyspace.
     Removed,
-    /// It has another value, or hangs on another lease.
+    /// The key has a different value or lease.
     Changed,
 }
 
-/// A key on one side.
+/// Metadata of a key in one of the two keyspaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The revision at which it was written last.
+    /// Revision of the key's last modification.
     pub mod_revision: i64,
-    /// Bytes of its value.
+    /// Size of the value in bytes.
     pub bytes: u32,
 }
 
 impl Seen {
-    /// Of a record that is a put.
+    /// Extracts the metadata from a put record.
     #[must_use]
     pub fn of(kv: &KeyValue<'_>) -> Self {
         let bytes = u32::try_from(kv.value.len()).unwrap_or(u32::MAX);
@@ -39,26 +39,26 @@ impl Seen {
 pub struct Difference<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// How.
+    /// The way in which the key differs.
     pub change: Change,
-    /// As it was before; none where it was not there, or where nobody has looked ([`Between`]).
+    /// The key in the first keyspace. `None` if it is absent there, or was not read ([`Between`]).
     pub before: Option<Seen>,
-    /// As it is afterwards; the same holds.
+    /// The key in the second keyspace. `None` if it is absent there, or was not read.
     pub after: Option<Seen>,
 }
 
-/// What some differences come to.
+/// Totals for a set of differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
-    /// Keys that exist afterwards only.
+    /// Number of keys that exist only in the second keyspace.
     pub added: u64,
-    /// Keys that exist before only.
+    /// Number of keys that exist only in the first keyspace.
     pub removed: u64,
-    /// Keys that differ.
+    /// Number of keys with a different value or lease.
     pub changed: u64,
-    /// Bytes of their values before, as far as that is known.
+    /// Total bytes of the known values in the first keyspace.
     pub bytes_before: u64,
-    /// And afterwards.
+    /// Total bytes of the known values in the second keyspace.
     pub bytes_after: u64,
 }
 
@@ -75,7 +75,7 @@ impl Sum {
     }
 }
 
-/// The keys that differ, in their order. Takes some 60 bytes of memory for each, and its name.
+/// The keys that differ, sorted by key. Each takes about 60 bytes of memory plus its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     names: Vec<u8>,
@@ -91,7 +91,7 @@ struct Row {
 }
 
 impl Differences {
-    /// None yet, of keys that lie in these bytes.
+    /// Creates an empty list whose keys will be ranges of `names`.
     pub(crate) fn named(names: Vec<u8>) -> Self {
         Self { names, rows: Vec::new() }
     }
@@ -113,14 +113,14 @@ impl Differences {
         self.rows.push(Row { name: start..self.names.len(), change, before, after });
     }
 
-    /// Puts them in the order of their keys.
+    /// Sorts the differences by key.
     pub(crate) fn sort(&mut self) {
         let Self { names, rows } = self;
         let name = |row: &Row| names.get(row.name.clone()).unwrap_or_default();
         rows.sort_unstable_by(|one, other| name(one).cmp(name(other)));
     }
 
-    /// Each of them.
+    /// Iterates over the differences in key order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Difference<'_>> {
         self.rows.iter().map(|row| Difference {
             key: self.names.get(row.name.clone()).unwrap_or_default(),
@@ -130,13 +130,13 @@ impl Differences {
         })
     }
 
-    /// Whether there is none.
+    /// Whether there are no differences.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// What they come to.
+    /// Returns the totals of all differences.
     #[must_use]
     pub fn total(&self) -> Sum {
         let mut total = Sum::default();
@@ -144,14 +144,14 @@ impl Differences {
         total
     }
 
-    /// What those come to that are of one group.
+    /// Returns the totals for each group that `group_of` assigns keys to.
     pub fn sums<G: Ord>(&self, mut group_of: impl FnMut(&[u8]) -> G) -> BTreeMap<G, Sum> {
         let mut sums: BTreeMap<G, Sum> = BTreeMap::new();
         self.iter().for_each(|it| sums.entry(group_of(it.key)).or_default().add(&it));
         sums
     }
 
-    /// The same, seen from the other side.
+    /// Returns the differences with the two keyspaces swapped.
     #[must_use]
     pub fn reversed(mut self) -> Self {
         for row in &mut self.rows {
@@ -166,8 +166,9 @@ impl Differences {
     }
 }
 
-/// What changes between two revisions of one keyspace. Hears of the records between them only, in their order, and so
-/// does not know what was there before: a key that was written again counts as changed, whatever its value is.
+/// Collects the changes between two revisions of one keyspace. It reads only the records in between
+/// and does not know the earlier values, so a rewritten key counts as changed even if its value is
+/// the same.
 #[derive(Debug)]
 pub struct Between {
     wanted: Wanted,
@@ -176,13 +177,13 @@ pub struct Between {
 }
 
 impl Between {
-    /// Behind this revision.
+    /// Starts collecting the changes after revision `after`.
     #[must_use]
     pub fn behind(after: Revision, wanted: Wanted) -> Self {
         Self { wanted, after, keys: BTreeMap::new() }
     }
 
-    /// Takes the next record; one that is not behind the revision says nothing.
+    /// Adds the next record. Records at or before the start revision are ignored.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if key.revision <= self.after || kv.key.is_empty() || !self.wanted.has(kv.key) {
             return;
@@ -197,7 +198,7 @@ impl Between {
         }
     }
 
-    /// What was changed.
+    /// Returns the collected differences.
     #[must_use]
     pub fn finish(self) -> Differences {
         let mut differences = Differences::default();

@@ -1,8 +1,8 @@
-//! Keys by their digests: where only the number of them is remembered, and not their names.
+//! Fixed-size key digests, for tracking keys without storing their names.
 
 use std::hash::Hasher;
 
-/// The first bytes of a key's BLAKE3.
+/// The first 16 bytes of a key's BLAKE3 hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct KeyDigest(u128);
 
@@ -13,7 +13,7 @@ impl KeyDigest {
     }
 }
 
-/// For a table of [`KeyDigest`]: they are as good as chance already.
+/// Pass-through hasher for tables of [`KeyDigest`], which is already uniformly distributed.
 #[derive(Debug, Default)]
 pub(crate) struct AsItIs(u64);
 

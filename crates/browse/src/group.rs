@@ -1,24 +1,25 @@
-//! What keys are added up by: of Kubernetes' kind and namespace, else what they begin with.
+//! Groups keys for summaries: Kubernetes objects by resource and namespace, other keys by prefix.
 
 use crate::tree::prefixes;
 use rekindle_k8s::Decoder;
 use std::collections::BTreeMap;
 
-/// Keys that belong together.
+/// A group of keys in a summary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// Objects of Kubernetes.
+    /// Kubernetes objects of one resource and namespace.
     Objects {
-        /// `deployments.apps`.
+        /// Resource name with its API group, such as `deployments.apps`.
         resource: String,
-        /// Of namespaced ones.
+        /// Namespace, or `None` for cluster-scoped objects.
         namespace: Option<String>,
     },
-    /// Others that begin so, up to the second slash behind the first byte.
+    /// Other keys with this prefix, which ends at the second slash after the first byte.
     Below(Vec<u8>),
 }
 
-/// Tells the groups of keys. Remembers them by what stands before a key's last slash: all such keys are of one.
+/// Assigns keys to groups. Results are cached by the part up to a key's last slash, which
+/// determines the group.
 #[derive(Debug)]
 pub struct Groups {
     decoder: Decoder,
@@ -26,13 +27,13 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// By where a cluster keeps its objects.
+    /// Creates a grouping that uses `decoder` to recognise Kubernetes keys.
     #[must_use]
     pub fn new(decoder: Decoder) -> Self {
         Self { decoder, known: BTreeMap::new() }
     }
 
-    /// The group of a key.
+    /// Returns the group of `key`.
     pub fn of(&mut self, key: &[u8]) -> Group {
         let folder = key.iter().rposition(|byte| *byte == b'/').and_then(|slash| key.get(..=slash));
         let folder = folder.unwrap_or_default();

@@ -4,16 +4,16 @@ use crate::keyspace::Entry;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::BTreeMap;
 
-/// What became of the key at a revision.
+/// One version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Which change of which transaction it was.
+    /// Revision and sub-revision of the change.
     pub place: RecordKey,
-    /// What was written, with its value; none where the key was deleted.
+    /// The written value and its metadata, or `None` if the key was deleted.
     pub entry: Option<Entry>,
 }
 
-/// Hears of records in any order, also twice of the same, and keeps those of one key.
+/// Collects the versions of one key. Records may arrive in any order and more than once.
 #[derive(Debug)]
 pub struct History {
     key: Vec<u8>,
@@ -21,13 +21,13 @@ pub struct History {
 }
 
 impl History {
-    /// Of this key.
+    /// Starts collecting the versions of `key`.
     #[must_use]
     pub fn of(key: &[u8]) -> Self {
         Self { key: key.to_vec(), versions: BTreeMap::new() }
     }
 
-    /// Takes a record.
+    /// Adds a record. Records of other keys are ignored.
     pub fn add(&mut self, place: RecordKey, kv: &KeyValue<'_>) {
         if kv.key == self.key {
             let entry = || (!place.tombstone).then(|| Entry::new(kv, true));
@@ -35,7 +35,7 @@ impl History {
         }
     }
 
-    /// The versions, the oldest first.
+    /// Returns the versions, oldest first.
     #[must_use]
     pub fn finish(self) -> Vec<Version> {
         self.versions.into_iter().map(|(place, entry)| Version { place, entry }).collect()

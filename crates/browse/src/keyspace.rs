@@ -4,25 +4,25 @@ use crate::wanted::Wanted;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::BTreeMap;
 
-/// What is known of a key.
+/// A key's metadata and, optionally, its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// The revision at which it was created last.
+    /// Revision at which the key was last created.
     pub create_revision: i64,
-    /// The revision at which it was written last.
+    /// Revision of the key's last modification.
     pub mod_revision: i64,
-    /// How often it was written since it was created, from 1.
+    /// Number of writes since the key was created, starting at 1.
     pub version: i64,
-    /// The lease that it hangs on; 0: none.
+    /// ID of the attached lease, or 0 for none.
     pub lease: i64,
-    /// Bytes of its value.
+    /// Size of the value in bytes.
     pub bytes: u64,
-    /// Its value, where that was asked for, and had room.
+    /// The value, if values were requested and it fit in the memory limit.
     pub value: Option<Box<[u8]>>,
 }
 
 impl Entry {
-    /// Of a record that is a put.
+    /// Creates an entry from a put record.
     #[must_use]
     pub fn new(kv: &KeyValue<'_>, with_value: bool) -> Self {
         Self {
@@ -36,38 +36,38 @@ impl Entry {
     }
 }
 
-/// Hears of records in the order of their revisions, and knows at the end which keys exist. Takes memory for each of
-/// them that is wanted.
+/// Replays records in revision order to find the keys that exist at the end. Memory use grows with
+/// the number of selected keys.
 #[derive(Debug)]
 pub struct Keyspace {
     wanted: Wanted,
-    /// Bytes that may yet be taken up by values.
+    /// Remaining memory budget for values, in bytes.
     room: u64,
     keys: BTreeMap<Box<[u8]>, Entry>,
 }
 
 impl Keyspace {
-    /// Of these keys.
+    /// Collects the keys in `wanted` without their values.
     #[must_use]
     pub fn of(wanted: Wanted) -> Self {
         Self::with_values_up_to(0, wanted)
     }
 
-    /// Of these keys, with their values.
+    /// Collects the keys in `wanted` with all their values.
     #[must_use]
     pub fn with_values(wanted: Wanted) -> Self {
         Self::with_values_up_to(u64::MAX, wanted)
     }
 
-    /// Of these keys, with as many values as have no more than so many bytes together.
+    /// Collects the keys in `wanted`, keeping values up to a total of `bytes`.
     #[must_use]
     pub fn with_values_up_to(bytes: u64, wanted: Wanted) -> Self {
         Self { wanted, room: bytes, keys: BTreeMap::new() }
     }
 
-    /// Takes the next record.
+    /// Applies the next record.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
-        // Without a key: a raised revision, or an erased record.
+        // A record without a key is a revision bump or an erased record.
         if kv.key.is_empty() || !self.wanted.has(kv.key) {
             return;
         }
@@ -88,7 +88,7 @@ impl Keyspace {
         }
     }
 
-    /// The keys that exist, in their order.
+    /// Returns the keys that exist after the last record.
     #[must_use]
     pub fn finish(self) -> BTreeMap<Box<[u8]>, Entry> {
         self.keys
@@ -100,7 +100,8 @@ pub(crate) mod tests {
     use super::*;
     use rekindle_etcd::Revision;
 
-    /// Has somebody hear of puts (`key=value`) and deletes (`key`), one a revision from 2 on.
+    /// Calls `hear` for each put (`key=value`) and delete (`key`), with one revision each, starting
+    /// at 2.
     pub(crate) fn tell(records: &[&str], mut hear: impl FnMut(RecordKey, &KeyValue<'_>)) {
         let mut known: BTreeMap<&str, (i64, i64)> = BTreeMap::new();
         for (revision, record) in (2..).zip(records) {
@@ -109,7 +110,7 @@ pub(crate) mod tests {
             let tombstone = value.is_none();
             let place = RecordKey { revision: Revision::new(revision).unwrap(), sub: 0, tombstone };
             let Some(value) = value else {
-                // etcd writes nothing where there is nothing to delete.
+                // etcd writes no tombstone for a missing key.
                 if known.remove(key).is_some() {
                     hear(place, &KeyValue { key: key.as_bytes(), ..KeyValue::default() });
                 }
@@ -142,13 +143,13 @@ pub(crate) mod tests {
         let first = &keys[&b"a/1"[..]];
         assert_eq!((first.create_revision, first.mod_revision, first.version), (2, 5, 2));
         assert_eq!((first.bytes, first.value.as_deref()), (3, Some(&b"xyz"[..])));
-        assert_eq!(keys[&b"a/2"[..]].version, 1, "created anew");
+        assert_eq!(keys[&b"a/2"[..]].version, 1, "the key was created again");
     }
 
     #[test]
     fn values_that_have_room() {
         let mut keyspace = Keyspace::with_values_up_to(5, Wanted::prefix(b""));
-        // The second has none until the first is shorter; what is deleted leaves its room.
+        // The second value fits only after the first has shrunk. A delete frees its value's budget.
         let records = ["a=four", "b=two", "a=2", "b=to", "c=123", "a", "d=12"];
         tell(&records, |key, kv| keyspace.add(key, kv));
         let keys = keyspace.finish();

@@ -1,8 +1,9 @@
-//! Label selectors, as kubectl's `-l` takes them.
+//! Label selectors in the syntax of kubectl's `-l`.
 
 use rekindle_k8s::Object;
 
-/// What all labels of an object have to be like: `app=web,tier!=cache,env in (a,b),!legacy`.
+/// A label selector whose requirements must all match, such as `app=web,tier!=cache,env in
+/// (a,b),!legacy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels(Vec<Requirement>);
 
@@ -17,29 +18,29 @@ enum Is {
     There,
     NotThere,
     OneOf(Vec<String>),
-    /// Or not there.
+    /// Also matches if the label is absent.
     NoneOf(Vec<String>),
 }
 
-/// A part of a selector that makes no sense.
+/// An invalid requirement in a label selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid label selector {part:?}: expected a form such as app=web, app!=web, app, !app, \
          app in (a,b) or app notin (a,b)"
 )]
 pub struct NoSelector {
-    /// That part.
+    /// The text of the invalid requirement.
     pub part: String,
 }
 
 impl Labels {
-    /// Reads a selector; an empty one demands nothing.
+    /// Parses a selector. An empty selector matches every object.
     ///
     /// # Errors
-    /// [`NoSelector`].
+    /// Returns [`NoSelector`] for the first invalid requirement.
     pub fn parse(text: &str) -> Result<Self, NoSelector> {
         let mut depth = 0_u32;
-        // Commas in brackets part values.
+        // Commas in parentheses separate values, not requirements.
         let parts = text.split(|letter| {
             match letter {
                 '(' => depth += 1,
@@ -55,13 +56,13 @@ impl Labels {
         parts.map(read).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether an object's labels are so.
+    /// Whether the labels of `object` match the selector.
     #[must_use]
     pub fn fit(&self, object: &Object) -> bool {
         self.0.iter().all(|requirement| requirement.fits(object.label(&requirement.name)))
     }
 
-    /// Whether every object's are.
+    /// Whether the selector has no requirements, and so matches every object.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

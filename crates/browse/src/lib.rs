@@ -1,18 +1,20 @@
-//! Looking inside a keyspace: its keys, who fills it, the versions of a key, what two keyspaces differ in.
+//! Inspection of a keyspace: its keys, its space usage, the versions of a key, and differences
+//! between keyspaces.
 //!
-//! Whoever has a keyspace (a database file, an archive, a running cluster) goes through its records in the order
-//! of their revisions and has one of these hear of each:
+//! The caller reads the records of a database file, an archive or a running cluster in revision
+//! order, and passes each to one of these collectors:
 //!
 //! - [`Keyspace`]: the keys that exist at the end, with or without their values.
-//! - [`Tree`]: how many there are below each prefix, and what they take.
+//! - [`Tree`]: the number and size of the keys under each prefix.
 //! - [`History`]: all versions of one key.
-//! - [`Comparison`] for two keyspaces, and [`Between`] for two moments of one, come to [`Differences`].
+//! - [`Comparison`] (two keyspaces) and [`Between`] (two revisions of one), which both produce
+//!   [`Differences`].
 //!
-//! [`Wanted`] says which keys are meant, [`Selection`] which objects of Kubernetes, [`Stored`] shows a value and
-//! what became of it (and hides what Secrets do), [`PutBack`] plans how objects come back, and [`printable`] is how a
-//! key is shown: nothing that a terminal would obey is ever in it.
+//! [`Wanted`] selects keys, and [`Selection`] selects Kubernetes objects. [`Stored`] shows a value
+//! and its changes, hiding the contents of Secrets. [`PutBack`] plans the restore of objects.
+//! [`printable`] escapes a key so that it contains no terminal control characters.
 //!
-//! What may never happen here: input or output, a clock, chance, a panic on any bytes.
+//! This crate does no I/O, uses no clock or randomness, and never panics on any input.
 #![cfg_attr(
     not(test),
     deny(

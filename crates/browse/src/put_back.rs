@@ -1,7 +1,7 @@
-//! What putting objects back into a running cluster comes to, and in which order.
+//! Plans the restore of objects into a running cluster, including the order of the writes.
 //!
-//! Nothing is ever deleted, and nothing is written that was not selected, but for what the selected objects cannot be
-//! without ([`PutBack::needed`]). What an API server says of an object by itself is neither compared nor written.
+//! Nothing is ever deleted. Only the selected objects and their prerequisites ([`PutBack::needed`])
+//! are written. Fields that the API server sets are neither compared nor written.
 
 mod managers;
 mod reason;
@@ -15,58 +15,58 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use managers::written_by;
 pub use reason::{Reason, left_out};
 
-/// Whom an API server is told that we are: it notes who writes which field.
+/// Rekindle's field manager name, which the API server records for each field that it writes.
 pub const MANAGER: &str = "rekindle";
 
-/// Objects as they were, to be put back.
+/// A set of objects from a backup that are to be restored.
 #[derive(Clone, Debug)]
 pub struct PutBack<'a> {
-    /// What may own an object, custom resources too.
+    /// All known resource types, including custom ones, for resolving owner references.
     pub resources: &'a [Resource],
-    /// The objects.
+    /// The objects as stored in the backup.
     pub then: BTreeMap<ObjectKey, Object>,
-    /// Which of them.
+    /// Whether transient objects are restored too.
     pub extent: Extent,
 }
 
-/// How much of a selection is put back.
+/// The part of a selection that is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// All that can be: somebody has named it.
+    /// Every object that can be restored. Used if the user named the objects or their types.
     All,
-    /// What does not come by itself, and is of use.
+    /// Only objects that are still useful and that no controller recreates.
     Lasting,
 }
 
-/// What is done about one object.
+/// The plan for one object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// Which object.
+    /// Identity of the object.
     pub key: ObjectKey,
-    /// As it is to be written: without what an API server says by itself.
+    /// The object to write, without the fields that the API server sets.
     pub object: Object,
-    /// Who managed which of its fields.
+    /// The `managedFields` entries that the object should have afterwards.
     pub managers: Vec<Value>,
-    /// What is done.
+    /// The action to take.
     pub act: Act,
 }
 
-/// See [`Step::act`].
+/// The action that a [`Step`] takes for its object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Act {
-    /// It is missing, and is made.
+    /// Create the object, which is missing.
     Make,
-    /// It differs in these fields, from what it is to what it was, and is written as it was.
+    /// Update the object. The changes go from its current state to the state in the backup.
     Change(Vec<FieldChange>),
-    /// It is as it was, but for who manages its fields: somebody was interrupted there.
+    /// Restore only the field managers, which an interrupted run left unfinished.
     Managers,
-    /// It is as it was.
+    /// Do nothing, because the object already matches the backup.
     Nothing,
-    /// It is left out.
+    /// Skip the object.
     Leave(Reason),
 }
 
-/// What an API server says by itself of an object.
+/// Metadata fields that the API server sets.
 const OF_SERVER: &[&str] = &[
     "uid",
     "resourceVersion",
@@ -78,7 +78,7 @@ const OF_SERVER: &[&str] = &[
     "deletionGracePeriodSeconds",
 ];
 
-/// Labels by which a job knows its pods: they have its own id, which will be another.
+/// Labels with which a Job selects its pods. They contain the Job's UID, which changes on restore.
 const OF_JOB: &[&str] = &[
     "batch.kubernetes.io/controller-uid",
     "batch.kubernetes.io/job-name",
@@ -86,7 +86,8 @@ const OF_JOB: &[&str] = &[
     "job-name",
 ];
 
-/// What comes before everything else, and what after, as others need it or it stands in their way.
+/// Resources that are restored first, in this order, because others depend on them. `LAST` lists
+/// those that could block other writes.
 const FIRST: &[&[&str]] = &[
     &["namespaces"],
     &["customresourcedefinitions"],
@@ -115,11 +116,12 @@ const LAST: &[&str] = &[
 
 const STANDS_IN_THE_WAY: usize = FIRST.len() + 2;
 
-/// Owners of owners are followed so far.
+/// Maximum depth to which chains of owners are followed.
 const GENERATIONS_MAX: usize = 8;
 
 impl PutBack<'_> {
-    /// What the objects cannot be without: their namespaces and definitions.
+    /// Returns the namespaces and CustomResourceDefinitions that the objects require and that are
+    /// not selected.
     #[must_use]
     pub fn needed(&self) -> BTreeSet<ObjectKey> {
         let cluster_wide = |resource: &str, group: Option<&str>, name: String| ObjectKey {
@@ -144,7 +146,8 @@ impl PutBack<'_> {
         needed.filter(|key| !self.then.contains_key(key)).collect()
     }
 
-    /// The objects whose present state a plan depends on, each with the version in which to ask for it.
+    /// Returns the objects whose current state the plan depends on, each with the API version to
+    /// request.
     #[must_use]
     pub fn asks_for(&self) -> BTreeMap<ObjectKey, String> {
         let mut asked = BTreeMap::new();
@@ -172,7 +175,8 @@ impl PutBack<'_> {
         })
     }
 
-    /// What is to be done, in its order, where the cluster has these objects now.
+    /// Returns the steps in execution order. `now` holds the objects that the cluster currently
+    /// has.
     #[must_use]
     pub fn plan(&self, now: &BTreeMap<ObjectKey, Object>) -> Vec<Step> {
         let left = |object: &Object| left_out(object, self.extent);
@@ -195,13 +199,14 @@ impl PutBack<'_> {
         let generations = self.generations();
         steps.sort_by_cached_key(|step| {
             let (rank, generation) = (rank(&step.key), generations.get(&step.key));
-            // What stands in others' way comes behind them, whoever owns them.
+            // Resources that could block other writes come last, regardless of their owners.
             (rank == STANDS_IN_THE_WAY, generation.copied().unwrap_or_default(), rank)
         });
         steps
     }
 
-    /// An owner that is gone would take the object with it.
+    /// Removes references to owners that will not exist, because the garbage collector would delete
+    /// the object.
     fn keep_owners(&self, object: &mut Object, will_be: impl Fn(&ObjectKey) -> bool) {
         let owners = object.owners();
         let keeps: Vec<bool> = owners
@@ -220,7 +225,7 @@ impl PutBack<'_> {
         }
     }
 
-    /// How many owners of owners have to be there before each object.
+    /// Returns each object's depth in the ownership graph, so that owners are restored first.
     fn generations(&self) -> BTreeMap<&ObjectKey, usize> {
         let owners = |object: &Object| -> Vec<ObjectKey> {
             let all = object.owners().into_iter().filter_map(|it| self.owner_key(&it, object));
@@ -232,7 +237,7 @@ impl PutBack<'_> {
         for _ in 0..GENERATIONS_MAX {
             for (key, owners) in owned.iter().filter(|(_, owners)| !owners.is_empty()) {
                 let before = owners.iter().filter_map(|owner| generations.get(owner)).max();
-                // Owners in a circle would go on for ever.
+                // The cap keeps ownership cycles from growing the depth without bound.
                 let own = before.map_or(0, |before| (before + 1).min(GENERATIONS_MAX));
                 generations.insert(key, own);
             }
@@ -240,8 +245,9 @@ impl PutBack<'_> {
         generations
     }
 
-    /// The object of a step with its owners as they are now: an object is known by its id, and one that was made anew has
-    /// another. Without those that are not there: an object whose owner's id is nobody's is taken away.
+    /// Returns the step's object with the current UIDs of its owners, because a recreated owner has
+    /// a new UID. References to missing owners are removed, or the garbage collector would delete
+    /// the object.
     #[must_use]
     pub fn linked(&self, step: &Step, uids: &BTreeMap<ObjectKey, String>) -> Value {
         let mut value = step.object.value.clone();
@@ -262,8 +268,8 @@ impl PutBack<'_> {
         value
     }
 
-    /// What makes the object that is there into that of a step, and nothing of one that somebody has changed meanwhile:
-    /// a JSON merge patch.
+    /// Builds a JSON merge patch from `live` to the step's object. The patch fails if `live` has
+    /// changed in the meantime.
     #[must_use]
     pub fn patch(&self, step: &Step, live: &Object, uids: &BTreeMap<ObjectKey, String>) -> Value {
         let mut wanted = self.linked(step, uids);
@@ -275,7 +281,7 @@ impl PutBack<'_> {
     }
 }
 
-/// A patch that is refused once the object is another than this.
+/// Adds the UID and resource version of `live` to `patch` as preconditions.
 fn with_version(mut patch: Value, live: &Object) -> Value {
     let version = live.value.pointer("/metadata/resourceVersion").cloned().unwrap_or_default();
     let uid = live.uid().unwrap_or_default().into();
@@ -288,15 +294,16 @@ fn with_version(mut patch: Value, live: &Object) -> Value {
     patch
 }
 
-/// What has the fields of an object managed by whom they were then. None where nobody knows.
+/// Builds a patch that restores the object's original field managers. Returns `None` if they are
+/// unknown.
 #[must_use]
 pub fn managers_patch(step: &Step, live: &Object) -> Option<Value> {
     let patch = serde_json::json!({"metadata": {"managedFields": step.managers}});
     (!step.managers.is_empty()).then(|| with_version(patch, live))
 }
 
-/// What makes one value into another, as a JSON merge patch (RFC 7386): fields that are gone are null. Lists are
-/// written as a whole.
+/// Computes a JSON merge patch (RFC 7386) from `from` to `to`. Removed fields become null, and
+/// lists are replaced entirely.
 fn merge_patch(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
     let gone =
@@ -309,7 +316,8 @@ fn merge_patch(from: &Value, to: &Value) -> Value {
     gone.chain(changed).collect::<Map<_, _>>().into()
 }
 
-/// An object as somebody would write it who wants it to become what it was.
+/// Returns `object` as a client would submit it, without the fields that the API server and
+/// controllers set.
 #[must_use]
 pub fn written(object: &Object) -> Object {
     let mut object = object.clone();
@@ -326,11 +334,12 @@ pub fn written(object: &Object) -> Object {
     object
 }
 
-/// What a Secret with the token of an account says of itself.
+/// Type of a Secret that holds a service account token.
 const TOKEN: &str = "kubernetes.io/service-account-token";
 
-/// What controllers note in an object about others, by ids that are nobody's any more: a volume whose claim has another id
-/// is released, and perhaps its disk deleted; a token of another account is taken away.
+/// Returns the fields in which controllers refer to other objects by UID. Stale UIDs are dangerous:
+/// a volume whose claim has another UID is released and its disk may be deleted, and a token for
+/// another account is removed.
 fn of_controllers(object: &Object) -> &'static [(&'static str, &'static str)] {
     match object.kind.as_str() {
         "PersistentVolume" => &[("/spec/claimRef", "uid"), ("/spec/claimRef", "resourceVersion")],
@@ -345,7 +354,7 @@ fn of_controllers(object: &Object) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// An API server has each job select its own pods.
+/// Removes a Job's generated selector and labels, which the API server generates again.
 fn forget_pods(job: &mut Value) {
     let spec = job.get_mut("spec").and_then(Value::as_object_mut);
     spec.map(|fields| fields.remove("selector"));
@@ -359,12 +368,12 @@ fn forget_pods(job: &mut Value) {
     }
 }
 
-/// What is left to be done about an object that is there.
+/// Chooses the action for an object that exists in the cluster.
 fn compared(object: &Object, then: &Object, live: &Object) -> Act {
     if live.value.pointer("/metadata/deletionTimestamp").is_some() {
         return Act::Leave(Reason::IsGoing);
     }
-    // Secrets may be compared here: what is shown of them is hidden again.
+    // Secrets are compared in full, and their values are masked in the result.
     let differ =
         object_changes(&comparable(written(live)), &comparable(object.clone()), Secrets::Hidden);
     if !differ.is_empty() {
@@ -376,7 +385,7 @@ fn compared(object: &Object, then: &Object, live: &Object) -> Act {
     if is_ours(live) && is_known { Act::Managers } else { Act::Nothing }
 }
 
-/// How many there are to be stays where an autoscaler has set it: it follows the load of now.
+/// Keeps the current replica count if an autoscaler set it, because that reflects the current load.
 fn keep_scale(object: &mut Object, live: &Object) {
     let is_autoscalers =
         |it: &Value| it["subresource"] == "scale" && it["manager"] == "kube-controller-manager";
@@ -388,7 +397,8 @@ fn keep_scale(object: &mut Object, live: &Object) {
     }
 }
 
-/// Without its status, which follows, its owners' ids, and fields that are null: API servers do not agree on these.
+/// Normalises an object for comparison by removing its status, its owners' UIDs and null fields, on
+/// which API server versions disagree.
 fn comparable(mut object: Object) -> Object {
     remove_nulls(&mut object.value);
     if let Some(fields) = object.value.as_object_mut() {
@@ -416,7 +426,7 @@ fn remove_nulls(value: &mut Value) {
 }
 
 fn managed(object: &Object) -> Vec<Value> {
-    // Of these an API server takes no change.
+    // The API server rejects changes to a ControllerRevision's field managers.
     if object.kind == "ControllerRevision" {
         return Vec::new();
     }
@@ -424,7 +434,8 @@ fn managed(object: &Object) -> Vec<Value> {
     fields.cloned().unwrap_or_default()
 }
 
-/// Who manages the fields once it is as it was; of its status, who does so now.
+/// Returns the field managers from the backup, combined with the current managers of subresources
+/// such as the status.
 fn managers(then: &Object, live: Option<&Object>) -> Vec<Value> {
     let is_of_part = |entry: &Value| entry.get("subresource").is_some_and(|name| name != "");
     let mut all = managed(then);
@@ -438,7 +449,7 @@ fn rank(key: &ObjectKey) -> usize {
     match FIRST.iter().position(is_it) {
         Some(place) => place,
         None if is_it(&LAST) => STANDS_IN_THE_WAY,
-        // Pods after what may select or limit them.
+        // Pods come after the objects that may select or limit them.
         None => FIRST.len() + usize::from(key.resource == "pods"),
     }
 }
@@ -506,7 +517,7 @@ mod tests {
         check_act(&Object { is_whole: false, ..then }, None, "Leave(Unreadable)");
     }
 
-    /// A plan that brought the old id back had the volume released, and its disk deleted.
+    /// Restoring a claim's old UID would release the volume and delete its disk.
     #[test]
     fn what_controllers_note_of_others_is_not_brought_back() {
         let check = |kind: &str, then: Value, now: Value, gone: &[&str]| {
@@ -619,7 +630,7 @@ mod tests {
         let linked = put_back.linked(&steps[3], &uids);
         let owners = linked["metadata"]["ownerReferences"].as_array().unwrap();
         assert_eq!((owners.len(), &owners[0]["uid"]), (1, &json!("new")));
-        // The server has refused the owner: with its old id the object would be taken away.
+        // The server rejected the owner. With the old UID, the object would be garbage-collected.
         let orphan = put_back.linked(&steps[3], &BTreeMap::new());
         assert_eq!(orphan["metadata"].get("ownerReferences"), None);
         assert_eq!(put_back.needed().into_iter().collect::<Vec<_>>(), [key("namespaces/shop")]);

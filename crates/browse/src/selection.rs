@@ -1,43 +1,44 @@
-//! Kubernetes objects as people name them: `deploy/web` of a namespace, all with a label, all of a kind.
+//! Selects Kubernetes objects as kubectl does: by name, by label or by kind.
 
 use crate::labels::Labels;
 use crate::wanted::Wanted;
 use rekindle_k8s::{Decoder, Object, ObjectKey, Resource};
 use std::collections::BTreeSet;
 
-/// Of which namespaces objects are meant.
+/// The namespaces that a selection covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Namespaces {
-    /// All, and those that are in none.
+    /// All namespaces, and cluster-scoped objects.
     All,
-    /// This one.
+    /// A single namespace.
     One(String),
 }
 
-/// Objects of one resource.
+/// One or all objects of a resource type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The resource.
+    /// The resource type.
     pub resource: Resource,
-    /// This one; none: all of it.
+    /// Name of the object, or `None` for all objects of the type.
     pub name: Option<String>,
 }
 
-/// Some objects of a cluster.
+/// A selection of Kubernetes objects.
 #[derive(Clone, Debug)]
 pub struct Selection {
-    /// Where the cluster has its objects, and how they are read.
+    /// Decoder for the cluster's keys and values.
     pub decoder: Decoder,
-    /// What is meant; nothing: objects of every sort.
+    /// The selected resources and names. If empty, all resource types are selected.
     pub targets: Vec<Target>,
-    /// Of which namespaces. Objects that are in none are meant only where their resource is a target, or all are.
+    /// The selected namespaces. A cluster-scoped object matches only if its resource is a target or
+    /// all namespaces are selected.
     pub namespaces: Namespaces,
-    /// With which labels.
+    /// Label selector that the objects must match.
     pub labels: Labels,
 }
 
 impl Selection {
-    /// The keys that have to be looked at for it.
+    /// Returns the keys that must be read to evaluate the selection.
     #[must_use]
     pub fn wanted(&self) -> Wanted {
         let prefix = self.decoder.prefix();
@@ -61,7 +62,8 @@ impl Selection {
         }
     }
 
-    /// What a key names, where that is meant as far as its key tells.
+    /// Returns the object identity in `key`, if its resource, namespace and name match the
+    /// selection.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
         let object = self.decoder.key(key)?;
@@ -79,7 +81,8 @@ impl Selection {
         is_meant.then_some(object)
     }
 
-    /// Whether an object whose key is meant is meant itself. Of one that cannot be read nobody knows the labels.
+    /// Whether an object with a matching key also matches the label selector. An undecodable object
+    /// (`None`) matches only an empty selector.
     #[must_use]
     pub fn has(&self, object: Option<&Object>) -> bool {
         object.map_or(self.labels.is_empty(), |object| self.labels.fit(object))

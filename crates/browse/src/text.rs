@@ -1,6 +1,6 @@
-//! Keys and values as they are shown to people.
+//! Escapes keys and values for display on a terminal.
 
-/// Characters that are not to be seen, and change how others are: directions of writing, joiners, marks.
+/// Invisible characters that affect how text is displayed, such as direction marks and joiners.
 const UNSEEN: [std::ops::RangeInclusive<char>; 7] = [
     '\u{ad}'..='\u{ad}',
     '\u{61c}'..='\u{61c}',
@@ -11,20 +11,20 @@ const UNSEEN: [std::ops::RangeInclusive<char>; 7] = [
     '\u{feff}'..='\u{feff}',
 ];
 
-/// A key in one line: what no terminal would print as it is stands as `\xNN`, one for each byte, and a backslash as
-/// two. No two keys look the same.
+/// Formats a key on one line. Each byte of an unprintable character becomes `\xNN`, and a backslash
+/// is doubled, so different keys never look the same.
 #[must_use]
 pub fn printable(bytes: &[u8]) -> String {
     escaped(bytes, |letter| letter != '\\' && is_seen(letter))
 }
 
-/// A value that may have lines: as [`printable`], but for line ends, tabs and backslashes, which stay.
+/// Formats a multi-line value like [`printable`], but keeps newlines, tabs and backslashes.
 #[must_use]
 pub fn printable_text(bytes: &[u8]) -> String {
     escaped(bytes, |letter| matches!(letter, '\n' | '\t') || is_seen(letter))
 }
 
-/// JSON with all that no terminal would print as it is written as JSON has it: it stays the same JSON.
+/// Replaces unprintable characters in JSON text with `\u` escapes, which preserves its meaning.
 #[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());

@@ -1,4 +1,4 @@
-//! Who fills a keyspace: keys and bytes below each prefix that ends with a slash.
+//! Space usage of a keyspace: keys and bytes under each prefix that ends with a slash.
 
 use crate::digest::{AsItIs, KeyDigest};
 use crate::wanted::Wanted;
@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
 use std::ops::AddAssign;
 
-/// What some keys take.
+/// Space used by a set of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Use {
-    /// Keys that exist.
+    /// Number of existing keys.
     pub keys: u64,
-    /// Bytes of these and their values.
+    /// Total bytes of the existing keys and their values.
     pub bytes: u64,
-    /// Versions and deletes that were not compacted away, those that exist among them.
+    /// Number of uncompacted key versions and tombstones, including the current versions.
     pub records: u64,
-    /// Bytes of the keys and values of these.
+    /// Total bytes of the keys and values of those versions.
     pub record_bytes: u64,
 }
 
@@ -29,46 +29,46 @@ impl AddAssign for Use {
     }
 }
 
-/// A prefix.
+/// One prefix in the tree, with its totals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Level {
-    /// How deep it lies below what was asked for, which is 0.
+    /// Depth below the requested prefix, which has depth 0.
     pub depth: usize,
-    /// All of it, with its slash.
+    /// The full prefix, including its trailing slash.
     pub prefix: Vec<u8>,
-    /// What all keys take that begin so.
+    /// Space used by all keys with this prefix.
     pub total: Use,
 }
 
-/// Hears of records in the order of their revisions. Takes some 50 bytes of memory for each key that exists, and those
-/// of the prefixes.
+/// Sums records, given in revision order, by prefix. It takes about 50 bytes of memory per existing
+/// key, plus the prefixes.
 #[derive(Debug)]
 pub struct Tree {
     top: Vec<u8>,
     depth: usize,
-    /// The deepest prefixes that keys lie in: their places in `own`.
+    /// Index into `own` for each deepest prefix that has keys.
     places: BTreeMap<Vec<u8>, u32>,
-    /// What lies in each of them and in none that is deeper.
+    /// Usage of the keys directly under each prefix, excluding deeper prefixes.
     own: Vec<Use>,
-    /// Where each key that exists is counted, and its bytes.
+    /// Index into `own` and size in bytes of each existing key.
     living: HashMap<KeyDigest, (u32, u32), BuildHasherDefault<AsItIs>>,
 }
 
 impl Tree {
-    /// Of all keys that begin with `top`, with so many levels below that.
+    /// Creates a tree of the keys that start with `top`, with `depth` levels below it.
     #[must_use]
     pub fn of(top: &[u8], depth: usize) -> Self {
         let (places, own, living) = (BTreeMap::new(), Vec::new(), HashMap::default());
         Self { top: top.to_vec(), depth, places, own, living }
     }
 
-    /// The keys that it wants to hear of.
+    /// Returns the keys whose records the tree needs.
     #[must_use]
     pub fn wanted(&self) -> Wanted {
         Wanted::prefix(&self.top)
     }
 
-    /// Takes the next record.
+    /// Adds the next record.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if kv.key.is_empty() || !kv.key.starts_with(&self.top) {
             return;
@@ -86,7 +86,7 @@ impl Tree {
         };
         own.records += 1;
         own.record_bytes += bytes as u64;
-        // A key stays in its prefix.
+        // All versions of a key count towards the same prefix.
         if let Some((_, bytes)) = before {
             own.keys -= 1;
             own.bytes -= u64::from(bytes);
@@ -108,7 +108,7 @@ impl Tree {
         place
     }
 
-    /// The prefixes, each before those in it; of those beside each other the one that takes most comes first.
+    /// Returns the prefixes in depth-first order, with the largest sibling first.
     #[must_use]
     pub fn finish(self) -> Vec<Level> {
         let mut totals: BTreeMap<(usize, Vec<u8>), Use> = BTreeMap::new();
@@ -136,8 +136,8 @@ impl Tree {
     }
 }
 
-/// The prefixes of a key that end with a slash, from behind its first `top` bytes on: at most `depth`, the longest last.
-/// A slash right there begins a name and ends none.
+/// Returns up to `depth` prefixes of `key` that end with a slash after the first `top` bytes,
+/// shortest first. A slash at offset `top` does not end a prefix.
 pub(crate) fn prefixes(key: &[u8], top: usize, depth: usize) -> impl Iterator<Item = &[u8]> {
     let slashes = key.iter().enumerate().skip(top.saturating_add(1));
     let ends = slashes.filter(|(_, byte)| **byte == b'/').map(|(at, _)| at + 1);

@@ -1,46 +1,46 @@
-//! Values as they may be shown: as objects where they are Kubernetes', and of Secrets nothing that they hide.
+//! Prepares values for display: decodes Kubernetes objects and hides the contents of Secrets.
 
 use crate::changes::{FieldChange, changes, object_changes};
 use crate::text::printable_text;
 use rekindle_k8s::{Decoder, Object};
 use serde_json::Value;
 
-/// Whether who asks may see what Secrets hold.
+/// Whether the contents of Secrets may be shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secrets {
-    /// He may.
+    /// The contents of Secrets are shown.
     Shown,
-    /// He may not.
+    /// The contents of Secrets are masked.
     Hidden,
 }
 
-/// A value of a keyspace.
+/// A value as stored in etcd, with its key.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored<'a> {
-    /// Its key.
+    /// The etcd key.
     pub key: &'a [u8],
-    /// Its bytes.
+    /// The raw value.
     pub value: &'a [u8],
-    /// The revision at which it was written.
+    /// Revision at which the value was written.
     pub mod_revision: i64,
 }
 
-/// What there is to show of a value.
+/// The displayable form of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
-    /// It is an object of Kubernetes. What it hides is masked already.
+    /// A Kubernetes object, already masked if secrets are hidden.
     Object(Box<Object>),
-    /// It is something else: its bytes may be shown.
+    /// Any other value, whose raw bytes may be shown.
     Bytes,
-    /// Its bytes may be a Secret's, and are not to be shown.
+    /// An undecodable value that may be a Secret, and must not be shown.
     Hidden,
 }
 
-/// What protobuf values of Kubernetes begin with, and those that are encrypted.
+/// Prefix of Kubernetes' protobuf values and of values that are encrypted at rest.
 const KUBERNETES: &[u8] = b"k8s";
 
 impl Stored<'_> {
-    /// What there is to show of it.
+    /// Returns the displayable form of the value.
     #[must_use]
     pub fn content(&self, decoder: &Decoder, secrets: Secrets) -> Content {
         match (self.decode(decoder), secrets) {
@@ -51,14 +51,14 @@ impl Stored<'_> {
         }
     }
 
-    /// Whether its very bytes would tell a secret.
+    /// Whether the raw bytes could reveal a Secret.
     #[must_use]
     pub fn may_be_secret(&self, decoder: &Decoder) -> bool {
         let names_secret =
             |key: rekindle_k8s::ObjectKey| key.resource == "secrets" && key.group.is_none();
         match self.decode(decoder) {
             Some(object) => object.kind == "Secret",
-            // Of what cannot be read nobody knows what it is.
+            // An undecodable Kubernetes value could be a Secret.
             None => {
                 self.value.starts_with(KUBERNETES)
                     || decoder.key(self.key).is_some_and(names_secret)
@@ -70,7 +70,8 @@ impl Stored<'_> {
         decoder.decode(self.key, self.value, self.mod_revision).ok()
     }
 
-    /// What became of it, field by field where both are objects or JSON, else as a whole.
+    /// Returns the changes from this value to `after`: field by field if both are objects or JSON,
+    /// otherwise as one change.
     #[must_use]
     pub fn changes(&self, after: &Self, decoder: &Decoder, secrets: Secrets) -> Vec<FieldChange> {
         if self.value == after.value {
@@ -127,7 +128,7 @@ mod tests {
                 "{found:?}"
             );
         }
-        // What cannot be read may be one.
+        // An undecodable value could be a Secret.
         for (key, value) in
             [("/registry/secrets/shop/s", &b"{\"data\": hush"[..]), ("/else/s", b"k8s\0\xffhush")]
         {

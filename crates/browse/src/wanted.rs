@@ -1,30 +1,30 @@
-//! Which keys are meant.
+//! Selects keys by prefix or by name.
 
 use std::collections::BTreeSet;
 
-/// Some keys of a keyspace.
+/// A selection of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// All that begin with one of these.
+    /// All keys that start with one of these prefixes.
     Below(Vec<Vec<u8>>),
-    /// These.
+    /// Exactly these keys.
     Keys(BTreeSet<Vec<u8>>),
 }
 
 impl Wanted {
-    /// All that begin so; with nothing, every key.
+    /// Selects all keys that start with `prefix`. An empty prefix selects every key.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
         Self::Below(vec![prefix.to_vec()])
     }
 
-    /// One key.
+    /// Selects a single key.
     #[must_use]
     pub fn one(key: &[u8]) -> Self {
         Self::Keys(BTreeSet::from([key.to_vec()]))
     }
 
-    /// Whether a key is meant.
+    /// Whether `key` is selected.
     #[must_use]
     pub fn has(&self, key: &[u8]) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! Tar and zip files, which may hold several databases: which one is meant, and extracting it.
+//! Selects and extracts one database from a tar or zip file, which may contain several.
 
 use crate::packing::{Packing, UnpackFault, copy, is_database, peek};
 use rekindle_etcd::digest::has_digest;
@@ -62,7 +62,7 @@ pub enum SelectFault {
     Incomplete(io::Error),
 }
 
-/// What one pass over a bundle found.
+/// The result of one pass over a bundle.
 #[derive(Default)]
 struct Contents {
     databases: Vec<Database>,

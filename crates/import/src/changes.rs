@@ -1,13 +1,13 @@
-//! The changes that an object of etcdbrctl holds.
+//! Reads the changes in an etcdbrctl delta snapshot.
 //!
 //! ```text
 //! [{"etcdEvent":{"type":1,"kv":{"key":"…","mod_revision":7,…}},"time":"2026-11-20T10:00:00Z"},…]
-//! and the 32 bytes of the SHA-256 of that
+//! followed by the 32-byte SHA-256 of that JSON
 //! ```
 //!
-//! (gardener etcd-backup-restore `pkg/snapshot/snapshotter/snapshotter.go`; the event is Go's JSON of etcd's
-//! `mvccpb.Event`.) Memory is one change and a piece of the file. Whether all was good is known only at the end: what
-//! came until then is nothing without it.
+//! See `pkg/snapshot/snapshotter/snapshotter.go` in Gardener's etcd-backup-restore. Each event is
+//! Go's JSON encoding of etcd's `mvccpb.Event`. The reader holds one change and one buffer in
+//! memory. The checksum is verified only at the end, so no change may be trusted before then.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -19,9 +19,9 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 
 const DIGEST: usize = 32;
-/// Bytes that are read at once.
+/// Number of bytes to read at once.
 const PIECE: usize = 1 << 20;
-/// The longest change that is read: etcd takes requests of 1.5 MiB, unless it is told otherwise.
+/// Maximum size of one change in bytes. etcd's default request limit is 1.5 MiB.
 const CHANGE_MAX: usize = 256 << 20;
 
 /// One change of a key.
@@ -29,24 +29,24 @@ const CHANGE_MAX: usize = 256 << 20;
 pub struct Change {
     /// The key.
     pub key: Vec<u8>,
-    /// Its value; none of a delete.
+    /// The new value. Empty for a delete.
     pub value: Vec<u8>,
-    /// See [`KeyValue`]; 0 of a delete.
+    /// Revision at which the key was created, as in [`KeyValue`]. 0 for a delete.
     pub create_revision: i64,
-    /// At which revision.
+    /// Revision of the change.
     pub revision: i64,
-    /// See [`KeyValue`].
+    /// Version of the key, as in [`KeyValue`].
     pub version: i64,
-    /// See [`KeyValue`].
+    /// ID of the attached lease, as in [`KeyValue`].
     pub lease: i64,
-    /// It was deleted.
+    /// Whether the change deletes the key.
     pub is_delete: bool,
-    /// When the tool was told, in milliseconds since 1970.
+    /// Time at which etcdbrctl received the change, in milliseconds since 1970.
     pub at: i64,
 }
 
 impl Change {
-    /// As etcd has it.
+    /// Returns the change as an etcd key-value record.
     #[must_use]
     pub fn kv(&self) -> KeyValue<'_> {
         KeyValue {
@@ -60,30 +60,30 @@ impl Change {
     }
 }
 
-/// Why changes cannot be read.
+/// An error in reading a delta snapshot.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangesFault {
-    /// The medium's, or that of its compression.
+    /// Reading or decompressing the input failed.
     #[error("{0}")]
     Read(#[from] io::Error),
-    /// It ends too early, or is no list of changes.
+    /// The input is truncated or is not a JSON list of changes.
     #[error("cannot parse change {number}: {fault}")]
     Json {
-        /// Which one, from 1.
+        /// Position of the change in the list, starting at 1.
         number: u64,
-        /// Why.
+        /// The parser's error message.
         fault: String,
     },
-    /// A key or value that is no base64, a time that is none, a negative number.
+    /// A change has an invalid field: bad base64, an invalid time or a negative number.
     #[error("change {number} has an invalid {what}")]
     Senseless {
-        /// Which one, from 1.
+        /// Position of the change in the list, starting at 1.
         number: u64,
-        /// What of it.
+        /// Name of the invalid field.
         what: &'static str,
     },
-    /// The SHA-256 at its end is that of something else.
+    /// The trailing SHA-256 does not match the contents.
     #[error("SHA-256 checksum mismatch: the delta snapshot is corrupt or truncated")]
     Digest,
 }
@@ -120,15 +120,15 @@ struct Kv<'a> {
     lease: i64,
 }
 
-/// Reads changes one after the other.
+/// A streaming reader for the changes in a delta snapshot.
 pub struct Changes<R> {
     input: R,
-    /// What was read and not used; its last 32 bytes may be the digest.
+    /// Buffered input. Its last 32 bytes may be the digest.
     buffer: Vec<u8>,
     at: usize,
     has_ended: bool,
     digest: Sha256,
-    /// Changes that were handed out.
+    /// Number of changes read so far.
     number: u64,
     state: State,
 }
@@ -136,29 +136,30 @@ pub struct Changes<R> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Begin,
-    /// A change was read.
+    /// At least one change has been read.
     Between,
     End,
 }
 
 impl<R: Read> Changes<R> {
-    /// Begins to read what was unpacked.
+    /// Creates a reader for decompressed `input`.
     pub fn new(input: R) -> Self {
         let (buffer, digest) = (Vec::new(), Sha256::new());
         Self { input, buffer, at: 0, has_ended: false, digest, number: 0, state: State::Begin }
     }
 
-    /// The next one; none once the end was reached and all was good.
+    /// Returns the next change, or `None` after the end of the list and a successful checksum
+    /// check.
     ///
     /// # Errors
-    /// [`ChangesFault`].
+    /// Returns a [`ChangesFault`] if the input is unreadable, malformed or corrupt.
     pub fn next_change(&mut self) -> Result<Option<Change>, ChangesFault> {
         if self.state == State::End {
             return Ok(None);
         }
         let sign = self.sign()?;
         match (self.state, sign) {
-            // An object without any change is `[]`, or `null`, as Go writes an empty list.
+            // An empty delta snapshot is `[]`, or `null`, which is how Go encodes a nil slice.
             (State::Begin, Some(b'[')) => self.at += 1,
             (State::Between, Some(b',')) => self.at += 1,
             (State::Between, Some(b']')) => return self.end(1),
@@ -193,7 +194,7 @@ impl<R: Read> Changes<R> {
         }
     }
 
-    /// The next byte that is no space.
+    /// Skips whitespace and returns the next byte without consuming it.
     fn sign(&mut self) -> Result<Option<u8>, ChangesFault> {
         loop {
             let content = self.buffer.get(self.at..self.content_end()).unwrap_or_default();
@@ -208,7 +209,7 @@ impl<R: Read> Changes<R> {
         }
     }
 
-    /// What of the buffer is not, and cannot be, the digest.
+    /// Returns the length of the buffer's part that cannot be the digest.
     fn content_end(&self) -> usize {
         self.buffer.len().saturating_sub(DIGEST)
     }
@@ -217,7 +218,7 @@ impl<R: Read> Changes<R> {
         self.buffer.drain(..self.at.min(self.buffer.len()));
         self.at = 0;
         let known = self.content_end();
-        // Twice as much each time: a long change is not looked through again for each piece of it.
+        // Double the buffer each time, so that a long change is not parsed again for every read.
         let more = PIECE.max(self.buffer.len());
         let got = self.input.by_ref().take(more as u64).read_to_end(&mut self.buffer)?;
         self.has_ended = got < more;
@@ -226,7 +227,7 @@ impl<R: Read> Changes<R> {
         Ok(())
     }
 
-    /// Behind the list, which ends in so many bytes, comes its digest and nothing else.
+    /// Consumes the last `bytes` bytes of the list, and checks that only a matching digest follows.
     fn end(&mut self, bytes: usize) -> Result<Option<Change>, ChangesFault> {
         self.at += bytes;
         while !self.has_ended {
@@ -274,7 +275,7 @@ fn change_of(line: &Line<'_>, number: u64) -> Result<Change, ChangesFault> {
 mod tests {
     use super::*;
 
-    /// As the tool writes it.
+    /// Builds a delta snapshot as etcdbrctl writes it.
     fn object(json: &str) -> Vec<u8> {
         let mut bytes = json.as_bytes().to_vec();
         bytes.extend_from_slice(&Sha256::digest(json.as_bytes()));
@@ -316,7 +317,7 @@ mod tests {
         assert_eq!(read(&object("null")).unwrap(), []);
     }
 
-    /// Pieces end anywhere, within a change too.
+    /// A read can end in the middle of a change.
     #[test]
     fn long_changes_come_whole() {
         let value = vec![7; 3 << 20];

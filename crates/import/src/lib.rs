@@ -1,13 +1,15 @@
-//! Backups that other tools have made, as they lie in their stores.
+//! Readers for the backups and settings of other tools.
 //!
-//! - [`SetName`], [`Set`]: snapshots and changes of etcdbrctl (gardener's etcd-backup-restore), by the names of their objects.
-//! - [`Changes`]: the changes in one of these, one after the other.
-//! - [`unpack`]: a snapshot that somebody has compressed or put into an archive.
-//! - [`time_of_name`]: when a snapshot was taken, where its file does not say it any more.
-//! - [`untar`]: files of a host that OpenShift keeps beside its snapshot.
-//! - [`convert`]: what such a tool was told, as the configuration of our agent.
+//! - [`SetName`], [`Set`]: the full and delta snapshots of etcdbrctl (Gardener's
+//!   etcd-backup-restore), identified by object name.
+//! - [`Changes`]: a streaming reader for a delta snapshot.
+//! - [`unpack`]: extracts a snapshot from a compressed, tar or zip file.
+//! - [`time_of_name`]: a snapshot's time from its file name, for files whose timestamp is lost.
+//! - [`untar`]: the host files that OpenShift stores next to its snapshot.
+//! - [`convert`]: translates another tool's settings into a Rekindle configuration.
 //!
-//! Bytes come from `Read`: nothing here opens a file, asks a clock, or trusts a length that it is told.
+//! All input comes through `Read`. This crate opens no files, reads no clock, and trusts no length
+//! in its input.
 
 #![cfg_attr(
     not(test),

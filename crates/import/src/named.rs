@@ -1,14 +1,14 @@
-//! The time that the name of a snapshot says.
+//! Extracts a snapshot's time from its file name.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// Digits of the seconds since 1970, from 2001 to 2286.
+/// Number of digits in a Unix timestamp between the years 2001 and 2286.
 const UNIX_DIGITS: usize = 10;
 
-/// When a snapshot was taken, in milliseconds since 1970, as far as its name says it: k3s and rke2 end it with the seconds
-/// since 1970 (`etcd-snapshot-n1-1700000000`), OpenShift, Talos and people write a date, with or without a time of day. It is
-/// taken for one of UTC, and may be half a day off.
+/// Returns the time in a snapshot's name, in milliseconds since 1970. k3s and rke2 append a Unix
+/// timestamp (`etcd-snapshot-n1-1700000000`). OpenShift, Talos and scripts use a date with an
+/// optional time, which is read as UTC and may therefore be off by half a day.
 #[must_use]
 pub fn time_of_name(name: &str) -> Option<i64> {
     let own = name.rsplit('/').next()?;
@@ -27,7 +27,7 @@ pub fn time_of_name(name: &str) -> Option<i64> {
     None
 }
 
-/// The date that a text begins with, as `20260102030405` with anything usual between its parts.
+/// Parses a date at the start of `text`, in the order of `20260102030405` with optional separators.
 fn date(text: &str) -> Option<i64> {
     let is_between = |c: char| "-_:.T".contains(c);
     let own = text.chars().take_while(|c| c.is_ascii_digit() || is_between(*c));

@@ -1,27 +1,28 @@
-//! How backups are packed, known by their first bytes.
+//! Detects a backup's compression or container format from its first bytes, and unpacks it.
 
 use crate::bundle::{self, Database, Format, SelectFault, Selection};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use weezl::BitOrder;
 
-/// How the bytes of an object are packed.
+/// A compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
-    /// Not at all.
+    /// No compression.
     Plain,
-    /// RFC 1952.
+    /// gzip (RFC 1952).
     Gzip,
-    /// RFC 1950.
+    /// zlib (RFC 1950).
     Zlib,
     /// Go's `compress/lzw`, least significant bit first, literals of 8 bits.
     Lzw,
-    /// RFC 8878.
+    /// Zstandard (RFC 8878).
     Zstd,
 }
 
 impl Packing {
-    /// By the end of an object's name, as etcdbrctl gives it, and the name without it.
+    /// Splits an etcdbrctl object name into its stem and the compression that its extension
+    /// indicates.
     pub(crate) fn of_name(name: &str) -> Option<(&str, Self)> {
         let Some((stem, end)) = name.split_once('.') else { return Some((name, Self::Plain)) };
         match end {
@@ -32,10 +33,10 @@ impl Packing {
         }
     }
 
-    /// Unpacks what is read.
+    /// Returns a reader that decompresses `input`.
     ///
     /// # Errors
-    /// There is no memory for it.
+    /// Fails if the decoder cannot be allocated.
     pub fn open<'a>(
         self,
         input: impl BufRead + Send + 'a,
@@ -50,7 +51,7 @@ impl Packing {
     }
 }
 
-/// Codes of variable length, as Go writes them.
+/// A reader for LZW data with variable-length codes, as Go writes it.
 struct Lzw<R> {
     input: R,
     decoder: weezl::decode::Decoder,
@@ -86,79 +87,80 @@ impl<R: BufRead> Read for Lzw<R> {
     }
 }
 
-/// What was found in a packed file.
+/// The result of [`unpack`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unpacked {
-    /// It is not packed; nothing was written.
+    /// The file is not packed, and nothing was written.
     Plain,
-    /// The snapshot was written.
+    /// A snapshot was extracted to the output.
     Snapshot {
-        /// What it was packed with, for people.
+        /// Name of the file's format, for messages.
         packed: &'static str,
-        /// So many bytes.
+        /// Size of the snapshot in bytes.
         bytes: u64,
-        /// Which entry it was, if the file is a tar or zip.
+        /// The selected entry, if the file is a tar or zip.
         selection: Option<Selection>,
     },
 }
 
-/// Why nothing came of unpacking.
+/// The reason why a file could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnpackFault {
-    /// Reading, writing, or what is read is damaged.
+    /// Reading or writing failed, or the input is corrupt.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// It is a backup of something else.
+    /// The file is in a recognised format that cannot be unpacked to an etcd snapshot.
     #[error("the file is {what}")]
     Other {
-        /// What it is.
+        /// Description of the format, to follow "the file is".
         what: &'static str,
-        /// What to do with it.
+        /// Advice for the user.
         remedy: &'static str,
     },
-    /// An archive without a database of etcd in it.
+    /// The tar or zip file contains no etcd database.
     #[error("the file contains no etcd snapshot")]
     NoSnapshot,
     /// A tar or zip has databases, but none of them was selected.
     #[error("{fault}")]
     NotSelected {
-        /// The reason.
+        /// The reason why no database was selected.
         fault: SelectFault,
         /// The databases that can be selected by name.
         databases: Vec<Database>,
     },
-    /// It unpacks to more than there is room for.
+    /// The unpacked data exceeds the size limit.
     #[error("the unpacked size is more than {most} bytes")]
     TooLarge {
-        /// The most that was to be written.
+        /// The size limit in bytes.
         most: u64,
     },
 }
 
-/// bbolt's magic, at this place of its first page (bbolt `db.go`).
+/// bbolt's magic number and its offset in the first page (bbolt `db.go`).
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 const BOLT_MAGIC_AT: usize = 16;
-/// As much as shows what something is: the name of a tar's format lies at 257.
+/// Number of bytes needed to detect a format. The tar magic is at offset 257.
 const HEAD: usize = 512;
 
 /// Whether a file is compressed, a tar or a zip.
 ///
 /// # Errors
-/// [`UnpackFault`].
+/// Returns an [`UnpackFault`] if the file is unreadable or encrypted.
 pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackFault> {
     input.rewind()?;
     Ok(Packed::of(&peek(&mut input)?)?.is_some())
 }
 
-/// Writes the snapshot that a file holds: gzip, zstd, zlib, zip, or a tar that may be compressed. From a tar or zip it
-/// takes the database called `entry`; without a name, the only database or else the only complete snapshot.
+/// Extracts the snapshot from a gzip, zstd, zlib or zip file, or from a tar that may be compressed.
+/// From a tar or zip it takes the database called `entry`; without a name, the only database or
+/// else the only complete snapshot.
 ///
-/// The snapshot is at the start of `out`. The caller truncates `out` to the returned size, because a longer entry may
-/// have been written first.
+/// The snapshot is at the start of `out`. The caller truncates `out` to the returned size, because
+/// a longer entry may have been written first.
 ///
 /// # Errors
-/// [`UnpackFault`]. What was written until then is no snapshot.
+/// Returns an [`UnpackFault`], after which the contents of `out` are not a valid snapshot.
 pub fn unpack<R: Read + Seek + Send>(
     mut input: R,
     entry: Option<&str>,
@@ -174,7 +176,7 @@ pub fn unpack<R: Read + Seek + Send>(
             input.rewind()?;
             let mut stream = packing.open(BufReader::new(&mut input))?;
             let head = peek(&mut stream)?;
-            // A tar is all that is packed twice.
+            // A tar is the only format that is unpacked from inside a compressed stream.
             if !matches!(Packed::of(&head)?, Some(Packed::Tar)) {
                 let bytes = copy(head.as_slice().chain(stream), out, most)?;
                 return Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: None });
@@ -187,7 +189,7 @@ pub fn unpack<R: Read + Seek + Send>(
     Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: Some(selection) })
 }
 
-/// What the first bytes show.
+/// The outer format of a file, as detected from its first bytes.
 #[derive(Clone, Copy)]
 enum Packed {
     Zip,
@@ -250,7 +252,7 @@ mod tests {
 
     type Bundler = fn(&[(&str, &[u8])]) -> Vec<u8>;
 
-    /// What begins as a database does.
+    /// Returns bytes that start like a bbolt database.
     fn a_database() -> Vec<u8> {
         let mut bytes = vec![0; 100_000];
         bytes[BOLT_MAGIC_AT..BOLT_MAGIC_AT + 4].copy_from_slice(&BOLT_MAGIC);
@@ -268,7 +270,7 @@ mod tests {
         let mut archive = tar::Builder::new(Vec::new());
         for (name, bytes) in files {
             let mut header = tar::Header::new_ustar();
-            // As a hostile one has it, too.
+            // Write the name directly, because the builder rejects unsafe paths.
             header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
             header.set_size(bytes.len() as u64);
             header.set_cksum();
@@ -386,7 +388,7 @@ mod tests {
         check(&a_tar(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
         check(&gzip(&a_tar(&[("metadata/version", b"1")])), 1 << 20, "Velero");
         check(b"age-encryption.org/v1\n-> X25519", 1 << 20, "encrypted with age");
-        // A megabyte of nothing is some bytes when it is packed.
+        // A megabyte of zeros compresses to very few bytes.
         check(&gzip(&vec![0; 1 << 20]), 1000, "more than 1000 bytes");
         check(&gzip(&a_database())[..500], 1 << 20, "");
     }

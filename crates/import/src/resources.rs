@@ -1,50 +1,51 @@
-//! What OpenShift's backup keeps beside its snapshot: manifests and certificates of static pods, in a tar.
+//! Reads the tar file that OpenShift stores next to its snapshot, with the manifests and
+//! certificates of static pods.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Component, Path};
 use tar::EntryType;
 
-/// Longest path, as Linux has it.
+/// Maximum path length on Linux, in bytes.
 const PATH_MAX: usize = 4096;
 
-/// What a tar holds, by path: each relative, and none leads out.
+/// The contents of a tar file. Every kept path is relative and stays inside the root.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Untarred {
-    /// What is there.
+    /// The kept entries, by path.
     pub entries: BTreeMap<String, TarEntry>,
-    /// Paths of devices, sockets, and what lies outside: nothing to keep.
+    /// Paths of the skipped entries: devices, sockets and paths outside the root.
     pub left_out: Vec<String>,
 }
 
-/// One of them.
+/// One entry of a tar file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TarEntry {
     /// Permissions, with set-id and sticky bits.
     pub mode: u32,
-    /// Owner's number.
+    /// User ID of the owner.
     pub owner: u32,
-    /// Group's number.
+    /// Group ID of the owner.
     pub group: u32,
-    /// What it is.
+    /// Type and contents of the entry.
     pub what: TarKind,
 }
 
-/// What an entry is.
+/// Type and contents of a tar entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TarKind {
     /// A directory.
     Directory,
-    /// A file with these bytes.
+    /// A regular file with its contents.
     File(Vec<u8>),
-    /// A symbolic link that leads there.
+    /// A symbolic link with its target.
     Link(String),
 }
 
-/// Reads a tar into memory.
+/// Reads a tar file into memory.
 ///
 /// # Errors
-/// Reading, or what is read is damaged; more than `most` bytes of files.
+/// Fails if the input is unreadable or corrupt, or if its files total more than `most` bytes.
 pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
     let (mut found, mut left) = (Untarred::default(), most);
     for entry in tar::Archive::new(input).entries()? {
@@ -68,7 +69,7 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
         let what = match kind {
             EntryType::Directory => Some(TarKind::Directory),
             EntryType::Symlink => target().map(TarKind::Link),
-            // The same file once more.
+            // A hard link becomes a copy of its target.
             EntryType::Link => {
                 let first = target().and_then(|it| within(it.as_bytes()));
                 let what = first.and_then(|it| Some(found.entries.get(&it)?.what.clone()));
@@ -86,7 +87,7 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
             _ => None,
         };
         match within(&named).zip(what) {
-            // The directory itself.
+            // Skip the root directory.
             Some((path, _)) if path.is_empty() => {}
             Some((path, what)) => {
                 found.entries.insert(path, TarEntry { mode, owner, group, what });
@@ -97,7 +98,8 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
     Ok(found)
 }
 
-/// A path without what leads nowhere; none where it leads out.
+/// Normalises a relative path. Returns `None` if it is absolute, contains `..`, is too long or is
+/// not UTF-8.
 fn within(path: &[u8]) -> Option<String> {
     let mut parts = Vec::new();
     for part in Path::new(std::str::from_utf8(path).ok()?).components() {

@@ -1,43 +1,44 @@
-//! A backup of etcdbrctl: a full snapshot, and objects with the changes since.
+//! An etcdbrctl backup: a full snapshot and the delta snapshots after it.
 //!
 //! ```text
 //! <Full|Incr>-<first revision>-<last revision>-<seconds since 1970>[.gz|.zlib|.Z][.final]
 //! ```
 //!
-//! They lie below `v2/`, or in older buckets in a folder for each full snapshot (gardener etcd-backup-restore
-//! `pkg/snapstore/snapshot.go`). A snapshot may hold more than its name says: it was asked for before it was streamed.
+//! The objects are stored under `v2/`, or in older buckets in one directory per full snapshot (see
+//! `pkg/snapstore/snapshot.go` in Gardener's etcd-backup-restore). A full snapshot may contain
+//! later revisions than its name says, because the revision is read before the snapshot is taken.
 
 use crate::packing::Packing;
 use rekindle_etcd::Revision;
 
-/// What an object holds.
+/// The type of an etcdbrctl object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A snapshot.
+    /// A full snapshot.
     Full,
-    /// The changes between two revisions.
+    /// A delta snapshot: the changes between two revisions.
     Delta,
 }
 
-/// What the name of such an object says.
+/// The parsed name of an etcdbrctl object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetName {
-    /// The whole name.
+    /// The full object name, including directories.
     pub name: String,
-    /// What it holds.
+    /// Whether the object is a full or a delta snapshot.
     pub kind: Kind,
-    /// The first revision that it adds; 0 of a snapshot.
+    /// First revision of a delta snapshot. 0 for a full snapshot.
     pub first: Revision,
-    /// The last one.
+    /// Last revision according to the name.
     pub last: Revision,
-    /// When it was made, in seconds since 1970.
+    /// Creation time in seconds since 1970.
     pub made: i64,
-    /// How its bytes are packed.
+    /// Compression of the object.
     pub packing: Packing,
 }
 
 impl SetName {
-    /// Reads a name, with or without folders before it.
+    /// Parses an object name, with or without leading directories.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let own = name.rsplit('/').next()?;
@@ -60,53 +61,53 @@ impl SetName {
     }
 }
 
-/// What brings a cluster back to a revision: a snapshot, and the changes behind it without a gap.
+/// A restorable chain: a full snapshot and the delta snapshots that follow it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
-    /// The snapshot.
+    /// The full snapshot that the chain starts with.
     pub full: SetName,
-    /// The changes, in their order. They may overlap, and begin within the snapshot.
+    /// The delta snapshots in order. They may overlap each other and the full snapshot.
     pub deltas: Vec<SetName>,
-    /// Objects that lead nowhere, because one before them is missing.
+    /// Delta snapshots that cannot be applied, because an earlier one is missing.
     pub unreachable: Vec<SetName>,
 }
 
-/// Why objects bring nothing back.
+/// The reason why no restorable chain exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetFault {
-    /// None of them is a snapshot.
+    /// There is no full snapshot.
     #[error("found delta snapshots, but no full snapshot to apply them to")]
     NoFull,
-    /// None of them is a snapshot from before that revision.
+    /// Every full snapshot is newer than the requested revision.
     #[error(
         "no full snapshot exists at or before revision {wanted}: the oldest is at revision \
              {first}"
     )]
     TooEarly {
-        /// The revision that is wanted.
+        /// The requested revision.
         wanted: Revision,
-        /// That of the first snapshot.
+        /// Revision of the oldest full snapshot.
         first: Revision,
     },
-    /// What leads there is not whole.
+    /// The delta snapshots have a gap before the requested revision.
     #[error(
         "cannot restore revision {to}: the delta snapshot that contains revision {missing} is \
              missing"
     )]
     Gap {
-        /// The first revision that no object has.
+        /// The first revision that no object contains.
         missing: Revision,
-        /// The revision that is wanted.
+        /// The requested revision.
         to: Revision,
     },
 }
 
 impl Set {
-    /// Chooses what leads to a revision, or as far as anything leads.
+    /// Selects the chain that reaches revision `to`, or the newest chain if `to` is `None`.
     ///
     /// # Errors
-    /// [`SetFault`].
+    /// Returns a [`SetFault`] if no chain reaches the revision.
     pub fn choose(objects: &[SetName], to: Option<Revision>) -> Result<Self, SetFault> {
         let before = to.unwrap_or(Revision::MAX);
         let fulls = || objects.iter().filter(|it| it.kind == Kind::Full);
@@ -123,8 +124,8 @@ impl Set {
         }
     }
 
-    /// All that there is, in as few pieces as gaps allow, the oldest first. Snapshots to which changes lead anyway are in
-    /// none of them.
+    /// Covers all objects with as few chains as the gaps allow, oldest first. A full snapshot that
+    /// an earlier chain already reaches is omitted.
     #[must_use]
     pub fn all(objects: &[SetName]) -> Vec<Self> {
         let mut fulls: Vec<_> = objects.iter().filter(|it| it.kind == Kind::Full).collect();
@@ -138,13 +139,13 @@ impl Set {
         sets
     }
 
-    /// What goes on from a snapshot, up to a revision.
+    /// Builds the chain from `full` up to revision `before`.
     fn behind(full: &SetName, objects: &[SetName], before: Revision) -> Self {
         let mut later: Vec<_> = objects
             .iter()
             .filter(|it| it.kind == Kind::Delta && it.last > full.last && it.first <= before)
             .collect();
-        // Of two that go on from the same place, the one that goes further is taken.
+        // Of two deltas with the same first revision, prefer the longer.
         later.sort_by_key(|it| (it.first, std::cmp::Reverse(it.last), it.made));
         let (mut deltas, mut unreachable, mut reached) = (Vec::new(), Vec::new(), full.last);
         for delta in later {
@@ -161,7 +162,7 @@ impl Set {
         Self { full: full.clone(), deltas, unreachable }
     }
 
-    /// The last revision that the names speak of.
+    /// Returns the chain's last revision according to the object names.
     #[must_use]
     pub fn last(&self) -> Revision {
         self.deltas.last().map_or(self.full.last, |delta| delta.last)
@@ -207,7 +208,8 @@ mod tests {
         }
     }
 
-    /// What is chosen of these objects: a letter, and first and last revision.
+    /// Checks the selected chain. Each object is a letter (`F` for full, `I` for delta) and a
+    /// revision range.
     #[track_caller]
     fn check_choice(objects: &str, to: i64, want: &str) {
         let object = |text: &str| {
@@ -253,9 +255,9 @@ mod tests {
         check_choice("F0-10 I11-20 I21-30", 0, "10 11-20 21-30");
         check_choice("F0-10 I11-20 F0-20 I21-30", 0, "20 21-30");
         check_choice("F0-10 I11-20 F0-20 I21-30", 15, "10 11-20");
-        // Doubled, overlapping, and within others.
+        // Duplicate, overlapping and nested deltas.
         check_choice("F0-10 I11-20 I11-20 I11-25 I15-18 I20-30", 0, "10 11-25 20-30");
-        // One is missing: what leads on from there is named.
+        // A delta is missing, so the later ones are reported as unreachable.
         check_choice("F0-10 I11-20 I31-40 I41-50", 0, "10 11-20 lost 31-40 lost 41-50");
         check_choice("F0-10 I11-20 I31-40", 35, "gap at 21");
         check_choice("F0-10 I11-20", 21, "gap at 21");

@@ -1,8 +1,9 @@
-//! What there should be, of what there is: agents for all configurations, as objects of Kubernetes.
+//! Computes the desired Kubernetes objects (the agents) from the current configurations.
 //!
-//! Nothing here asks or does anything. Agents of this cluster's etcd run on its control-plane nodes, one on each for all
-//! configurations; those of other clusters are packed many to an agent, where each has processes of its own. A configuration that
-//! is not good, or not good any more, changes nothing for the others, and what agents were told of it before goes on to hold.
+//! This module does no I/O. For the cluster's own etcd, each control-plane node runs one agent that
+//! handles all configurations. External clusters share agents, in which each cluster has its own
+//! processes. An invalid configuration does not affect the others, and its last valid version stays
+//! in effect.
 
 use crate::orders::{Archive, Fault, GIVEN, Orders, STATE, Secrets};
 use crate::resources::EtcdBackupConfiguration;
@@ -13,83 +14,87 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Agents on control-plane nodes.
+/// Name of the DaemonSet and the Secret of the agents on control-plane nodes.
 pub const CONTROL_PLANE: &str = "rekindle-control-plane";
-/// Those of other clusters, with a number.
+/// Name prefix of the agents for external clusters. A number follows it.
 pub const FLEET: &str = "rekindle-fleet-";
-/// So many clusters share an agent; its Secret has room for their files.
+/// Maximum number of clusters per agent, chosen so that their files fit in its Secret.
 const PACKED_MAX: usize = 20;
-/// Bytes of files in a Secret, which has room for 1 MiB in all.
+/// Maximum total bytes of files in an agent's Secret. Kubernetes limits a Secret to 1 MiB.
 const FILES_MAX: usize = 700_000;
-/// The name by which agents are asked.
+/// Host name in the agents' TLS certificate, which the operator uses in its requests.
 pub const AGENT: &str = "rekindle-agent";
-/// Where agents serve their API.
+/// Port of the agents' HTTP API.
 pub const PORT: u16 = 8379;
 
-/// The keys of an agents' Secret.
+/// Key of the agent configuration in an agent's Secret.
 pub const CONFIG: &str = "config.json";
-/// See [`Archive`].
+/// Key of the [`Archive`] list in an agent's Secret.
 pub const ARCHIVES: &str = "archives.json";
 
-/// How agents are asked, and know who asks: the keys `tls.crt`, `tls.key` and `token` of a Secret that the operator makes once.
+/// Credentials for the agents' API: the keys `tls.crt`, `tls.key` and `token` of a Secret that the
+/// operator creates once.
 pub type Access = BTreeMap<String, Vec<u8>>;
 
-/// What does not change while an operator runs.
+/// Operator settings, which are fixed for the life of the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Where all of it lives.
+    /// Namespace of the operator, its agents and all configurations.
     pub namespace: String,
-    /// What agents are started from: the operator's own image.
+    /// Container image for the agents, normally the operator's own image.
     pub image: String,
-    /// Where no operator has worked before, it begins with a configuration of its own: [`first`](crate::resources::first).
+    /// Whether the first operator in the namespace creates the default configuration,
+    /// [`first`](crate::resources::first).
     pub begins: bool,
-    /// What each agent of other clusters keeps its state in; without one, that goes with its pod.
+    /// Volume for the state of each agent of external clusters. If `None`, the state is lost with
+    /// the pod.
     pub volume: Option<Volume>,
 }
 
-/// A volume that a cluster provides.
+/// Size and class of a persistent volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// How large it is to be, as Kubernetes writes it: `20Gi`.
+    /// Requested size as a Kubernetes quantity, such as `20Gi`.
     pub size: String,
-    /// Its storage class; without one, the cluster's default.
+    /// Storage class, or `None` for the cluster's default.
     pub class: Option<String>,
 }
 
-/// What there is.
+/// The current state of the namespace: the input of [`desired`].
 #[derive(Clone, Debug, Default)]
 pub struct World {
-    /// All configurations.
+    /// All configurations in the namespace.
     pub configurations: Vec<Arc<EtcdBackupConfiguration>>,
-    /// All Secrets of the namespace, those of agents among them.
+    /// All Secrets in the namespace, including those of the agents.
     pub secrets: Secrets,
-    /// How agents are asked.
+    /// Credentials for the agents' API.
     pub access: Access,
 }
 
-/// What there should be.
+/// The desired state of the namespace: the result of [`desired`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Desired {
-    /// Objects, as they are applied.
+    /// Kubernetes objects to apply.
     pub objects: Vec<Value>,
-    /// What was found of each configuration.
+    /// Validation result of each configuration, by name.
     pub verdicts: BTreeMap<String, Verdict>,
 }
 
-/// What was found of a configuration.
+/// Validation result and agent assignment of one configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verdict {
-    /// The workload whose agents guard it.
+    /// Name of the workload whose agents run the configuration.
     pub agents: Option<String>,
-    /// The cluster as they are told of it.
+    /// The cluster's entry in the agent configuration.
     pub cluster: Value,
-    /// Why it is not taken; what was told before holds, if anything was.
+    /// Errors for which the configuration was rejected. Its last valid version, if any, stays in
+    /// effect.
     pub faults: Vec<Fault>,
-    /// What cannot be done of it, while the rest is.
+    /// Errors that affect only a part of the configuration. The rest runs.
     pub lacks: Vec<Fault>,
 }
 
-/// What there should be.
+/// Computes the objects that should exist, and a verdict for each configuration.
 #[must_use]
 pub fn desired(world: &World, settings: &Settings) -> Desired {
     let before = Before::of(&world.secrets);
@@ -99,7 +104,7 @@ pub fn desired(world: &World, settings: &Settings) -> Desired {
     let mut result = Desired::default();
     let mut places = Places::new(&configurations, &before);
     let mut owners = BTreeMap::new();
-    // Those that agents know already have had their names first.
+    // Configurations that are already deployed take precedence in a conflict over snapshot names.
     let (known, new): (Vec<_>, Vec<_>) =
         configurations.iter().partition(|it| before.orders.contains_key(&it.name_any()));
     for configuration in known.into_iter().chain(new) {
@@ -143,7 +148,8 @@ pub fn desired(world: &World, settings: &Settings) -> Desired {
     result
 }
 
-/// Of each group a Secret has the files of all; where these are too many, those that there are go on.
+/// Rejects `new` if its files do not fit in the group's shared Secret. The configurations that were
+/// already accepted keep running.
 fn check_room<'a>(told: impl Iterator<Item = &'a Orders>, new: &Orders) -> Result<(), Vec<Fault>> {
     let bytes = |orders: &Orders| orders.files.values().map(Vec::len).sum::<usize>();
     match told.map(bytes).sum::<usize>() + bytes(new) > FILES_MAX {
@@ -158,7 +164,7 @@ fn check_room<'a>(told: impl Iterator<Item = &'a Orders>, new: &Orders) -> Resul
     }
 }
 
-/// The directories of nodes that backups go to.
+/// Returns the host directories that backups are written to.
 fn volumes(orders: &[Orders]) -> Volumes {
     let places = orders.iter().flat_map(|orders| {
         let snapshots = orders.cluster["snapshots"].as_array().into_iter().flatten();
@@ -169,7 +175,7 @@ fn volumes(orders: &[Orders]) -> Volumes {
     places.filter_map(|place| Some(place.rsplit_once('/')?.0.to_owned())).collect()
 }
 
-/// What agents of a workload are told.
+/// Builds the Secret with the configuration and files for one workload's agents.
 fn secret(group: &str, orders: &[Orders], world: &World, settings: &Settings) -> Value {
     let clusters: Vec<_> = orders.iter().map(|orders| &orders.cluster).collect();
     let archives: Vec<&Archive> = orders.iter().flat_map(|orders| &orders.archives).collect();
@@ -198,9 +204,9 @@ fn secret(group: &str, orders: &[Orders], world: &World, settings: &Settings) ->
     })
 }
 
-/// What agents have been told before.
+/// The agent configurations that are currently deployed.
 struct Before {
-    /// By the configuration's name: the workload, and what its agents were told.
+    /// The workload and the deployed settings, by configuration name.
     orders: BTreeMap<String, (String, Orders)>,
 }
 
@@ -227,7 +233,7 @@ impl Before {
     }
 }
 
-/// What a Secret of agents says of each cluster.
+/// Reads each cluster's deployed settings back from an agent Secret.
 fn of_secret(secret: &Secret) -> Vec<Orders> {
     let empty = BTreeMap::new();
     let data = secret.data.as_ref().unwrap_or(&empty);
@@ -248,7 +254,8 @@ fn of_secret(secret: &Secret) -> Vec<Orders> {
     clusters.into_iter().map(of_cluster).collect()
 }
 
-/// Who is guarded by which agents: where it was before, for moving costs what an agent remembers.
+/// Assignment of configurations to agents. An assignment is stable, because moving a cluster loses
+/// the agent's state for it.
 struct Places {
     groups: BTreeMap<String, BTreeSet<String>>,
 }

@@ -1,4 +1,4 @@
-//! All clusters in one look, and what all agents measure on one page. Nothing is asked or done here.
+//! The overview of all clusters, and the merged metrics of all agents. This module does no I/O.
 
 use crate::desired::{Desired, Verdict};
 use crate::heard::Heard;
@@ -11,20 +11,20 @@ use rekindle_agent::overview::{ClusterView, Newest, Standing, worst_first};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An agent has its image to get, and its archives to make.
+/// Grace period for a new agent to pull its image and create its archives.
 const BEGINS_FOR: SignedDuration = SignedDuration::from_mins(5);
 
-/// All clusters.
+/// Status of all clusters that the operator manages.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fleet {
-    /// The worst first.
+    /// One view per cluster, worst status first.
     pub clusters: Vec<ClusterView>,
-    /// By the cluster: the agent that tells more of it.
+    /// The agent that serves the details of each cluster, by cluster name.
     pub agents: BTreeMap<String, String>,
 }
 
 impl Fleet {
-    /// Of a control plane's nodes the one speaks that is worst off.
+    /// Builds the overview. If several agents report on a cluster, the worst status is shown.
     #[must_use]
     pub fn new(
         configurations: &[Arc<EtcdBackupConfiguration>],
@@ -58,7 +58,7 @@ fn view(
     let views = of_group().filter_map(|(node, agent)| {
         Some((agent.clusters.get(&name)?.view.clone(), Some(node.clone()), agent.silent.is_some()))
     });
-    // Who does not answer tells nothing more, where another one does.
+    // Prefer a reachable agent, because an unreachable agent's view is stale.
     let worst = views.min_by_key(|(view, _, is_silent)| (*is_silent, view.standing));
     let worst = worst.map(|(view, agent, _)| (view, agent));
     let (mut view, agent) = worst.unwrap_or_else(|| {
@@ -80,7 +80,7 @@ fn view(
     (view, agent)
 }
 
-/// Since when it is as it is.
+/// Returns the last transition of the `Ready` condition, or else the configuration's creation time.
 fn since(configuration: &EtcdBackupConfiguration) -> Timestamp {
     let conditions = configuration.status.iter().flat_map(|status| &status.conditions);
     let ready = conditions.filter(|it| it.type_ == "Ready").map(|it| it.last_transition_time);
@@ -88,7 +88,7 @@ fn since(configuration: &EtcdBackupConfiguration) -> Timestamp {
     ready.chain(made).next().unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// What is known of a cluster of which no agent tells.
+/// Builds the view of a cluster on which no agent reports.
 fn unheard(name: &str, status: Option<&ConfigurationStatus>) -> ClusterView {
     let newest = status.and_then(|it| it.restore_points.as_ref()?.newest);
     ClusterView {
@@ -99,7 +99,7 @@ fn unheard(name: &str, status: Option<&ConfigurationStatus>) -> ClusterView {
     }
 }
 
-/// Has somebody look at once.
+/// Adds a critical alert to `view` and lowers its status accordingly.
 fn raise(view: &mut ClusterView, name: Name, summary: String, since: Timestamp) {
     let severity = Severity::Critical;
     let remedy =
@@ -111,8 +111,8 @@ fn raise(view: &mut ClusterView, name: Name, summary: String, since: Timestamp) 
     view.standing = view.standing.min(worst);
 }
 
-/// What agents measure as one page, of the page of each. `instance` says whose a sample is, as it does where Prometheus asks them
-/// itself; it is to be told to honour that.
+/// Merges the agents' metrics pages into one. Each sample gets an `instance` label with its agent's
+/// name, as in a direct scrape, so Prometheus needs `honorLabels`.
 #[must_use]
 pub fn metrics(pages: &[(String, String)]) -> String {
     let mut families: BTreeMap<&str, (Vec<&str>, String)> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What agents say of a cluster, as far as people are told of it here.
+//! The parts of the agents' API responses that the operator reports.
 
 use k8s_openapi::jiff::Timestamp;
 use rekindle_agent::overview::ClusterView;
@@ -6,56 +6,56 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What agents said when they were last asked, by the node or the pod.
+/// Each agent's status as of its last poll, keyed by node or pod name.
 pub type Heard = BTreeMap<String, Agent>;
 
-/// An agent.
+/// Last known status of one agent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Agent {
-    /// The workload that it is of.
+    /// Name of the workload that the agent belongs to.
     pub group: String,
-    /// Why it does not answer.
+    /// The last error, if the agent is unreachable.
     pub silent: Option<String>,
-    /// Clusters, by name.
+    /// The agent's clusters, by name.
     pub clusters: BTreeMap<String, Cluster>,
 }
 
-/// A cluster.
+/// One agent's report on one cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
-    /// In one look.
+    /// Summary of the cluster's backups.
     pub view: ClusterView,
-    /// What was done, the newest first.
+    /// Recent job runs, newest first.
     pub records: Vec<Record>,
-    /// The first moment that an archive can bring back.
+    /// Time of the oldest restore point in any archive.
     pub oldest: Option<Timestamp>,
 }
 
-/// `GET /api/v1/clusters/{cluster}/records`.
+/// One job run, as returned by `GET /api/v1/clusters/{cluster}/records`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Record {
-    /// What was done.
+    /// Name of the job.
     pub job: String,
-    /// When it began.
+    /// Start time of the run.
     pub began: Timestamp,
-    /// When it ended.
+    /// End time of the run.
     pub ended: Timestamp,
-    /// How: `done`, `failed` …
+    /// Outcome of the run, such as `done` or `failed`.
     pub outcome: String,
-    /// What went wrong.
+    /// Error message, if the run did not succeed.
     pub reason: Option<String>,
-    /// What the command printed.
+    /// JSON output of the job's command.
     pub output: Option<Value>,
 }
 
 impl Record {
-    /// Whether it did what it was to do.
+    /// Whether the run succeeded.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.outcome == "done"
     }
 
-    /// Whether it made or restored a backup, and did not only look after some.
+    /// Whether the job creates a backup, as opposed to maintenance such as pruning.
     #[must_use]
     pub fn is_backup(&self) -> bool {
         self.job == "base" || self.job.starts_with("base-") || self.job.starts_with("snapshot-")

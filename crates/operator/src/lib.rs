@@ -1,8 +1,11 @@
-//! Backups as Kubernetes resources: what people write (`resources`), what comes of it (`desired`, pure), and what brings that about
-//! (`controller`).
+//! The Kubernetes operator: the custom resources (`resources`), the desired state that follows from
+//! them (`desired`, pure), and the loop that applies it (`controller`).
 //!
-//! What may never happen here: a backup that is removed; an agent that stops because a configuration is not good any more, or
-//! because the API server, this operator or another configuration is not; a command, an image or a hook taken from a resource.
+//! Invariants:
+//! - The operator never deletes a backup.
+//! - An agent never stops because a configuration became invalid, or because the API server or the
+//!   operator is down.
+//! - No command, image or hook is ever taken from a resource.
 
 pub mod controller;
 pub mod desired;

@@ -1,7 +1,8 @@
-//! All that is installed in a cluster: what defines the resources, and the operator with what it may.
+//! The installation manifests: the CRDs, the operator and its RBAC rules.
 //!
-//! It may do nothing outside of its own namespace, and there only what is listed: no wildcards, no commands in pods. Whoever may
-//! write configurations there has backups written to control-plane nodes, so that namespace is for administrators.
+//! The operator has permissions only in its own namespace, with no wildcards and no access to pod
+//! exec. Any user who can write configurations in that namespace can have backups written to
+//! control-plane nodes, so restrict it to administrators.
 
 use crate::desired::{AGENT, PORT, Settings, Volume};
 use crate::resources::{GROUP, definitions};
@@ -11,13 +12,13 @@ use serde_json::{Value, json};
 const RULES: &str = include_str!("../../../dist/prometheus/rekindle.rules.yaml");
 const CHARTS: &str = include_str!("../../../dist/grafana/rekindle.json");
 
-/// All of it, in the order in which it is applied.
+/// Returns all installation manifests, in the order in which they must be applied.
 #[must_use]
 pub fn manifests(settings: &Settings) -> Vec<Value> {
     let namespace = json!({
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": {"name": settings.namespace, "labels": {
-            // Agents on control-plane nodes take directories of these, and their network.
+            // Agents on control-plane nodes need host directories and the host network.
             "pod-security.kubernetes.io/enforce": "privileged",
             "pod-security.kubernetes.io/warn": "privileged",
         }},
@@ -36,11 +37,11 @@ pub fn manifests(settings: &Settings) -> Vec<Value> {
     std::iter::once(namespace).chain(definitions).chain(rest).collect()
 }
 
-/// What Prometheus and Grafana take where their operators and sidecars are, as most clusters have them: the operator's page of
-/// metrics, which has those of all agents, the alert rules, and the dashboard.
+/// Returns the manifests for the Prometheus operator and Grafana's sidecar: a scrape of the
+/// operator's merged metrics, the alert rules and the dashboard.
 #[must_use]
 pub fn monitoring(settings: &Settings) -> Vec<Value> {
-    // They are part of this program, and tests read them.
+    // The rules are compiled in, and tests check that they parse.
     let rules: Value = serde_saphyr::from_str(RULES).unwrap_or_default();
     let labels = json!({"app.kubernetes.io/name": MANAGER});
     let service = json!({
@@ -55,7 +56,7 @@ pub fn monitoring(settings: &Settings) -> Vec<Value> {
     };
     let monitor = json!({
         "selector": {"matchLabels": labels},
-        // Which agent a sample is of the page says itself.
+        // The metrics page sets `instance` to the agent that each sample came from.
         "endpoints": [{"port": "api", "interval": "30s", "honorLabels": true}],
     });
     let mut charts = metadata(settings, "rekindle-dashboard");
@@ -160,7 +161,8 @@ fn deployment(settings: &Settings) -> Value {
     })
 }
 
-/// Agents of other clusters reach anything but what clouds tell machines; a name server may be link-local.
+/// Builds the NetworkPolicy that blocks cloud metadata services for agents of external clusters.
+/// DNS stays allowed, because a name server may be link-local.
 fn policy(settings: &Settings) -> Value {
     let dns = [json!({"protocol": "UDP", "port": 53}), json!({"protocol": "TCP", "port": 53})];
     json!({

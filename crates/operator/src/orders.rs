@@ -1,7 +1,9 @@
-//! What an agent is told to do for one configuration: a cluster of its own configuration, with the files that it names.
+//! Translates one `EtcdBackupConfiguration` into a cluster entry of the agent configuration, with
+//! the files that it references.
 //!
-//! The agent's own parser has the last word on it, so nothing that it would refuse ever reaches one. Everything wrong is told by
-//! the field that a person wrote.
+//! The agent's own parser validates the result, so an agent never receives a configuration that it
+//! would reject. Each error names the field of the custom resource. The entry uses the original key
+//! names, which agents of every version accept.
 
 use crate::places;
 use crate::resources::{
@@ -16,27 +18,27 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// What agents remember lies here, on a control-plane node as in their container: a configuration that was read there can be
-/// used by hand on the node, whatever is left of Kubernetes.
+/// The agents' state directory. It has the same path on a control-plane node and in the container,
+/// so the configuration can be used on the node while Kubernetes is down.
 pub const STATE: &str = "/var/lib/rekindle";
-/// The files that come with a configuration.
+/// Directory for the agent configuration and the files that it references.
 pub const GIVEN: &str = "/var/lib/rekindle/given";
-/// How kubeadm and its kin start an etcd.
+/// Path of etcd's static pod manifest on kubeadm-style nodes.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-/// Where a control-plane node has its certificates, keys and manifests.
+/// Directory with a control-plane node's certificates, keys and manifests.
 pub const NODE_FILES: &str = "/etc/kubernetes";
-/// Stands for the address of the node; the agent's pod fills it in.
+/// Placeholder for the node's IP address, which the agent's pod substitutes.
 pub const NODE_IP: &str = "${NODE_IP}";
 
 /// The Secrets of the namespace, by name.
 pub type Secrets = BTreeMap<String, Arc<Secret>>;
 
-/// Something that is wrong with a configuration.
+/// A validation error in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Which field, such as `remoteStorage.s3.secretRef`.
+    /// Path of the field below `spec`, such as `remoteStorage.s3.secretRef`.
     pub field: String,
-    /// What is wrong, and what to do.
+    /// Description of the problem, with advice.
     pub what: String,
 }
 
@@ -46,7 +48,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// All of them, in a line.
+/// Joins `faults` into one line.
 pub(crate) fn told(faults: &[Fault]) -> String {
     faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
@@ -55,45 +57,46 @@ fn fault(field: &str, what: impl Into<String>) -> Fault {
     Fault { field: field.to_owned(), what: what.into() }
 }
 
-/// An archive that has to be there.
+/// An archive that the agent's pod creates if it is missing.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Archive {
-    /// The cluster, as the agent's configuration calls it.
+    /// Name of the cluster in the agent configuration.
     pub cluster: String,
-    /// Where.
+    /// Path or URL of the archive.
     pub place: String,
-    /// Who can read it; everybody where there is nobody.
+    /// Public keys to encrypt the archive to. If empty, the archive is unencrypted.
     pub recipients: Vec<String>,
 }
 
-/// What an agent is told to do for a configuration.
+/// Everything that an agent needs to run one configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Orders {
-    /// The cluster, as the agent's configuration has it.
+    /// The cluster's entry in the agent configuration.
     pub cluster: Value,
-    /// The files that it names, by name.
+    /// Contents of the files that the entry references, by file name.
     pub files: BTreeMap<String, Vec<u8>>,
-    /// Archives that are made where they are missing.
+    /// Archives to create if they are missing.
     pub archives: Vec<Archive>,
-    /// What cannot be done of it, while the rest can.
+    /// Errors that affect only a part of the configuration. The rest runs.
     pub lacks: Vec<Fault>,
 }
 
-/// Where backups go.
+/// One storage location for backups.
 struct Storage {
     name: String,
-    /// The path or URL below which all lies, without a slash at its end.
+    /// Base path or URL, without a trailing slash.
     place: String,
     store: Value,
-    /// Of its snapshots, in seconds.
+    /// Maximum age of snapshots in this location, in seconds.
     ttl: Option<i64>,
 }
 
 impl Orders {
-    /// What agents are told of a configuration; `before` is what they were told of it last.
+    /// Translates a configuration. `before` is its currently deployed version, whose files replace
+    /// missing Secrets.
     ///
     /// # Errors
-    /// Why nothing can be done for it: all of it.
+    /// Returns the faults that prevent the whole configuration from running.
     pub fn of(
         configuration: &EtcdBackupConfiguration,
         secrets: &Secrets,
@@ -131,7 +134,7 @@ impl Orders {
             let mut how = json!({});
             put(&mut how, "flushInterval", capture.flush_interval.as_ref());
             put(&mut how, "bases", capture.bases.as_ref());
-            // Without one they are made every hour.
+            // The default schedule is an hourly interval, which has no time zone.
             let bases = capture.bases.as_deref().unwrap_or(EVERY);
             put(&mut how, "timeZone", zone(spec, Some(bases)));
             cluster["capture"] = how;
@@ -141,24 +144,25 @@ impl Orders {
         Ok(maker.orders)
     }
 
-    /// The cluster, as agents call it.
+    /// Returns the cluster's name in the agent configuration.
     pub(crate) fn name(&self) -> &str {
         self.cluster["name"].as_str().unwrap_or_default()
     }
 
-    /// Whether files of nodes are kept.
+    /// Whether any archive also backs up the node's files.
     pub(crate) fn keeps_files(&self) -> bool {
         let archives = self.cluster["archives"].as_array().into_iter().flatten();
         archives.into_iter().any(|archive| !archive["hostFiles"].is_null())
     }
 
-    /// The names that its snapshots get, and in which store: whoever prunes takes all such for his own.
+    /// Returns the storage endpoint and file name pattern of each snapshot job. Pruning treats
+    /// every file that matches a job's pattern as its own.
     pub(crate) fn names(&self) -> impl Iterator<Item = String> {
         let jobs = self.cluster["snapshots"].as_array().into_iter().flatten();
         jobs.map(|job| format!("{} {}", job["store"]["endpointUrl"], job["to"][0]))
     }
 
-    /// Nobody else gives such names to his.
+    /// Checks that no other configuration uses the same snapshot names.
     pub(crate) fn check_names(&self, owners: &BTreeMap<String, String>) -> Result<(), Vec<Fault>> {
         match self.names().find_map(|name| owners.get(&name)) {
             None => Ok(()),
@@ -172,7 +176,7 @@ impl Orders {
         }
     }
 
-    /// An agent would take it.
+    /// Validates the entry with the agent's configuration parser.
     fn check(&self) -> Result<(), Vec<Fault>> {
         let whole = json!({"state": STATE, "clusters": [self.cluster]});
         let parsed = Config::parse(&whole.to_string());
@@ -184,7 +188,8 @@ impl Orders {
     }
 }
 
-/// The field that a person wrote, of one in an agent's configuration.
+/// Maps a path in the agent configuration to the field of the custom resource. The path may use the
+/// original or the current key names.
 fn field_of(path: &str) -> &'static str {
     const FIELDS: [(&str, &str); 13] = [
         (".recipients", "encryption.recipients"),
@@ -205,9 +210,9 @@ fn field_of(path: &str) -> &'static str {
     found.map_or("localStorage or remoteStorage", |(_, field)| field)
 }
 
-/// Every second of so long is kept in archives, if nobody says how long.
+/// Default point-in-time recovery window of archives.
 const LOG: &str = "7d";
-/// What begins so is the same in every zone, and has none.
+/// Prefix of interval schedules, which take no time zone.
 const EVERY: &str = "@every";
 
 fn zone<'a>(spec: &'a ConfigurationSpec, schedule: Option<&str>) -> Option<&'a String> {
@@ -229,7 +234,7 @@ fn snapshots(storage: &Storage, schedule: &str, spec: &ConfigurationSpec, node: 
     }
     let mut keep = spec.retention.as_ref().map_or(json!({}), rules);
     if let Some(rules) = keep.as_object_mut() {
-        // Snapshots have none.
+        // Snapshots have no change log.
         rules.remove("log");
     }
     put(&mut keep, "ttl", storage.ttl);
@@ -267,7 +272,7 @@ struct Maker<'a> {
 }
 
 impl Maker<'_> {
-    /// How another cluster is reached.
+    /// Adds the endpoints and credentials of an external cluster to `cluster`.
     fn reaching(&mut self, cluster: &mut Value, etcd: &Etcd) -> Result<(), Fault> {
         for endpoint in &etcd.endpoints {
             places::check(endpoint).map_err(|what| fault("etcd.endpoints", what))?;
@@ -291,7 +296,7 @@ impl Maker<'_> {
         Ok(())
     }
 
-    /// Where backups can go; what else was wanted is lacking.
+    /// Returns the usable storage locations, and records a fault for each unusable one.
     fn storages(&mut self, spec: &ConfigurationSpec) -> Vec<Storage> {
         let local = spec.local_storage.as_ref().map(|local| Storage {
             name: "local".to_owned(),
@@ -355,7 +360,7 @@ impl Maker<'_> {
         Ok((place("az", &azure.container, azure.dir.as_deref()), store))
     }
 
-    /// An archive in a storage.
+    /// Builds the configuration entry for the archive in `storage`.
     fn archive(&mut self, storage: &Storage, spec: &ConfigurationSpec) -> Result<Value, Fault> {
         let place = format!("{}/archive-{}", storage.place, self.name);
         let mut archive = json!({"name": storage.name, "place": place});
@@ -367,10 +372,11 @@ impl Maker<'_> {
             self.file("encryption.identitySecretRef", secret, "identity", "encryption")
         });
         let identity = identity.transpose()?;
-        // What is encrypted can be looked after only by who can read it.
+        // Pruning, verification and drills of an encrypted archive need a private key.
         if identity.is_some() || encryption.recipients.is_empty() {
             let keep = spec.retention.as_ref().map(rules).map(|mut keep| {
-                // Who wants fewer snapshots does not want to lose the seconds of the last days.
+                // Rules that limit snapshots must not implicitly remove the point-in-time recovery
+                // window.
                 if keep["log"].is_null() {
                     keep["log"] = LOG.into();
                 }
@@ -438,7 +444,7 @@ impl Maker<'_> {
         ))
     }
 
-    /// Hands on a key of a Secret; the path that agents find it at.
+    /// Adds one key of a Secret to the agent's files, and returns its path in the pod.
     fn file(
         &mut self,
         field: &str,
@@ -449,7 +455,7 @@ impl Maker<'_> {
         let name = format!("{}.{of}.{key}", self.name);
         let value = match self.read(field, secret, key) {
             Ok(value) => value,
-            // What has worked goes on to work, and what is missing is told.
+            // Keep using the deployed value, and report the missing Secret or key.
             Err(fault) => match self.before.and_then(|before| before.files.get(&name)) {
                 Some(before) => {
                     if !self.orders.lacks.contains(&fault) {
@@ -466,7 +472,7 @@ impl Maker<'_> {
     }
 }
 
-/// The path or URL of a directory in a bucket.
+/// Builds the URL of a directory in a bucket.
 fn place(scheme: &str, bucket: &str, dir: Option<&str>) -> String {
     let dir = dir.unwrap_or_default().trim_matches('/');
     format!("{scheme}://{bucket}/{dir}").trim_end_matches('/').to_owned()
@@ -478,7 +484,7 @@ enum Remote<'a> {
     Azure(&'a Azure),
 }
 
-/// All object stores, with the field that a person wrote, and what backups in it are called.
+/// Lists each object storage location with its field path and its name.
 fn remotes(spec: &ConfigurationSpec) -> Vec<(String, &str, Remote<'_>)> {
     let of = |s3, gcs, azure| {
         let (s3, gcs, azure): (&Option<S3>, &Option<Gcs>, &Option<Azure>) = (s3, gcs, azure);

@@ -1,22 +1,24 @@
-//! Where a configuration may send agents: anywhere but to themselves, and to where clouds tell machines their secrets.
+//! Validates the URLs that agents connect to. Loopback addresses and cloud metadata services are
+//! rejected.
 //!
-//! The schema refuses what it can see; here is the rest of it: numbers written otherwise, mapped addresses, names. What a name
-//! leads to is the network policy's to refuse.
+//! The CRD schema rejects the obvious spellings. This module also handles alternative number
+//! formats, IPv4-mapped addresses and host names. The network policy blocks names that resolve to a
+//! forbidden address.
 
 use reqwest::Url;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Metadata services with an address outside of the link-local ones.
+/// Addresses of cloud metadata services outside the link-local ranges.
 const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
 const METADATA_V6: [u16; 2] = [0xfd00, 0xec2];
-/// The names of such.
+/// Host names of cloud metadata services.
 const METADATA: [&str; 4] =
     ["metadata", "metadata.google.internal", "instance-data", "instance-data.ec2.internal"];
 
-/// Whether agents may be sent to a URL.
+/// Checks that agents are allowed to connect to `url`.
 ///
 /// # Errors
-/// Why not.
+/// Returns the reason why the URL is invalid or forbidden.
 pub fn check(url: &str) -> Result<(), String> {
     let parsed = Url::parse(url).map_err(|error| format!("invalid URL {url}: {error}"))?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
@@ -90,7 +92,7 @@ mod tests {
         }
     }
 
-    /// However it is written.
+    /// Covers alternative spellings of each forbidden address.
     #[test]
     fn nobody_is_sent_to_metadata_or_to_the_agent() {
         for bad in [

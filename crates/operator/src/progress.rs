@@ -1,38 +1,39 @@
-//! How far something is that was wanted once, and who is still to be asked for it.
+//! Progress of an on-demand backup or drill.
 //!
-//! It is done when each agent has a record of a run that began after it was wanted. Whoever asks twice, because nobody remembers
-//! whether he has, gets no second backup where the first was seen.
+//! A request is complete when every agent has a record of a run that started after the request was
+//! created. Progress is derived only from these records, so an operator that restarts does not
+//! trigger a second backup once the first is recorded.
 
 use crate::heard::{Cluster, Heard};
 use crate::report::{cut, run};
 use crate::resources::{Phase, RunStatus};
 use k8s_openapi::jiff::Timestamp;
 
-/// An agent that is to be asked for a job.
+/// A job that must still be requested from an agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ask {
-    /// The node or the pod.
+    /// Node or pod name of the agent.
     pub agent: String,
-    /// The cluster.
+    /// Name of the cluster.
     pub cluster: String,
-    /// What is wanted.
+    /// Name of the job.
     pub job: String,
 }
 
-/// What is wanted once.
+/// An on-demand request for some jobs of one cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// Of which cluster.
+    /// Name of the cluster.
     pub cluster: &'a str,
-    /// The workload whose agents guard it.
+    /// Name of the workload whose agents back up the cluster.
     pub agents: Option<&'a str>,
-    /// Which jobs; there may be none such.
+    /// Names of the jobs to run. Empty if the configuration has no job of the requested kind.
     pub jobs: &'a [String],
-    /// Since when.
+    /// Creation time of the request. Earlier runs do not count.
     pub since: Timestamp,
 }
 
-/// How far it is, and who has not done it yet.
+/// Returns the status of a request, and the jobs that have not run yet.
 #[must_use]
 pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
     let waits = |message: &str| RunStatus { message: message.to_owned(), ..RunStatus::default() };
@@ -52,7 +53,7 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
         return (RunStatus { phase, message, completion_time, records: Vec::new() }, Vec::new());
     }
     let of_group = || heard.iter().filter(|(_, agent)| agent.group == group);
-    // They may have something to do for it as well.
+    // Agents that have not reported on the cluster may also have jobs to run.
     let unheard = of_group().filter(|(_, it)| !it.clusters.contains_key(wanted.cluster)).count();
     let clusters =
         of_group().filter_map(|(node, it)| Some((node, it.clusters.get(wanted.cluster)?)));
@@ -86,7 +87,7 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
     (RunStatus { phase, message, completion_time, records }, asks)
 }
 
-/// The first run of a job that began since then.
+/// Returns the first run of `job` that started at or after `since`.
 fn since<'a>(
     cluster: &'a Cluster,
     job: &str,

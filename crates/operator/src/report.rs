@@ -1,4 +1,5 @@
-//! What people read of a configuration, of what was found of it and what its agents say. Nothing is asked or done here.
+//! Computes a configuration's status from its verdict and the agents' reports. This module does no
+//! I/O.
 
 use crate::desired::Verdict;
 use crate::heard::{Agent, Cluster, Heard, Record};
@@ -12,16 +13,16 @@ use rekindle_agent::alarms::{Alarm, Severity};
 use rekindle_agent::overview::How;
 use std::collections::BTreeMap;
 
-/// So many records are told.
+/// Maximum number of job runs in a status.
 const RECORDS_MAX: usize = 20;
-/// No text is longer.
+/// Maximum length of a message, in characters.
 const TEXT_MAX: usize = 1000;
-/// What only goes on, as the newest restore point does, is told so often.
+/// Minimum interval between status updates that only advance the restore points.
 const TOLD_EVERY: SignedDuration = SignedDuration::from_secs(120);
-/// Alarms of a cluster that is not followed into an archive.
+/// Alerts that mean that continuous backup is not reaching an archive.
 const BEHIND: [&str; 3] = ["NotFollowed", "ArchiveBehind", "NotGuarded"];
 
-/// The status of a configuration; `before` is what it said last.
+/// Computes the status of a configuration. `before` is its previous status.
 #[must_use]
 pub fn status(
     configuration: &EtcdBackupConfiguration,
@@ -67,14 +68,15 @@ pub fn status(
             .or(before.restore_points),
         estimated_restore_seconds: seconds.or(before.estimated_restore_seconds),
         records: match records.is_empty() {
-            // They are not forgotten where no agent answers.
+            // Keep the previous job runs while no agent responds.
             true => before.records,
             false => records.iter().take(RECORDS_MAX).map(|(node, it)| run(node, it)).collect(),
         },
     }
 }
 
-/// Whether a status is to be written: what only goes on is told every other minute.
+/// Whether the new status must be written. Changes to the restore points alone are written at most
+/// every two minutes.
 #[must_use]
 pub fn differs(
     old: &ConfigurationStatus,
@@ -93,7 +95,7 @@ pub fn differs(
     still(old) != still(new) || newest(old).is_none() != newest(new).is_none()
 }
 
-/// Nobody reads fractions of a second.
+/// Truncates a time to whole seconds.
 fn second(at: Timestamp) -> Timestamp {
     Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
@@ -102,7 +104,7 @@ fn longest(one: Option<i64>, seconds: f64) -> Option<i64> {
     one.max(Some(seconds.ceil() as i64))
 }
 
-/// What a person reads: on one line, and not without end.
+/// Collapses `text` to one line and truncates it to 1,000 characters.
 pub fn cut(text: &str) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match text.char_indices().nth(TEXT_MAX) {
@@ -111,7 +113,7 @@ pub fn cut(text: &str) -> String {
     }
 }
 
-/// What was done by all of them, the newest first.
+/// Returns the job runs of all agents, newest first.
 fn records<'a>(clusters: &BTreeMap<&'a String, &'a Cluster>) -> Vec<(&'a String, &'a Record)> {
     let of = |(node, cluster): (&&'a String, &&'a Cluster)| {
         let node = *node;
@@ -122,7 +124,7 @@ fn records<'a>(clusters: &BTreeMap<&'a String, &'a Cluster>) -> Vec<(&'a String,
     records
 }
 
-/// A record, as people read it.
+/// Converts an agent's job record to an entry of the resource's status.
 #[must_use]
 pub fn run(node: &str, record: &Record) -> Run {
     let output = |name: &str| record.output.as_ref().and_then(|output| output.get(name));
@@ -144,7 +146,7 @@ pub fn run(node: &str, record: &Record) -> Run {
     }
 }
 
-/// How something stands, and why.
+/// Status, reason and message of a condition.
 struct State {
     status: &'static str,
     reason: &'static str,
@@ -254,7 +256,8 @@ impl Judge<'_> {
             let message = format!("{node} cannot reach {}: {why}", destination.place);
             return state("False", "Away", message);
         }
-        // What has failed once an agent tries again, and does not call it an alarm yet; but a Secret that is wrong is told at once.
+        // An agent retries a failed job before it raises an alert. Report the first failure here,
+        // so that a wrong Secret is visible immediately.
         let last = remotes().find_map(|(node, it)| {
             let (_, cluster) = self.clusters.iter().find(|(name, _)| *name == node)?;
             let last = cluster.records.iter().find(|record| record.job == it.name)?;
@@ -302,7 +305,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Seen in one of these ways; not where the job that looks fails, however well it went before.
+    /// Returns True if a check of a kind in `hows` has passed. A failing `job` makes the condition
+    /// False, regardless of earlier successes.
     fn proven(&self, hows: &[How], job: &str, not: &'static str) -> State {
         let mut alarms = self.clusters.values().flat_map(|it| &it.view.alarms);
         let fails = |it: &&Alarm| it.name.starts_with("Job") && it.subject.starts_with(job);
@@ -326,7 +330,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Nobody here can read the archives.
+    /// Whether the archives are encrypted and the agents have no private key.
     fn is_closed(&self) -> bool {
         let encryption = self.configuration.spec.encryption.as_ref();
         encryption.is_some_and(|it| !it.recipients.is_empty() && it.identity_secret_ref.is_none())

@@ -1,24 +1,24 @@
-//! The pods that agents run in, and what they may.
+//! The agents' DaemonSet and Deployments, with their volumes and security settings.
 
 use crate::desired::{AGENT, PORT, Settings, Volume};
 use crate::orders::{NODE_FILES, STATE};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Who applies objects, and whose they are.
+/// The operator's name as field manager and in the `managed-by` label.
 pub const MANAGER: &str = "rekindle-operator";
-/// Where a pod finds what its agent is told.
+/// Mount path of the agent's Secret in its pod.
 pub const MOUNTED: &str = "/etc/rekindle/given";
-/// What a control-plane node has of its etcd, as kubeadm lays it out.
+/// Host directories with etcd's manifest and certificates, in kubeadm's layout.
 const OF_ETCD: &[(&str, &str)] =
     &[("manifests", "/etc/kubernetes/manifests"), ("pki", "/etc/kubernetes/pki/etcd")];
-/// And all that it has, where that is kept, too.
+/// Host directory to mount instead if the node's files are backed up too.
 const OF_NODE: &[(&str, &str)] = &[("kubernetes", NODE_FILES)];
 
-/// Directories of nodes.
+/// A set of host directories to mount.
 pub type Volumes = BTreeSet<String>;
 
-/// The metadata of an object of the operator's.
+/// Builds the metadata of an object that the operator manages.
 pub fn metadata(name: &str, settings: &Settings) -> Value {
     json!({"name": name, "namespace": settings.namespace, "labels": labels(name)})
 }
@@ -34,10 +34,11 @@ fn selector(name: &str) -> Value {
     json!({"matchLabels": {"app.kubernetes.io/name": AGENT, "app.kubernetes.io/instance": name}})
 }
 
-/// An agent on each control-plane node.
+/// Builds the DaemonSet that runs an agent on each control-plane node.
 ///
-/// It is on the host's network, where etcd listens, and its user is root, who alone can read etcd's keys; but it has none of
-/// root's capabilities, and sees of the node what is listed here.
+/// The agent uses the host network, where etcd listens, and runs as root, because only root can
+/// read etcd's keys. It has no capabilities, and sees only the host directories that are mounted
+/// here.
 pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool) -> Value {
     let mut volumes = vec![
         given(crate::desired::CONTROL_PLANE),
@@ -51,8 +52,8 @@ pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool)
     }
     for (number, path) in storages.iter().enumerate() {
         let name = format!("storage-{number}");
-        // It is made where it is missing. Were its type looked at, one that is wrong would keep the agent from starting, and all
-        // others without backups.
+        // The directory is created if it is missing. Its type is not checked, because one wrong
+        // path would keep the agent from starting and stop the backups of all configurations.
         volumes.push(json!({"name": name, "hostPath": {"path": path, "type": ""}}));
         mounts.push(json!({"name": name, "mountPath": path}));
     }
@@ -74,7 +75,7 @@ pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool)
                             {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"},
                         ]}],
                     }}},
-                    // Whatever is wrong with a node, its etcd is backed up.
+                    // Back up a node's etcd regardless of the node's taints.
                     "tolerations": [{"operator": "Exists"}],
                     "containers": [container],
                     "volumes": volumes,
@@ -84,8 +85,9 @@ pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool)
     })
 }
 
-/// What an agent of other clusters remembers is on a volume of its own: what it has followed and no archive has yet, and how the
-/// next base goes on from the last. It is never taken away.
+/// Builds the PersistentVolumeClaim for an agent of external clusters. The volume holds changes
+/// that no archive has yet, and the state for incremental base backups. The operator never deletes
+/// it.
 pub fn claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": volume.size}},
@@ -103,7 +105,7 @@ fn claim_of(name: &str) -> String {
     format!("{name}-state")
 }
 
-/// An agent of other clusters.
+/// Builds the Deployment of an agent for external clusters.
 pub fn fleet(name: &str, settings: &Settings) -> Value {
     let state = match settings.volume {
         Some(_) => {
@@ -118,7 +120,8 @@ pub fn fleet(name: &str, settings: &Settings) -> Value {
         "metadata": metadata(name, settings),
         "spec": {
             "replicas": 1,
-            // Two would do nothing twice, but one would begin without what the other remembers.
+            // Overlapping pods would not duplicate work, but the new pod would start without the
+            // old pod's state.
             "strategy": {"type": "Recreate"},
             "selector": selector(name),
             "template": {

@@ -1,4 +1,4 @@
-//! Snapshots, and the bases that are made of them.
+//! Takes snapshots and writes base backups from them.
 
 use super::events::Event;
 use super::members::Members;
@@ -25,42 +25,43 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// How long members that are behind have time to catch up.
+/// Time that lagging members get to catch up before a snapshot.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Room beside a snapshot that should stay free.
+/// Bytes that must stay free in the spool in addition to the snapshot.
 const SPACE_MARGIN: u64 = 64 << 20;
 
-/// What snapshots are taken of.
+/// Context of the snapshot thread: the cluster to read and the spool to write to.
 pub(super) struct Place {
-    /// The cluster as it was at first: its file here has that name.
+    /// Cluster ID at startup, used in the snapshot's file name.
     pub cluster: ClusterId,
     pub members: Arc<Members>,
     pub spool: PathBuf,
     pub now: fn() -> Moment,
     pub reports: Reports,
     pub runtime: Handle,
-    /// True once all is to end.
+    /// Becomes true when capture shuts down.
     pub over: watch::Receiver<bool>,
 }
 
-/// A snapshot that lies in the spool as long as anybody has this: an archive may read it for hours, while others get
-/// theirs of a later one. Its file has no name any more, so that nothing is left of a run that is killed.
+/// A snapshot in the spool, which exists as long as this value does. One archive may read it for
+/// hours while others use a later snapshot. The file is already unlinked, so a killed process
+/// leaves nothing behind.
 pub(super) struct Taken {
     file: FileSource,
-    /// What it was called.
+    /// Path of the file before it was unlinked, for error messages.
     path: PathBuf,
-    /// What it is of.
+    /// Revision of the snapshot.
     pub revision: Revision,
-    /// Up to where it was compacted.
+    /// Compact revision of the snapshot.
     pub compact: Option<Revision>,
     origin: Origin,
-    /// CRC-32C of what came.
+    /// CRC-32C of the received bytes.
     crc: u32,
-    /// No other member could have given one.
+    /// Whether only one member was able to provide a snapshot.
     is_alone: bool,
 }
 
-/// The thread that takes snapshots. It ends with this, and uses the runtime until then.
+/// Handle to the snapshot thread. Dropping it joins the thread, which uses the runtime until then.
 pub(super) struct Snapshots {
     orders: Option<Sender<()>>,
     over: watch::Sender<bool>,
@@ -110,7 +111,7 @@ impl Place {
         }
     }
 
-    /// What a call of the cluster comes to, unless all ends before.
+    /// Blocks on a call to the cluster. Fails early if capture shuts down.
     fn wait<T, E: std::fmt::Display>(
         &self,
         call: impl Future<Output = Result<T, E>>,
@@ -124,7 +125,7 @@ impl Place {
         })
     }
 
-    /// Takes one from the first member that can give it.
+    /// Takes a snapshot from the first suitable member.
     fn take(&self) -> Result<Taken, String> {
         let client = self.members.client();
         let floor = self.wait(client.linearizable_revision())?;
@@ -161,7 +162,7 @@ impl Place {
 
     fn take_from(&self, member: &Member, status: &Status, floor: i64) -> Result<Taken, String> {
         let path = self.spool.join(format!("capture-{}.db", self.cluster));
-        // First of all: it removes what a run that was killed has left, and that took room.
+        // Do this before the space check, because it removes the file of a killed run.
         let mut snapshot = NewSnapshot::passing(&RealDisk, &path).map_err(|it| it.to_string())?;
         self.check_space(status.db_size)?;
         let mut stream = self.wait(member.snapshot())?;
@@ -206,7 +207,7 @@ impl Place {
     }
 }
 
-/// What a snapshot is of, and up to where it was compacted.
+/// Returns a snapshot's revision and compact revision.
 fn facts(file: FileSource) -> Result<(Revision, Option<Revision>), Error> {
     let facts = Backend::open(file)?.facts()?;
     Ok((facts.revision(), facts.compaction.revision()))
@@ -216,19 +217,19 @@ fn spool(path: &Path, error: &io::Error) -> Error {
     Error::Spool { path: path.display().to_string(), cause: error.to_string() }
 }
 
-/// What is known of an archive before a base of it is made.
+/// State of an archive before a base backup is written to it.
 pub(super) struct Before {
-    /// What its log has, as far as the journal has it, too.
+    /// The part of the archive's change log that the journal also has.
     pub log: Option<LogView>,
     /// The timeline that the cluster has left.
     pub leaves: Option<TimelineId>,
-    /// The archive's log is known to be of what the cluster has now.
+    /// Whether the archive's change log is known to belong to the cluster's current timeline.
     pub followed: bool,
-    /// It had no base.
+    /// Whether this is the archive's first base backup.
     pub first: bool,
 }
 
-/// What bases are made with.
+/// Shared context for writing base backups.
 pub(super) struct Bases {
     pub members: Arc<Members>,
     pub spool: PathBuf,
@@ -236,7 +237,7 @@ pub(super) struct Bases {
 }
 
 impl Bases {
-    /// Begins to make a base in a thread of its own.
+    /// Starts writing a base backup on a new thread, which sends the result to `reports`.
     pub(super) fn make(
         &self,
         number: usize,
@@ -265,7 +266,7 @@ impl Bases {
     }
 }
 
-/// A base that is to be made.
+/// The inputs of one base backup.
 struct Base<'a> {
     archive: &'a Archive,
     snapshot: &'a Taken,
@@ -289,7 +290,8 @@ impl Base<'_> {
             leaves: *leaves,
             followed: *followed,
             first: *first,
-            // What was not followed may have been restored; where there are others, they say so, too.
+            // An unwatched cluster may have been restored. If it has other members, a second
+            // snapshot must confirm that first.
             forks: leaves.is_some()
                 || !followed && self.snapshot.is_alone
                 || self.members.doubts().believe(origin.state),
@@ -316,7 +318,8 @@ impl Base<'_> {
         Ok(written)
     }
 
-    /// Another member is asked first where this one's snapshot contradicts what was followed.
+    /// Records a snapshot that conflicts with the change log, so that another member is tried first
+    /// next time.
     fn doubt(&self, error: Error) -> Error {
         let Error::Contradiction(contradiction) = error else { return error };
         let Origin { member, state, .. } = self.snapshot.origin;
@@ -329,7 +332,8 @@ impl Base<'_> {
         Error::Spool { path: self.snapshot.path.display().to_string(), cause }
     }
 
-    /// What is archived is what came over the wire. Otherwise no member is to be blamed for it.
+    /// Checks that the spool file equals the received bytes, so that local corruption is neither
+    /// archived nor blamed on a member.
     fn check_file(&self) -> Result<(), Error> {
         let Taken { file, path, .. } = self.snapshot;
         let (mut crc, mut buffer, mut offset) = (Crc32c::new(), vec![0; 1 << 20], 0);

@@ -1,16 +1,16 @@
-//! What a watch tells, as a segment takes it.
+//! Converts watch events to the changes that a segment stores.
 
 use rekindle_archive::Change;
 use rekindle_client::{Event, EventType};
 use rekindle_etcd::{KeyValue, Revision};
 
-/// The revision that made a change.
+/// Returns the revision of a watch event.
 pub(super) fn revision_of(event: &Event) -> Revision {
     let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     Revision::new(revision).unwrap_or_default()
 }
 
-/// The change as a segment takes it; none without a key.
+/// Converts a watch event to a segment change. Returns `None` if the event has no key.
 pub(super) fn change_of(event: &Event) -> Option<Change<'_>> {
     let kv = event.kv.as_ref()?;
     let is_delete = event.r#type == EventType::Delete as i32;

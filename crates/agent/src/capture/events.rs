@@ -1,4 +1,4 @@
-//! What the machine is told, and what it says is to be done.
+//! The settings, input events and output actions of the capture state machine.
 
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
@@ -9,23 +9,23 @@ use rekindle_etcd::{MemberId, Revision};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How it works.
+/// Intervals and limits of continuous backup.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// What came is written so often.
+    /// Interval at which received changes are written to the archives.
     pub flush_every: Duration,
-    /// Or when it has about so many bytes.
+    /// Approximate number of buffered bytes that triggers an early flush.
     pub flush_bytes: usize,
-    /// A watch that begins more than so many revisions behind is given up, or one that is ten times as many
-    /// behind later.
+    /// Maximum lag in revisions when a watch starts. A running watch may lag ten times as much. A
+    /// watch that exceeds the limit is abandoned.
     pub behind_max: i64,
-    /// Or one that falls behind by so much time.
+    /// Maximum time that a watch may lag before it is abandoned.
     pub behind_time: Duration,
-    /// Snapshots are at least so long apart; sooner where one takes next to no time.
+    /// Minimum interval between snapshots. It is shortened if snapshots are fast.
     pub snapshots_every: Duration,
-    /// A base is made so often.
+    /// Interval between base backups.
     pub bases_every: Duration,
-    /// Members are asked for their HashKV so often; none: never.
+    /// Interval between HashKV checks of the members. `None` disables them.
     pub witnesses_every: Option<Duration>,
 }
 
@@ -33,7 +33,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             flush_every: Duration::from_secs(5),
-            // Several are in memory at a time, beside a merged one.
+            // Several segments are in memory at once, in addition to a merged segment.
             flush_bytes: 4 << 20,
             behind_max: 2000,
             behind_time: Duration::from_secs(2),
@@ -44,23 +44,24 @@ impl Default for Settings {
     }
 }
 
-/// How long is waited after a snapshot that could not be had, or that took next to no time.
+/// Delay after a failed snapshot, and the minimum delay after a fast one.
 pub(super) const SNAPSHOT_RETRY: Duration = Duration::from_secs(10);
-/// Snapshots take at most one part in so many of a member's time, where they are closer than `snapshots_every`.
+/// Ratio of the pause to a snapshot's duration. It limits the load on a member if snapshots are
+/// more frequent than `snapshots_every`.
 const SNAPSHOT_SHARE: u32 = 20;
-/// How long is waited at most where an archive's log does not go on without a base.
+/// Maximum retry delay while an archive's change log is blocked on a base backup.
 const NO_LOG_MAX: Duration = Duration::from_secs(5 * 60);
 
 impl Settings {
-    /// How long is waited after so many failures and one: the longer nothing comes of it, the longer, so that etcd is
-    /// spared.
+    /// Returns the retry delay after `failures` earlier consecutive failures. It grows
+    /// exponentially to spare etcd.
     pub(super) fn patience(&self, failures: u32, wants_base: bool) -> Duration {
         let longest = if wants_base { NO_LOG_MAX } else { Duration::MAX };
         let longest = longest.min(self.bases_every).max(SNAPSHOT_RETRY);
         SNAPSHOT_RETRY.saturating_mul(1 << failures.min(16)).min(longest)
     }
 
-    /// How long is waited at least after a snapshot that came within `took`.
+    /// Returns the minimum pause after a snapshot that took `took`.
     pub(super) fn pause(&self, took: Duration) -> Duration {
         took.saturating_mul(SNAPSHOT_SHARE).max(SNAPSHOT_RETRY).min(self.snapshots_every)
     }
@@ -69,121 +70,124 @@ impl Settings {
 /// The time of an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// By the calendar.
+    /// Wall-clock time.
     pub wall: Moment,
-    /// Since capture began; it never goes back.
+    /// Monotonic time since capture started.
     pub passed: Duration,
 }
 
-/// What has happened.
+/// An input to the state machine.
 #[derive(Debug)]
 pub enum Event {
     /// Time has passed.
     Tick,
-    /// Of a watch.
+    /// A watch delivered a message.
     Watch {
-        /// Which one; what is left of one that was given up is not listened to.
+        /// Sequence number of the watch. Messages from abandoned watches are ignored.
         watch: u64,
-        /// What it said.
+        /// The watch's message.
         said: Said,
     },
-    /// The cluster had agreed on this revision.
+    /// The cluster's committed revision was read.
     Agreed {
-        /// By a linearizable read.
+        /// The result of a linearizable read.
         revision: Revision,
     },
-    /// A lease was looked up.
+    /// A lease lookup finished.
     Lease {
-        /// Its id.
+        /// The lease ID.
         id: i64,
-        /// The seconds that it was granted. None: it has ended, or nobody answered.
+        /// The granted TTL in seconds. `None` if the lease has ended or the lookup failed.
         ttl_s: Option<u64>,
     },
-    /// An archive can be written into.
+    /// An archive is ready for writing.
     Opened {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// Up to where it has the log. None: it needs a base first.
+        /// Last revision of the archive's change log. `None` if the archive needs a base backup
+        /// first.
         end: Option<Revision>,
-        /// Of its log some is gone, or was erased: what the journal has of that must not bring it back.
+        /// Whether part of the change log was lost or erased. The journal must not write that part
+        /// again.
         has_hole: bool,
-        /// It is marked: what the journal had went on from what the archive had.
+        /// Whether the journal is marked as a continuation of this archive's timeline.
         ours: bool,
-        /// Where it is not: up to where that was so, if the journal has that still.
+        /// For an unmarked archive, the revision up to which the journal continued its timeline, if
+        /// the journal still has those changes.
         backlog: Option<Revision>,
-        /// So long ago was its last base.
+        /// Age of the archive's newest base backup.
         base_age: Duration,
     },
-    /// It was looked whether this host has seen together with whoever wrote into an archive how its log ends.
+    /// The end of an archive's change log was compared with this host's journal.
     Seen {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// It has.
+        /// Whether the journal matches the end of the change log, and therefore continues it.
         goes_on: bool,
     },
-    /// An archive could not be reached; that will be tried again.
+    /// An archive was unreachable. Its writer thread will retry.
     Away {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// An archive cannot be written into now; it will be opened again.
+    /// An archive is temporarily closed for writing, and will be reopened.
     Closed {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// Another host writes into it.
+        /// Whether another host has taken over writing to the archive.
         overtaken: bool,
     },
-    /// That somebody writes into an archive was shown.
+    /// A liveness marker was written to an archive.
     LifeShown {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// What an archive was to be given is in its log for good.
+    /// A piece of the journal is durably stored in an archive's change log.
     Written {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// The last revision.
+        /// Last revision of the piece.
         last: Revision,
     },
-    /// The journal does not have what an archive was to be given.
+    /// The journal no longer has the piece that an archive needs next.
     Missing {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// A snapshot is there.
+    /// A snapshot was received.
     Snapshot {
-        /// What it is of.
+        /// Revision of the snapshot.
         revision: Revision,
-        /// Up to where it was compacted.
+        /// Compact revision of the snapshot.
         compact: Option<Revision>,
     },
-    /// There is none; why was told.
+    /// The snapshot failed. The cause has already been reported.
     NoSnapshot,
-    /// A base was made.
+    /// A base backup finished or failed.
     Base {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// Of what; none where it failed, which was told.
+        /// Revision of the base backup. `None` after a failure, which has already been reported.
         revision: Option<Revision>,
-        /// It began a history of its own: the archive will be opened again.
+        /// Whether the base backup started a new timeline, in which case the archive is reopened.
         moved: bool,
     },
-    /// Members have said their HashKV.
+    /// The members returned their HashKV.
     Hashed {
-        /// Of this revision.
+        /// The revision that was hashed.
         revision: Revision,
-        /// So long it took, of all.
+        /// Total duration of all members' requests.
         took: Duration,
-        /// Those that most others contradict: none of them is watched at any more.
+        /// Members whose hash differs from the majority. They are no longer watched.
         suspects: BTreeSet<MemberId>,
     },
-    /// They have not; why was told.
+    /// The HashKV check failed. The cause has already been reported.
     NotHashed,
-    /// Users or roles of the cluster were looked at.
+    /// The cluster's authentication status was polled.
     Auth {
-        /// What the log is to say of them.
+        /// The authentication state to record in the change log.
         auth: Auth,
-        /// They have changed: only a base has them.
+        /// Whether users or roles have changed. Only a base backup stores them.
         wants_base: bool,
     },
     /// The watched member has compacted its history.
@@ -193,193 +197,197 @@ pub enum Event {
         /// The compaction.
         compaction: Compaction,
     },
-    /// Somebody wants a base now.
+    /// The user requested an immediate base backup.
     BaseWanted,
-    /// All is to end.
+    /// Shutdown was requested.
     Stop,
 }
 
-/// What a watch says.
+/// A message from a watch.
 #[derive(Debug)]
 pub enum Said {
-    /// It has begun, at this revision.
+    /// The watch has started.
     Began {
-        /// That revision.
+        /// The revision at which the watch starts.
         from: Revision,
-        /// By whom.
+        /// The cluster, member and raft term that served the watch.
         witness: Witness,
-        /// The newest revision there.
+        /// The newest revision known to exist at that time.
         newest: Revision,
     },
-    /// Whole revisions.
+    /// The watch delivered complete revisions.
     Changes {
-        /// Their changes.
+        /// The events of those revisions, in order.
         events: Vec<WatchEvent>,
-        /// By whom.
+        /// The cluster, member and raft term that served the watch.
         witness: Witness,
-        /// The newest revision there.
+        /// The newest revision known to exist at that time.
         newest: Revision,
     },
-    /// All up to this revision was said before.
+    /// A progress notification: all events up to a revision have been delivered.
     Progress {
-        /// That revision.
+        /// The last revision that the notification covers.
         revision: Revision,
     },
-    /// It has ended.
+    /// The watch has ended.
     Ended {
-        /// What it was to begin with is compacted away.
+        /// Whether the watch ended because its start revision was compacted.
         compacted: bool,
     },
 }
 
 impl Said {
-    /// Whether it says nothing any more.
+    /// Whether this is the watch's final message.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self, Self::Ended { .. })
     }
 }
 
-/// Where a watch is to begin.
+/// The start position of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum From {
-    /// Before the cluster's newest revision, so that this comes whole; at it where etcd was compacted there. Not behind it: of
-    /// a revision that is to come, etcd does not tell its progress.
+    /// One revision before the cluster's newest, so that the newest arrives complete; or the newest
+    /// itself, if etcd was compacted there. Never a future revision, for which etcd sends no
+    /// progress notifications.
     Newest,
-    /// At this revision.
+    /// A specific revision.
     Revision(Revision),
 }
 
-/// What is to be done.
+/// An output of the state machine, which the driver executes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Open a watch, at another member than the last one where `elsewhere`.
+    /// Open a watch.
     Watch {
-        /// Its number.
+        /// Sequence number of the new watch.
         watch: u64,
-        /// From where.
+        /// Start position of the watch.
         from: From,
-        /// The last one has failed.
+        /// Whether to use a different member, because the last watch failed.
         elsewhere: bool,
     },
-    /// End the watch.
+    /// Close the current watch.
     EndWatch,
-    /// Ask the watch how far it has come.
+    /// Request a progress notification on the watch.
     AskProgress,
-    /// Look up a lease.
+    /// Look up a lease's TTL.
     LookUp {
-        /// Its id.
+        /// The lease ID.
         lease: i64,
     },
-    /// Put into the journal.
+    /// Append a piece to the journal.
     Keep(Cut),
-    /// Take the journal away: it is of another history.
+    /// Start a new journal, because the current one belongs to another timeline.
     ClearJournal,
-    /// What comes next is not known to go on from what archives have, until a base of each was made.
+    /// Record that new changes are not known to continue any archive's timeline, until each archive
+    /// has a new base backup.
     UnmarkAll,
-    /// The same of one archive.
+    /// Record that new changes are not known to continue this archive's timeline.
     Unmark {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// It goes on from what this archive has, of which a base was made.
+    /// Record that the journal continues this archive's timeline.
     Mark {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// Give an archive the piece of the journal that has this revision.
+    /// Write the journal piece that contains a revision to an archive.
     Write {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// That revision.
+        /// The first revision that the archive is missing.
         from: Revision,
     },
-    /// Show others that somebody writes into an archive, though there is nothing to be written.
+    /// Write a liveness marker, so that standby hosts do not take over while there is nothing to
+    /// write.
     ShowLife {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// Tell an archive that nothing had come.
+    /// Write a heartbeat, which records that no changes have arrived.
     Beat {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// An empty piece.
+        /// The empty piece to write.
         cut: Cut,
     },
     /// Take a snapshot.
     TakeSnapshot,
-    /// Make a base of the snapshot.
+    /// Write a base backup from the current snapshot.
     MakeBase {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// Up to where the archive has a log.
+        /// Last revision of the archive's change log, if it has one.
         end: Option<Revision>,
-        /// That is known to be of what the cluster has now. Otherwise it has to be looked at, or a history
-        /// begins.
+        /// Whether the change log is known to belong to the cluster's current timeline. If not, it
+        /// is compared with the snapshot, or a new timeline starts.
         followed: bool,
     },
-    /// No other base is made of the snapshot; some may still be in the making.
+    /// Release the snapshot. Base backups that are in progress keep using it.
     DropSnapshot,
-    /// Ask members for their HashKV, one after the other: each does nothing else meanwhile.
+    /// Request each member's HashKV, one member at a time, because the request blocks the member.
     AskMembers,
-    /// Keep in an archive what they have said: it is of the history that the archive has.
+    /// Store the member hashes in an archive. They are known to belong to its timeline.
     Testify {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// Tell whoever looks on.
+    /// Report a notice to the caller.
     Tell(Notice),
-    /// All that could be written is.
+    /// Exit, because everything that could be written has been written.
     End,
 }
 
-/// Something that somebody may want to know.
+/// An occurrence that the state machine reports to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The watch has begun.
+    /// A watch has started.
     Following {
-        /// From this revision on.
+        /// First revision that the watch will capture.
         from: Revision,
     },
-    /// The base that was just made has left the timeline that was written into.
+    /// The latest base backup started a new timeline.
     Timeline {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// The one that it begins.
+        /// ID of the new timeline.
         timeline: TimelineId,
     },
-    /// The member that is watched does not answer: another one is.
+    /// The watched member stopped responding, so capture switches to another member.
     Silent {
-        /// Which one.
+        /// ID of the unresponsive member.
         member: MemberId,
     },
-    /// The watch was behind by so many revisions and was given up: the rest comes from a snapshot.
+    /// The watch fell too far behind and was abandoned. A snapshot provides the missing revisions.
     Behind {
-        /// So many.
+        /// The lag in revisions.
         revisions: i64,
     },
-    /// The member that is watched at has not come to where the cluster was a while ago: another one is watched at.
+    /// The watched member has not reached a revision that the cluster committed some time ago, so
+    /// capture switches to another member.
     Lagging {
-        /// Where the cluster was.
+        /// The committed revision that the member has not reached.
         cluster: Revision,
     },
-    /// The watch passed over revisions, or said that it had said what it had not.
+    /// The watch skipped revisions, or reported progress beyond the events that it delivered.
     Lost {
-        /// The first one.
+        /// First missing revision.
         first: Revision,
     },
-    /// What the cluster has is not what it had: it was restored, or is another one.
+    /// The cluster's data differs from what was recorded: the cluster was restored or replaced.
     AnotherHistory {
-        /// The revision at which that shows.
+        /// The revision at which the difference was found.
         at: Revision,
     },
-    /// Revisions are no restore points of an archive: they were compacted away before it had them, or the
-    /// journal has them no more.
+    /// A range of revisions cannot be restored from an archive. They were compacted before the
+    /// archive received them, or the journal no longer has them.
     Gap {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// The first one.
+        /// First revision of the gap.
         first: Revision,
-        /// The last one.
+        /// Last revision of the gap.
         last: Revision,
     },
 }

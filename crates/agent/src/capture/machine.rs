@@ -1,15 +1,18 @@
-//! What capture decides: when to watch and from where, what becomes a segment and when, which archive
-//! is written into, when a snapshot is taken. Pure: it is told what has happened and at what time, and
-//! says what is to be done.
+//! The state machine of continuous backup. It decides when and where to watch, when to cut a
+//! segment, which archive to write to and when to take a snapshot. It is pure: it takes timestamped
+//! events and returns actions.
 //!
-//! - Revisions come from the watch, one after the other, and are cut into the journal. Each archive is
-//!   fed from it by itself: one that is slow or gone delays no other, nor does one whose base takes hours.
-//! - What the watch cannot give (a slow start, an outage, an archive that is too far behind) comes from a
-//!   snapshot, as a base. The watch is open before the snapshot is taken, so that nothing lies between.
-//! - A watch begins at the last revision that is known, and says that again: the ids of a restored cluster are the same.
+//! - Revisions arrive from the watch in order and are cut into the journal. Each archive is fed
+//!   from the journal independently, so a slow or unreachable archive, or a long base backup, does
+//!   not delay the others.
+//! - If the watch cannot provide revisions (after a slow start, an outage, or for an archive that
+//!   is too far behind), a base backup from a snapshot does. The watch is opened before the
+//!   snapshot is taken, so there is no gap between them.
+//! - A new watch replays the last known revision, which is compared with the record. This detects a
+//!   restored cluster that has kept its IDs.
 //!
-//! What may never happen here: a revision passed over without a word; the watch left open when it has
-//! fallen behind, for etcd then reads everything again and again for it, while its clients wait.
+//! Invariants: a revision is never skipped silently. A lagging watch is never left open, because
+//! etcd would repeatedly scan its history for it and delay other clients.
 
 mod bases;
 mod hashes;
@@ -32,81 +35,89 @@ use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// See the module.
+/// The capture state machine: [`step`](Self::step) takes an event and returns the actions to
+/// execute.
 #[derive(Debug)]
 pub struct Machine {
     settings: Settings,
     watch: Watch,
     number: u64,
-    /// How long is waited after the next failure of a watch.
+    /// Backoff to apply after the next watch failure.
     retry: Duration,
     failed: bool,
-    /// When the cluster spoke last.
+    /// Time of the last message from the cluster.
     heard: Option<Duration>,
-    /// When it was asked for progress and has not answered: some versions of etcd leave out an answer, for
-    /// example of a watch that has just begun.
+    /// Times of the unanswered progress requests. Some etcd versions drop a response, for example
+    /// on a watch that has just started.
     questions: VecDeque<Duration>,
-    /// The last revision that is known, with which the next watch begins.
+    /// The last known revision, at which the next watch starts.
     tail: Option<Tail>,
-    /// And those before it, as far as the next watch says them again.
+    /// Digests of the last revisions, which the next watch replays.
     recent: Recent,
-    /// It has still to be seen that the watch goes on from there.
+    /// Whether the watch must still confirm that it continues from `tail`.
     checking: bool,
-    /// When the watch began, or was asked to.
+    /// Time at which the watch started or was requested.
     began: Duration,
-    /// It began with nothing known, and has said nothing yet.
+    /// Whether the watch started without a known revision and has delivered nothing yet.
     starting: bool,
     cutter: Option<Cutter>,
-    /// The revision from which on nothing was passed over.
+    /// First revision of the current gapless run.
     run: Option<Revision>,
-    /// Up to there the cluster was before anything was told of it.
+    /// The cluster's revision when the watch started. Revisions up to it were not observed live.
     unseen: Option<Revision>,
-    /// What comes before then may have waited on its way.
+    /// Events received before this time may have been delayed by a stall, so their arrival time is
+    /// not their write time.
     late_until: Duration,
-    /// When the first of what the cutter has came.
+    /// Arrival time of the oldest change in the cutter.
     since: Option<Duration>,
     /// The last revision in the journal.
     kept: Option<Revision>,
-    /// The last one that lies there, also from before the watch began anew.
+    /// The last revision stored in the journal, including those from before the watch restarted
+    /// without a known revision.
     stored: Option<Revision>,
-    /// Its first and last at the beginning, as long as what is followed is known to go on from there.
+    /// First and last revision of the journal at startup. Cleared once the watch is no longer known
+    /// to continue them.
     start: Option<(Revision, Revision)>,
-    /// The newest revision that any member was seen at, and when; until it has come.
+    /// A revision that a member has reported but the watch has not delivered yet, and when it was
+    /// seen.
     ahead: Option<(Revision, Duration)>,
-    /// What the cluster had agreed on, and when, if the watch had not come to that when it was looked last.
+    /// A committed revision from a linearizable read, and the time of the read. It is kept until
+    /// the watch reaches it.
     agreed: Option<(Revision, Duration)>,
-    /// When it was last known that nothing more had come.
+    /// The last time at which the watch was known to be up to date.
     fresh: Option<Now>,
     witness: Witness,
     auth: Option<Auth>,
     /// Compactions for the next cut, ascending: the newest one up to the last cut, and all later ones.
     compactions: Vec<Compaction>,
-    /// Leases that were looked up, and those of which the answer is still to come.
+    /// Leases that have been looked up. `looking_up` holds those whose result is pending.
     leases: BTreeSet<i64>,
     looking_up: BTreeSet<i64>,
     archives: Vec<Archive>,
     job: Option<Job>,
-    /// When the next snapshot may be taken.
+    /// Earliest time for the next snapshot.
     next_snapshot: Duration,
-    /// Snapshots that could not be had, one after the other.
+    /// Number of consecutive failed snapshots.
     failures: u32,
     members: Option<Asked>,
-    /// When they may be asked next.
+    /// Earliest time for the next HashKV check.
     next_witness: Duration,
-    /// When all was asked to end.
+    /// Time at which shutdown was requested.
     stopping: Option<Duration>,
-    /// So many answers of the watch are waited for then; none before it could be asked.
+    /// Number of progress responses that shutdown still waits for. `None` until the final request
+    /// is sent.
     last_answers: Option<u32>,
-    /// What had come by then is in the journal.
+    /// Whether the changes received before shutdown have been cut into the journal.
     was_over: bool,
-    /// Nothing is followed: archives are given what the journal has.
+    /// Whether the machine only uploads an existing journal, without watching a cluster.
     brings: bool,
     ended: bool,
     actions: VecDeque<Action>,
 }
 
 impl Machine {
-    /// One for so many archives, that goes on from what the journal has.
+    /// Creates a machine for `archives` archives. It resumes from `tail`, the journal's last
+    /// revision.
     #[must_use]
     pub fn new(settings: Settings, archives: usize, tail: Option<Tail>) -> Self {
         Self {
@@ -153,21 +164,22 @@ impl Machine {
         }
     }
 
-    /// The same, where more than the last revision is known.
+    /// Adds digests of the journal's last revisions, which the next watch must match.
     #[must_use]
     pub fn knowing(self, recent: Recent) -> Self {
         Self { recent, ..self }
     }
 
-    /// One that follows nothing, and ends when the archives have what the journal has, or after a while.
+    /// Creates a machine that only uploads the journal. It ends when the archives are complete, or
+    /// after a timeout.
     #[must_use]
     pub fn bringing(settings: Settings, archives: usize, tail: Tail) -> Self {
-        // Whoever wrote last has to be silent first.
+        // Allow time for the previous writer's claim to lapse.
         let (stopping, last_answers) = (Some(settings.flush_every * 4), Some(0));
         Self { stopping, last_answers, brings: true, ..Self::new(settings, archives, Some(tail)) }
     }
 
-    /// The last revision that has come.
+    /// Returns the last revision received.
     #[must_use]
     pub fn head(&self) -> Option<Revision> {
         let next = self.cutter.as_ref().map(Cutter::next);
@@ -175,14 +187,14 @@ impl Machine {
         come.or(self.tail.as_ref().map(Tail::revision))
     }
 
-    /// The last revision that an archive is known to have for good.
+    /// Returns the last revision that is durably stored in an archive.
     #[must_use]
     pub fn written(&self, archive: usize) -> Option<Revision> {
         self.archives.get(archive)?.end
     }
 
-    /// The last revision of what is followed that an archive may have: what it has beyond that is of another history, as long as
-    /// no base has shown the contrary.
+    /// Returns the archive's last revision if it can belong to the watched timeline. An archive
+    /// that is ahead of the watch counts as another timeline until a base backup shows otherwise.
     #[must_use]
     pub fn followed_into(&self, archive: usize) -> Option<Revision> {
         let archive = self.archives.get(archive)?;
@@ -192,70 +204,74 @@ impl Machine {
         archive.end.filter(may_be_of_it)
     }
 
-    /// Whether an archive may have still to get something that came before what is followed now, out of the journal.
+    /// Whether an archive may still need journal pieces from before the current run.
     #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
         self.archives.get(archive).is_some_and(|it| !it.open || it.backlog.is_some())
     }
 
-    /// What an archive lacks of before is to be had no more: its next base comes at once.
+    /// Discards an archive's backlog, which is no longer available, so that its next base backup
+    /// can start.
     pub fn forget_backlog(&mut self, archive: usize) {
         self.of(archive, |it| it.backlog = None);
     }
 
-    /// An archive is about to be opened again: what comes until then is not for what it is opened for.
+    /// Marks an archive as closed before it is reopened, so that no changes are sent to its old
+    /// timeline.
     pub fn close(&mut self, archive: usize) {
         self.of(archive, |it| it.open = false);
     }
 
-    /// The last revision that was put into the journal.
+    /// Returns the last revision that was added to the journal.
     #[must_use]
     pub fn kept(&self) -> Option<Revision> {
         self.kept
     }
 
-    /// Whether an archive has still to get a base that was asked for.
+    /// Whether any archive is still waiting for a requested base backup.
     #[must_use]
     pub fn owes_bases(&self) -> bool {
         self.archives.iter().any(|archive| archive.base_asked)
     }
 
-    /// Whether the watch has answered, after all was asked to end, that what has come is all.
+    /// Whether the watch has confirmed, after the shutdown request, that all changes were
+    /// delivered.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.last_answers == Some(0)
     }
 
-    /// How far the newest revision that was seen is ahead of what has come.
+    /// Returns the number of revisions by which the watch lags behind the cluster.
     #[must_use]
     pub fn behind(&self) -> i64 {
         let head = self.head().unwrap_or_default().get();
         self.ahead.map_or(0, |(newest, _)| newest.get().saturating_sub(head).max(0))
     }
 
-    /// For how long the cluster has not said anything; none: it never has.
+    /// Returns the time since the cluster's last message, or `None` if there has been no message.
     #[must_use]
     pub fn silent_for(&self, passed: Duration) -> Option<Duration> {
         self.heard.map(|heard| passed.saturating_sub(heard))
     }
 
-    /// The cluster should have said something since it spoke last, or since the beginning.
+    /// Whether a message from the cluster is overdue, counting from its last message or from
+    /// startup.
     #[must_use]
     pub fn is_silent(&self, passed: Duration) -> bool {
         passed >= self.heard.unwrap_or_default() + SILENT.max(self.settings.flush_every * 3)
     }
 
-    /// For how long it has been behind, at least.
+    /// Returns a lower bound on how long the watch has been lagging.
     #[must_use]
     pub fn behind_for(&self, passed: Duration) -> Duration {
         let since = self.ahead.filter(|_| self.behind() > 0).map(|(_, since)| since);
         since.map_or(Duration::ZERO, |since| passed.saturating_sub(since))
     }
 
-    /// What is to be done now.
+    /// Processes one event and returns the actions to execute.
     ///
     /// # Errors
-    /// A revision that no segment takes; there is no memory.
+    /// Fails if a revision cannot be stored in a segment, or if memory runs out.
     pub fn step(&mut self, event: Event, now: Now) -> Result<VecDeque<Action>, Error> {
         self.notice_stall(now);
         self.hear(event, now)?;
@@ -269,7 +285,7 @@ impl Machine {
         Ok(std::mem::take(&mut self.actions))
     }
 
-    /// Where this host or the member stood still, the time at which a revision comes is not that at which it was written.
+    /// Detects a stall of this host or the member, after which arrival times are not write times.
     fn notice_stall(&mut self, now: Now) {
         if matches!(self.watch, Watch::Open { heard, .. } if now.passed >= heard + STALL) {
             self.late_until = now.passed + STALL;
@@ -307,13 +323,13 @@ impl Machine {
                     (it.open, it.busy, it.trusted) = (false, false, it.trusted && !overtaken);
                 });
                 if overtaken {
-                    // What it has then may be another one's.
+                    // When the archive is reopened, it may contain another host's data.
                     self.actions.push_back(Action::Unmark { archive });
                 }
             }
             Event::Written { archive, last } => self.of(archive, |it| {
                 (it.busy, it.told) = (false, now.passed);
-                // What told that nothing had come ends before it began.
+                // A heartbeat's last revision precedes its first, so never move `end` backwards.
                 it.end = it.end.max(Some(last));
             }),
             Event::LifeShown { archive } => self.of(archive, |it| {
@@ -349,7 +365,7 @@ impl Machine {
         Ok(())
     }
 
-    /// All is to end. What could not be reached is tried once more.
+    /// Starts the shutdown. Unreachable archives get one more attempt.
     fn hear_stop(&mut self, now: Now) {
         if self.stopping.is_none() {
             self.archives.iter_mut().for_each(|it| it.is_tried = it.is_away);
@@ -359,7 +375,7 @@ impl Machine {
         self.ask_at_last(now);
     }
 
-    /// What has happened until now comes before the answer.
+    /// Sends the final progress request. All changes made before it arrive before its response.
     fn ask_at_last(&mut self, now: Now) {
         if self.stopping.is_some()
             && self.last_answers.is_none()
@@ -370,7 +386,8 @@ impl Machine {
         }
     }
 
-    /// Whether a revision came in this run, so that what comes next goes on from it.
+    /// Whether `revision` is part of the current gapless run, so that later changes continue from
+    /// it.
     fn has_come(&self, revision: Revision) -> bool {
         self.run.is_some_and(|run| run <= revision) && Some(revision) <= self.head()
     }
@@ -393,7 +410,7 @@ impl Machine {
         self.looking_up.remove(&id);
         match (&mut self.cutter, ttl_s) {
             (Some(cutter), Some(ttl_s)) => cutter.add_lease(LeaseGrant { id, ttl_s }),
-            // If it is there after all, the next record that hangs on it asks again.
+            // If the lease does exist, the next key attached to it triggers another lookup.
             _ => _ = self.leases.remove(&id),
         }
     }
@@ -403,7 +420,8 @@ impl Machine {
             (*heard, *asked) = (now.passed, None);
         }
         if !self.checking && matches!(said, Said::Changes { .. } | Said::Progress { .. }) {
-            // Not before: etcd reads again what is known for each watch that fails at once.
+            // Reset the backoff only now, because etcd replays the known revisions for every watch,
+            // even one that fails at once.
             self.retry = RETRY_MIN;
         }
         self.heard = Some(now.passed).filter(|_| !said.has_ended()).or(self.heard);
@@ -432,7 +450,7 @@ impl Machine {
                 let last = self.tail.as_ref().map(Tail::revision);
                 let began = self.recent.first().or(last);
                 match compacted {
-                    // Of those that are known the last may be there still.
+                    // The last known revision may still exist, so retry from there.
                     true if began < last && !self.tail.as_ref().is_some_and(Tail::is_denied) => {
                         self.recent = Recent::default();
                     }
@@ -461,7 +479,8 @@ impl Machine {
         }
         self.witness = witness;
         if self.cutter.is_none() {
-            // Where etcd was compacted at the revision that a watch begins at, its deletes may not come.
+            // If etcd was compacted at the watch's start revision, that revision's deletes may be
+            // missing.
             let next = self.tail.as_ref().map_or(from, Tail::revision).later(1);
             let first = self.start.filter(|_| self.tail.is_some()).map(|(first, _)| first);
             (self.cutter, self.run) = (next.map(Cutter::new), first.or(next));
@@ -471,7 +490,7 @@ impl Machine {
         }
         self.starting = self.tail.is_none();
         if self.tail.is_none() {
-            // Nothing shows that it goes on from what any archive has, nor from what the journal has.
+            // There is no evidence that this watch continues any archive or the journal.
             let until = self.stored;
             if until > Some(from) {
                 self.actions.push_back(Action::ClearJournal);
@@ -484,14 +503,15 @@ impl Machine {
         self.actions.push_back(Action::Tell(Notice::Following { from }));
         self.ahead = None;
         self.see(newest, now);
-        // Later, so many are no more than a blink of a busy cluster: then it is time that counts first.
+        // This limit applies only at the start. A busy cluster briefly exceeds it later, when the
+        // time limit applies first.
         if self.tail.is_some() && self.behind() > self.settings.behind_max {
             self.give_up();
         }
         Ok(())
     }
 
-    /// Takes in what the watch said, revision by revision.
+    /// Processes watch events, one revision at a time.
     fn take(&mut self, events: &[WatchEvent], now: Now) -> Result<(), Error> {
         for changes in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let revision = changes.first().map(revision_of).unwrap_or_default();
@@ -499,7 +519,8 @@ impl Machine {
                 Match::Same | Match::Before => {}
                 Match::Other => return self.deny(revision, now),
                 Match::Gone => {
-                    // Nothing shows that it is the same cluster: what comes next stands by itself.
+                    // There is no evidence that this is the same timeline, so restart without a
+                    // known revision.
                     self.end_watch(Duration::ZERO);
                     self.begin_anew();
                     return Ok(());
@@ -508,7 +529,7 @@ impl Machine {
             self.starting = false;
             let Some(cutter) = &mut self.cutter else { return Ok(()) };
             if revision < cutter.next() {
-                // It was said before.
+                // This revision is a replay.
                 continue;
             }
             if revision > cutter.next() {
@@ -533,7 +554,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Asks the watch how far it has come, unless it is too early for that: whoever needs the answer asks again.
+    /// Requests a progress notification, unless the watch has only just started. Callers that need
+    /// a response ask again.
     fn ask(&mut self, now: Now) {
         if (self.checking || self.starting) && now.passed < self.began + FIRST_WORD {
             return;
@@ -544,13 +566,13 @@ impl Machine {
         self.actions.push_back(Action::AskProgress);
     }
 
-    /// So many answers may come yet.
+    /// Returns the number of progress responses that may still arrive.
     fn unanswered(&mut self, now: Now) -> u32 {
         self.questions.retain(|asked| now.passed < *asked + ANSWER_MAX);
         u32::try_from(self.questions.len()).unwrap_or(u32::MAX - 1)
     }
 
-    /// Whether what comes first is what is known of it.
+    /// Compares a replayed revision with its record while a new watch is being checked.
     fn look(&mut self, changes: &[WatchEvent], revision: Revision) -> Match {
         let Some(tail) = self.tail.as_mut().filter(|_| self.checking) else { return Match::Same };
         let records: Vec<_> = changes.iter().filter_map(change_of).collect();
@@ -589,12 +611,13 @@ impl Machine {
         self.starting = false;
         let head = self.head().unwrap_or_default();
         if self.checking {
-            // The last revision that is known should have come first.
+            // The last known revision should have been replayed before this notification.
             let is_due = |tail: &&Tail| !tail.may_be_gone() && revision >= tail.revision();
             if let Some(at) = self.tail.as_ref().filter(is_due).map(Tail::revision) {
                 return self.deny(at, now);
             }
-            // It may be gone, or such an answer has overtaken it: what comes next shows it. Where nothing comes, a base does.
+            // The revision may have been compacted, or the notification may have overtaken it. The
+            // next event decides, or a base backup if no event arrives.
             let is_all = |tail: &&mut Tail| tail.may_be_gone() && revision == tail.revision();
             if self.tail.as_mut().filter(is_all).is_some_and(Tail::deny) {
                 self.checking = false;
@@ -609,7 +632,7 @@ impl Machine {
         Ok(())
     }
 
-    /// A member is at this revision.
+    /// Records that a member is at revision `newest`, and abandons the watch if it lags too far.
     fn see(&mut self, newest: Revision, now: Now) {
         let head = self.head().unwrap_or_default();
         if self.ahead.is_none_or(|(ahead, _)| ahead <= head) {
@@ -623,7 +646,7 @@ impl Machine {
         }
     }
 
-    /// The watch is too far behind: what it has not said comes from a snapshot.
+    /// Abandons a watch that is too far behind. A snapshot provides the missing revisions.
     fn give_up(&mut self) {
         let revisions = self.behind();
         self.actions.push_back(Action::Tell(Notice::Behind { revisions }));
@@ -631,14 +654,15 @@ impl Machine {
         self.begin_anew();
     }
 
-    /// Revisions did not come that should have: they are asked for again.
+    /// Restarts the watch because it skipped revisions, starting with `first`.
     fn lose(&mut self, first: Revision) {
         self.actions.push_back(Action::Tell(Notice::Lost { first }));
         self.end_watch(self.began + self.retry);
         (self.retry, self.failed) = ((self.retry * 2).min(RETRY_MAX), true);
     }
 
-    /// A member has not what is known. Its own disk may be at fault: the next one decides.
+    /// Handles a member whose data differs from the record. Its disk may be faulty, so a second
+    /// member must confirm the difference.
     fn deny(&mut self, at: Revision, now: Now) -> Result<(), Error> {
         if self.tail.as_mut().is_none_or(Tail::deny) {
             return self.leave_history(at, now);
@@ -647,18 +671,18 @@ impl Machine {
         Ok(())
     }
 
-    /// The cluster is not what it was: nothing that is known of it counts any more.
+    /// Ends the current timeline and discards all state about it.
     fn leave_history(&mut self, at: Revision, now: Now) -> Result<(), Error> {
-        // What has come of it is a restore point, too.
+        // Changes already received are still valid restore points.
         self.cut(now)?;
         let until = self.stored;
         self.actions.push_back(Action::Tell(Notice::AnotherHistory { at }));
         self.end_watch(Duration::ZERO);
         self.actions.push_back(Action::ClearJournal);
-        // Until there is a base nothing of it can be brought back.
+        // The new timeline cannot be restored until it has a base backup.
         self.next_snapshot = self.next_snapshot.min(now.passed + SNAPSHOT_RETRY);
         (self.kept, self.stored, self.cutter, self.since) = (None, None, None, None);
-        // These are of the history that ended.
+        // These belong to the timeline that ended.
         self.auth = None;
         self.compactions.clear();
         self.job.iter_mut().for_each(|job| job.waiting.clear());
@@ -668,17 +692,17 @@ impl Machine {
         Ok(())
     }
 
-    /// A snapshot that was under way when the watch ended may be of another history than what is followed
-    /// now: its base stands by itself, and another one has to follow. Of a cluster whose watches never last
-    /// such bases are all there is.
+    /// Marks a snapshot as stale if the watch ended while it was in progress, because it may belong
+    /// to another timeline. Its base backup is still written, and another must follow. For a
+    /// cluster whose watches never last, these are the only backups.
     fn void_job(&mut self) {
         if let Some(job) = self.job.as_mut().filter(|job| job.answers > 0 && !job.stale) {
             job.stale = true;
         }
     }
 
-    /// What archives have may not be what is followed now: a base of each has to show it. What the journal has up to `until`
-    /// is still of their history.
+    /// Requires a new base backup in every archive, because its timeline may not be the watched
+    /// one. Journal pieces up to `until` still belong to the archives' timelines.
     fn distrust(&mut self, until: Option<Revision>) {
         self.start = None;
         self.actions.push_back(Action::UnmarkAll);
@@ -687,14 +711,14 @@ impl Machine {
             let backlog = if is_fed { until } else { archive.backlog };
             archive.backlog = backlog.filter(|until| archive.end < Some(*until));
             (archive.wants_base, archive.trusted, archive.base) = (true, false, None);
-            // What is made is made; it shows nothing.
+            // A base backup in progress is finished, but confirms nothing.
             archive.making.iter_mut().for_each(|making| making.stale = true);
         }
         self.job.iter_mut().for_each(|job| job.stale = true);
     }
 
-    /// A watch begins anew behind the last revision that came: nothing shows that what it says goes on from a snapshot of a
-    /// later one.
+    /// Distrusts archives and snapshots that are ahead of `last`, where a new watch resumes. There
+    /// is no evidence that the watch continues them.
     fn distrust_beyond(&mut self, last: Revision) {
         for (number, archive) in self.archives.iter_mut().enumerate() {
             if archive.trusted && archive.end.max(archive.base) > Some(last) {
@@ -708,7 +732,7 @@ impl Machine {
         job.for_each(|job| job.stale = true);
     }
 
-    /// The next watch begins at the newest revision, and not at the last that is known.
+    /// Makes the next watch start at the cluster's newest revision instead of the last known one.
     fn begin_anew(&mut self) {
         (self.tail, self.checking, self.ahead, self.fresh) = (None, false, None, None);
         (self.recent, self.agreed) = (Recent::default(), None);
@@ -722,7 +746,7 @@ impl Machine {
         match &mut self.watch {
             Watch::Due { at } if *at <= now.passed => {
                 if self.tail.is_none() {
-                    // What comes next does not go on from it.
+                    // The next watch does not continue the buffered changes.
                     self.cut(now)?;
                     self.cutter = None;
                 }
@@ -742,7 +766,7 @@ impl Machine {
                 let is_last = self.stopping.is_some()
                     && self.questions.back().is_none_or(|last| now.passed >= *last + ASK_AT_LAST);
                 let is_quiet = asked.is_none() && now.passed >= *heard + QUIET.min(flush);
-                // One that is busy is not asked otherwise.
+                // A busy watch gets no other progress requests.
                 let job = self.job.as_mut().filter(|job| job.revision.is_some() && job.answers > 0);
                 let job = job.filter(|job| now.passed >= job.asked + flush.min(ASK_FOR_SNAPSHOT));
                 if is_quiet || is_last || job.is_some() {
@@ -759,7 +783,7 @@ impl Machine {
         if let (Some(_), Watch::Open { .. }) = (late, &self.watch) {
             self.give_up();
         }
-        // The member itself does not know of what is missing, or it would have said so.
+        // The member does not know that it lags, or it would have reported a newer revision.
         let head = self.head();
         let missing = self.agreed.filter(|(agreed, _)| Some(*agreed) > head && !self.starting);
         if let (Some((cluster, at)), Watch::Open { .. }) = (missing, &self.watch)
@@ -772,7 +796,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Watches at another member: this one does not answer, or others contradict it.
+    /// Switches the watch to another member, because this one is unresponsive or disagrees with the
+    /// others.
     fn move_on(&mut self, now: Now) {
         self.end_watch(now.passed);
         self.failed = true;
@@ -780,7 +805,7 @@ impl Machine {
 
     fn cut_if_due(&mut self, now: Now) -> Result<(), Error> {
         let Some(cutter) = &self.cutter else { return Ok(()) };
-        // What it hangs on is told with it, where that is known soon.
+        // Wait briefly for pending lease lookups, so that the leases are stored with their keys.
         let wait = if self.looking_up.is_empty() { Duration::ZERO } else { LOOK_UP_WAIT };
         let due = self.since.map(|since| since + self.settings.flush_every + wait);
         let is_old = due.is_some_and(|due| now.passed >= due);
@@ -791,8 +816,8 @@ impl Machine {
         }
     }
 
-    /// When all is to end, what has come is cut. A snapshot that is under way needs the watch a while longer; without one nothing
-    /// more is taken, or no archive would ever have everything of a busy cluster.
+    /// Cuts the received changes at shutdown. A snapshot in progress keeps the watch open.
+    /// Otherwise the watch is closed, or the archives would never catch up with a busy cluster.
     fn wind_up(&mut self, now: Now) -> Result<(), Error> {
         if !self.is_over(now) {
             return Ok(());
@@ -807,20 +832,21 @@ impl Machine {
         }
     }
 
-    /// The next one is due then; what is left of this one is not listened to.
+    /// Closes the watch, ignores its remaining messages, and schedules the next watch for `at`.
     fn end_watch(&mut self, at: Duration) {
         self.actions.push_back(Action::EndWatch);
         self.number += 1;
         self.watch = Watch::Due { at };
     }
 
-    /// All is to end, and what has happened until then has come.
+    /// Whether shutdown was requested and all earlier changes have arrived, or the wait for them
+    /// has timed out.
     fn is_over(&self, now: Now) -> bool {
         let is_late = |at| now.passed >= at + LAST_WORDS;
         self.stopping.is_some_and(|at| self.is_complete() || is_late(at))
     }
 
-    /// Puts what has come into the journal.
+    /// Moves the buffered changes into the journal.
     fn cut(&mut self, now: Now) -> Result<(), Error> {
         self.since = None;
         let Some(cutter) = self.cutter.as_mut().filter(|cutter| !cutter.is_empty()) else {
@@ -835,7 +861,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Gives each archive the next piece that it has not.
+    /// Sends each idle archive its next journal piece, a heartbeat or a liveness marker.
     fn feed(&mut self, now: Now) -> Result<(), Error> {
         for (number, archive) in self.archives.iter_mut().enumerate() {
             let Some(end) = archive.end.filter(|_| archive.open && !archive.busy) else { continue };
@@ -846,7 +872,7 @@ impl Machine {
                     continue;
                 }
                 archive.backlog = None;
-                // Nobody is to take it for silent meanwhile.
+                // Keep standby hosts from taking over while this host waits for a base backup.
                 let is_fresh = self.fresh.is_some_and(|fresh| fresh.passed > archive.told);
                 if is_fresh && now.passed >= archive.told + self.settings.flush_every {
                     (archive.busy, archive.grows) = (true, false);
@@ -875,7 +901,8 @@ impl Machine {
                 let cut = cutter.cut(self.witness, fresh.wall)?;
                 self.actions.push_back(Action::Beat { archive: number, cut });
             } else if now.passed >= archive.told + self.settings.flush_every * 3 / 2 {
-                // What came just before a heartbeat was due waits for its own flush: no stand-by is to take that for silence.
+                // Changes that arrived just before a heartbeat was due wait for their own flush. A
+                // standby must not mistake that delay for a failure.
                 (archive.busy, archive.grows) = (true, false);
                 self.actions.push_back(Action::ShowLife { archive: number });
             }
@@ -889,7 +916,7 @@ impl Machine {
         };
         let has_all = |archive: &Archive| {
             if self.brings && (!archive.open || archive.wants_base && !archive.looked_at) {
-                // It may still be found that what is there goes on from what the archive has.
+                // The pending comparison may still show that the journal continues this archive.
                 return false;
             }
             if archive.is_tried && now.passed < stopping + LAST_TRY {

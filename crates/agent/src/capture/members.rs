@@ -1,4 +1,4 @@
-//! The members of a cluster, as they are now: some are replaced while it is followed.
+//! Tracks the cluster's current members, which can be replaced during a capture.
 
 use super::roster::{Answer, Roster};
 use super::witness::Judgement;
@@ -14,10 +14,10 @@ use std::time::Duration;
 /// Timeout for a discovered endpoint to prove its identity. One that is slower is tried again with the next listing.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The endpoints that were given, and the members that the cluster lists beside them.
+/// The configured endpoints, and the other members that the cluster lists.
 pub(super) struct Members {
     known: Mutex<Known>,
-    /// Members that most others contradict: nothing is taken of them.
+    /// Members whose HashKV differs from the majority. No data is taken from them.
     suspects: Mutex<BTreeSet<MemberId>>,
     doubts: Mutex<Doubts>,
     reports: Reports,
@@ -29,12 +29,13 @@ struct Known {
     all: Arc<Client>,
     /// Discovered endpoints that did not answer as the expected member at the last roll call.
     unverified: HashSet<Endpoint>,
-    /// Of those that the roster admits.
+    /// Client for the endpoints that the roster admits.
     admitted: Arc<Client>,
 }
 
 impl Known {
-    /// Which member answered last is remembered as long as they are the same.
+    /// Rebuilds the client only if the admitted endpoints have changed, so that it remembers which
+    /// member responded last.
     fn admit(&mut self) {
         let admits = |it: &Endpoint| self.roster.admits(it) && !self.unverified.contains(it);
         let members = |client: &Client| -> Vec<_> {
@@ -48,42 +49,43 @@ impl Known {
     }
 }
 
-/// Members whose snapshots contradict what the archives have of a cluster that was followed all the time: a disk or a member
-/// may have changed what it should have kept. What the next snapshot says, too, is believed; it comes from another member,
-/// if there is one.
+/// Members whose snapshots conflict with the archives although the watch was uninterrupted, which
+/// suggests corruption on the member. A conflict is accepted once the next snapshot confirms it.
+/// That snapshot comes from another member if possible.
 #[derive(Debug, Default)]
 pub(super) struct Doubts {
     members: BTreeSet<MemberId>,
-    /// The snapshot that was the first to contradict, by when it came.
+    /// Time of the first conflicting snapshot, which identifies it.
     first: Option<Moment>,
 }
 
 impl Doubts {
-    /// Whether a snapshot of that time is believed, whatever it contradicts.
+    /// Whether a conflict in this snapshot is accepted, because an earlier snapshot also
+    /// conflicted.
     pub(super) fn believe(&self, snapshot: Moment) -> bool {
         self.first.is_some_and(|first| first != snapshot)
     }
 
-    /// A snapshot has contradicted an archive, and was not believed.
+    /// Records that a member's snapshot conflicted with an archive and was rejected.
     pub(super) fn contradicted(&mut self, member: MemberId, snapshot: Moment) {
         self.first.get_or_insert(snapshot);
         self.members.insert(member);
     }
 
-    /// A base was made of a member's snapshot.
+    /// Records that a base backup was written from a member's snapshot.
     pub(super) fn made(&mut self, member: MemberId, contradicts: bool) {
         self.first = None;
         self.members.retain(|it| !contradicts && *it != member);
     }
 
-    /// Others are asked for a snapshot before this one.
+    /// Whether `member` should be tried last for a snapshot.
     pub(super) fn is_last(&self, member: MemberId) -> bool {
         self.members.contains(&member)
     }
 }
 
 impl Members {
-    /// Only those that were given, for now.
+    /// Starts with only the configured endpoints.
     pub(super) fn of(cluster: ClusterId, given: Arc<Client>, reports: Reports) -> Self {
         let roster = Roster::new(cluster, given.given().map(|it| it.endpoint().clone()).collect());
         let (all, unverified) = (Arc::clone(&given), HashSet::new());
@@ -91,12 +93,13 @@ impl Members {
         Self { known, suspects: Mutex::default(), doubts: Mutex::default(), reports }
     }
 
-    /// A client of all but those of other clusters.
+    /// Returns a client for all endpoints except those of other clusters.
     pub(super) fn client(&self) -> Arc<Client> {
         Arc::clone(&self.known().admitted)
     }
 
-    /// Whether an answer is of the cluster that is followed: an endpoint may have changed since it was looked last.
+    /// Whether a response comes from the captured cluster. An endpoint may have changed clusters
+    /// since the last check.
     pub(super) fn is_own(&self, answer: Header) -> bool {
         self.known().roster.followed() == ClusterId(answer.cluster_id)
     }
@@ -105,7 +108,7 @@ impl Members {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who was suspect stays so until a majority agrees with it.
+    /// Updates the suspect members. A member stays suspect until a majority agrees with it.
     pub(super) fn judge(&self, judgement: &Judgement) {
         let mut suspects = self.suspects.lock().unwrap_or_else(PoisonError::into_inner);
         suspects.retain(|member| !judgement.cleared.contains(member));
@@ -120,7 +123,7 @@ impl Members {
         self.doubts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks which they are. Where that cannot be known, it stays as it was.
+    /// Refreshes the member list. On failure, the previous list is kept.
     pub(super) async fn list(&self) {
         let listed = self.client().member_list().await;
         let Some(listed) = listed.ok().filter(|listed| self.is_own(listed.header)) else { return };
@@ -138,13 +141,13 @@ impl Members {
         }
     }
 
-    /// Asks every endpoint which cluster it is of.
+    /// Queries every endpoint for its cluster ID.
     pub(super) async fn call_roll(&self) {
         let all = Arc::clone(&self.known().all);
         self.hear(&all, &ask_all(&all).await);
     }
 
-    /// Takes in what the endpoints of a client have said of themselves.
+    /// Updates the roster from the endpoints' status responses.
     pub(super) fn hear(&self, asked: &Client, answers: &[Candidate]) {
         let failed = asked.members().iter().zip(answers).filter(|(_, it)| it.status.is_err());
         let unverified = failed.filter(|(member, _)| member.expected().is_some());
@@ -178,19 +181,19 @@ fn endpoints(client: &Client) -> Vec<Endpoint> {
 mod tests {
     use super::*;
 
-    /// A single changed byte on one member's disk once became the newest state of the archive.
+    /// A corrupt byte on one member's disk must not become the archive's newest state.
     #[test]
     fn a_contradiction_is_believed_once_another_snapshot_has_it_too() {
         let (bad, good) = (MemberId(1), MemberId(2));
         let mut doubts = Doubts::default();
         assert!(!doubts.believe(Moment(1)));
         doubts.contradicted(bad, Moment(1));
-        // Of the same snapshot another archive says nothing new.
+        // A second archive's conflict with the same snapshot is not a confirmation.
         assert!(!doubts.believe(Moment(1)) && doubts.believe(Moment(2)));
         assert!(doubts.is_last(bad) && !doubts.is_last(good));
         doubts.made(good, false);
         assert!(!doubts.believe(Moment(3)) && doubts.is_last(bad));
-        // Where the archive is wrong, every member contradicts it.
+        // If the archive is wrong, every member conflicts with it.
         doubts.contradicted(good, Moment(3));
         assert!(doubts.believe(Moment(4)));
         doubts.made(bad, true);

@@ -1,8 +1,8 @@
-//! Following a cluster into its archives, revision by revision.
+//! Continuous backup: writes every revision of a cluster to its archives.
 //!
-//! [`Machine`] decides; the driver does what it says: a task watches, a thread writes into each archive,
-//! one takes snapshots, and one for each makes its bases. What has come is kept in a journal on this host
-//! meanwhile.
+//! [`Machine`] makes the decisions and the driver executes them. One task watches the cluster and
+//! one thread takes snapshots. Each archive has a thread for its change log and another for its
+//! base backups. Received changes are buffered in a local journal.
 
 mod bases;
 mod change;
@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// The cluster that is followed: whoever restores it makes it another one.
+/// Shared ID of the captured cluster. A restore can change it.
 #[derive(Clone, Debug)]
 struct Current(Arc<AtomicU64>);
 
@@ -59,114 +59,118 @@ impl Current {
     }
 }
 
-/// Opens an archive. It is asked again whenever the archive cannot be used, so that what is wrong with one of them
-/// keeps the cluster from none of the others. The error says why it cannot be had now.
+/// Opens an archive, or returns the reason why it is unavailable. It is called again after each
+/// failure, so one broken archive does not block the others.
 pub type Reach = Box<dyn FnMut() -> Result<Archive, String> + Send>;
 
-/// What is to be followed, and into what.
+/// The parameters of a continuous backup.
 pub struct Capture {
-    /// The cluster; members that it lists are asked, too.
+    /// Client for the cluster. Other members that the cluster lists are used too.
     pub cluster: Arc<Client>,
-    /// How the archives are come by.
+    /// One opener for each archive.
     pub archives: Vec<Reach>,
-    /// Where the journal and snapshots lie meanwhile; digest tables, too.
+    /// Directory for the journal, snapshots and digest tables.
     pub spool: PathBuf,
-    /// The most bytes of the journal.
+    /// Maximum size of the journal in bytes.
     pub journal_max: u64,
-    /// How it works.
+    /// Intervals and limits of the backup.
     pub settings: Settings,
-    /// This host, for people.
+    /// This host's name, shown to standby hosts.
     pub host: String,
-    /// The clock.
+    /// Returns the current wall-clock time.
     pub now: fn() -> Moment,
 }
 
-/// What the outside wants of it.
+/// Flags with which the caller controls a running capture.
 #[derive(Clone, Copy, Debug)]
 pub struct Signals<'a> {
-    /// It is to end.
+    /// Set to request shutdown.
     pub stop: &'a AtomicBool,
-    /// A base is to be made, once.
+    /// Set to request one base backup. Capture clears the flag.
     pub base: &'a AtomicBool,
 }
 
-/// What the threads and tasks report.
+/// A message from a thread or task to the driver.
 enum Report {
-    /// To the machine.
+    /// An event to pass to the state machine.
     Event(Event),
-    /// An archive was reached, and has the cluster in that timeline now.
+    /// An archive was reached. `current` is the cluster's timeline in it.
     Reached { archive: usize, is: Archive, current: Option<TimelineId> },
-    /// Its log can be written; none: it needs a base first.
+    /// An archive is ready for writing. `log` is `None` if it needs a base backup first.
     Opened { archive: usize, log: Option<LogEnd> },
-    /// Whether what came here goes on from its log, whoever has written that.
+    /// Result of checking whether the journal continues an archive's change log, which another host
+    /// may have written.
     Seen { archive: usize, goes_on: bool },
-    /// Something is in its log for good.
+    /// A segment was durably stored in an archive.
     Stored {
         archive: usize,
         /// Bytes before compression.
         records: u64,
-        /// Bytes in the store.
+        /// Bytes written to storage.
         bytes: u64,
     },
-    /// A snapshot is there.
+    /// A snapshot was received.
     Snapshot(Arc<Taken>),
-    /// A base was made or not.
+    /// A base backup finished or failed.
     Base { archive: usize, result: Result<Box<BaseWritten>, rekindle_archive::Error> },
-    /// Members have said their HashKV, or why none has.
+    /// The member hashes, or the reason why there are none.
     Hashed(Result<witness::Said, String>),
-    /// Users and roles were looked at.
+    /// The cluster's authentication status was polled.
     Auth(Auth),
-    /// To whoever looks on.
+    /// A message to pass to the caller.
     Told(Told),
 }
 
 type Reports = mpsc::UnboundedSender<Report>;
 
-/// Why capture does not go on.
+/// A fatal error of continuous backup.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The cluster does not even say which one it is.
+    /// The cluster's ID could not be determined.
     #[error(transparent)]
     Cluster(#[from] rekindle_client::Error),
-    /// The journal, or what came of the cluster.
+    /// The journal failed, or the received changes could not be stored.
     #[error(transparent)]
     Archive(#[from] rekindle_archive::Error),
-    /// Endpoints of two clusters were given.
+    /// The given endpoints belong to different clusters.
     #[error(transparent)]
     Strangers(#[from] Strangers),
-    /// It was stopped before it followed anything.
+    /// Shutdown was requested before the watch had started.
     #[error("stopped before continuous backup had started")]
     Stopped,
-    /// The machine gives no threads.
+    /// The operating system could not start a thread.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] std::io::Error),
 }
 
-/// How it ended.
+/// The final state of a capture.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// How far it was.
+    /// Progress at the time of exit.
     pub status: Status,
-    /// The cluster has answered at last that this was all.
+    /// Whether the cluster confirmed that all changes up to the shutdown were received.
     pub complete: bool,
-    /// Archives that this host writes into and that have not everything that came; the journal has it.
+    /// Indexes of the archives that this host writes to and that are missing received changes. The
+    /// journal still has those changes.
     pub lacking: Vec<usize>,
 }
 
-/// Histories that archives get more of before they go on with that in which the cluster is now.
+/// For each archive, an earlier timeline that must be completed before the current timeline is
+/// written.
 type Histories = Arc<Mutex<BTreeMap<ArchiveId, First>>>;
 
-/// One of them.
+/// An earlier timeline that an archive must complete first.
 #[derive(Clone, Copy, Debug)]
 struct First {
     timeline: TimelineId,
-    /// That is all of it. Without that, whoever waits for it says when it is.
+    /// Last revision to write to the timeline. If `None`, the driver decides when the timeline is
+    /// complete.
     until: Option<Revision>,
 }
 
-/// A way to an archive that is gone again.
+/// An archive opener that is shared between threads.
 type SharedReach = Arc<Mutex<Reach>>;
 
-/// What follows clusters on this host, by the id that its claims have.
+/// ID with which this host's capture claims a timeline.
 type WriterId = ObjectId;

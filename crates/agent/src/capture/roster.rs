@@ -1,18 +1,20 @@
-//! Which cluster is followed, and at which endpoints. Pure.
+//! Decides which cluster ID is captured, and at which endpoints. This module does no I/O.
 //!
-//! A restore gives a cluster another id at the endpoints that it had, and capture has to go with it. But an endpoint may also be of
-//! another cluster by mistake, and a member whose disk was emptied may begin one of its own beside the others.
+//! A restore gives the cluster a new ID at the same endpoints, and capture must switch to it. But
+//! an endpoint can also belong to another cluster by mistake, and a member with an emptied disk can
+//! form its own cluster next to the others.
 //!
-//! What may never happen here: a cluster that serves left for one of fewer members; one followed only because the right one is down.
+//! Invariants: capture never leaves a healthy cluster for one with fewer members, and never
+//! switches to another cluster only because the right one is down.
 
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::{BTreeSet, HashSet};
 
-/// No election lasts so many rolls, which are some ten seconds apart.
+/// Number of polls, about ten seconds apart, that is longer than any leader election.
 const ELECTION: u32 = 6;
 
-/// What an endpoint says of itself.
+/// The identity and leader status that an endpoint reported.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub endpoint: Endpoint,
@@ -21,16 +23,16 @@ pub(super) struct Answer {
     pub has_leader: bool,
 }
 
-/// See the module.
+/// The ID of the captured cluster, and the endpoints that belong to it.
 #[derive(Debug)]
 pub(super) struct Roster {
     followed: ClusterId,
     given: Vec<Endpoint>,
-    /// Those at which it has answered, or that it has listed.
+    /// Endpoints at which the captured cluster has responded, or that it has listed.
     own: HashSet<Endpoint>,
-    /// Those whose last answer was of another cluster.
+    /// Endpoints whose last response came from another cluster.
     strangers: HashSet<Endpoint>,
-    /// For so many rolls it has had no leader.
+    /// Number of consecutive polls in which the captured cluster had no leader.
     leaderless: u32,
 }
 
@@ -43,7 +45,7 @@ impl Roster {
         self.followed
     }
 
-    /// Whether the cluster is asked for anything there.
+    /// Whether requests may be sent to `endpoint`.
     pub(super) fn admits(&self, endpoint: &Endpoint) -> bool {
         self.may_be_own(endpoint) && !self.strangers.contains(endpoint)
     }
@@ -55,7 +57,7 @@ impl Roster {
         }
     }
 
-    /// Takes in the answers of all that gave one; those that are left out from now on.
+    /// Processes the responses of one poll, and returns the newly excluded endpoints.
     pub(super) fn hear(&mut self, answers: &[Answer]) -> Vec<Endpoint> {
         self.followed = self.meant(answers);
         let serves = answers.iter().any(|it| it.cluster == self.followed && it.has_leader);
@@ -68,7 +70,7 @@ impl Roster {
                 continue;
             }
             if serves {
-                // What runs beside a cluster has not taken its place.
+                // A cluster that runs next to the healthy captured cluster has not replaced it.
                 self.own.remove(endpoint);
             }
             if self.strangers.insert(endpoint.clone()) {
@@ -78,12 +80,13 @@ impl Roster {
         left_out
     }
 
-    /// Until any has answered, one is as good as another.
+    /// Every endpoint qualifies until the first one has responded.
     fn may_be_own(&self, endpoint: &Endpoint) -> bool {
         self.own.is_empty() || self.own.contains(endpoint)
     }
 
-    /// The largest of the clusters that answer where the followed one was, or at most of the endpoints that were given.
+    /// Selects the largest cluster that responds at the captured cluster's endpoints, or at a
+    /// majority of the configured endpoints.
     fn meant(&self, answers: &[Answer]) -> ClusterId {
         let of = |cluster: ClusterId| answers.iter().filter(move |it| it.cluster == cluster);
         let may_be_meant = |cluster: &ClusterId| {
@@ -115,8 +118,9 @@ impl Roster {
 mod tests {
     use super::*;
 
-    /// Cluster `a` is followed at three endpoints. Each round has what answers at each: a cluster, in capitals where it has a
-    /// leader, or `-`. Wanted: which is followed at the end, and where.
+    /// Starts with cluster `a` at three endpoints. In each round, a letter is the cluster that
+    /// responds at an endpoint (upper case if it has a leader), and `-` is no response. `want` is
+    /// the captured cluster at each admitted endpoint.
     #[track_caller]
     fn check(rounds: &[&str], want: &str) {
         let endpoints = ["one", "two", "three"].map(|host| Endpoint::parse(host, false).unwrap());

@@ -1,134 +1,139 @@
-//! What the machine knows of each archive, and of what it waits for.
+//! The state machine's state for the watch, each archive and pending requests.
 
 use super::events::Settings;
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The watch.
+/// State of the watch.
 #[derive(Debug)]
 pub(super) enum Watch {
-    /// It is to be opened.
+    /// The watch is closed, and will be opened at `at`.
     Due { at: Duration },
-    /// It was asked for.
+    /// The watch was requested at `since` and has not started yet.
     Opening { since: Duration },
-    /// It is there.
+    /// The watch is running.
     Open {
-        /// When it spoke last.
+        /// Time of the watch's last message.
         heard: Duration,
-        /// When it was asked for progress, if it has not answered.
+        /// Time of the oldest progress request since the last message, if any.
         asked: Option<Duration>,
     },
 }
 
-/// An archive.
+/// The state machine's view of one archive.
 #[derive(Debug, Default)]
 pub(super) struct Archive {
-    /// It can be written into.
+    /// Whether the archive is ready for writing.
     pub open: bool,
-    /// Its log goes up to there; none: it has no base.
+    /// Last revision of the change log. `None` if the archive has no base backup.
     pub end: Option<Revision>,
-    /// It is being written into.
+    /// Whether a write is in progress.
     pub busy: bool,
-    /// That is what has come, and no sign of life.
+    /// Whether the current write contains changes, as opposed to a heartbeat or liveness marker.
     pub grows: bool,
-    /// Only a base brings it on.
+    /// Whether the change log cannot continue without a new base backup.
     pub wants_base: bool,
-    /// When the next one is due.
+    /// Time at which the next base backup is due.
     pub base_due: Duration,
-    /// Somebody has asked for one.
+    /// Whether a base backup was explicitly requested.
     pub base_asked: bool,
-    /// The one that is being made.
+    /// The base backup in progress.
     pub making: Option<Making>,
-    /// So many could not be made, one after the other.
+    /// Number of consecutive failed base backups.
     pub failures: u32,
-    /// None is tried before that.
+    /// Earliest time for the next base backup attempt.
     pub base_retry: Duration,
-    /// What was followed here goes on from what it has: a base has shown it, or the journal that was there
-    /// at the beginning. Nobody else has written into it since.
+    /// Whether the watch is known to continue the archive's timeline, as shown by a base backup or
+    /// by the journal at startup. Cleared if another host writes to the archive.
     pub trusted: bool,
-    /// It is known whether that is so, as far as its log shows it.
+    /// Whether the change log has been compared with the journal, or needs no comparison.
     pub looked_at: bool,
-    /// When it was told anything last.
+    /// Time of the last write of any kind to the archive.
     pub told: Duration,
-    /// The newest base that was made of it here, in the history that it has.
+    /// Revision of the newest base backup that this host wrote to the archive's timeline.
     pub base: Option<Revision>,
-    /// Up to there the journal has what comes behind its end, though what is followed now may not go on from that.
+    /// Revision up to which the journal continues the archive's change log, even if the current
+    /// watch does not.
     pub backlog: Option<Revision>,
-    /// Of its log some was erased or lost: what the journal has of that must not come back.
+    /// Whether part of the change log was erased or lost. The journal must not write that part
+    /// again.
     pub has_hole: bool,
-    /// It could not be reached when that was tried last.
+    /// Whether the last attempt to reach the archive failed.
     pub is_away: bool,
-    /// That is being tried once more before all ends.
+    /// Whether a final attempt to reach the archive is running at shutdown.
     pub is_tried: bool,
-    /// The cluster has left the history that it has: what is missing before the next base is of the next one.
+    /// Whether the cluster has left the archive's timeline. A gap before the next base backup then
+    /// belongs to the new timeline.
     pub is_left: bool,
 }
 
 impl Archive {
-    /// Its next base is due now. One that is being made is of before that.
+    /// Makes the next base backup due now. A base backup in progress does not satisfy the request.
     pub fn ask_for_base(&mut self, passed: Duration) {
         (self.base_due, self.base_asked, self.base_retry) = (passed, true, passed);
         self.making.iter_mut().for_each(|making| making.early = true);
     }
 
-    /// No base could be made: it is tried again with a later snapshot, and the others do not wait for that.
+    /// Backs off after a failed base backup. It is retried with a later snapshot, and other
+    /// archives do not wait for it.
     pub fn put_off_base(&mut self, settings: &Settings, passed: Duration) {
         self.base_retry = passed + settings.patience(self.failures, self.wants_base);
         self.failures += 1;
     }
 }
 
-/// A base that is being made.
+/// A base backup in progress.
 #[derive(Debug)]
 pub(super) struct Making {
-    /// What that is of.
+    /// Revision of the base backup.
     pub revision: Revision,
-    /// That is of before what is followed now.
+    /// Whether the snapshot predates the current watch, and may belong to another timeline.
     pub stale: bool,
-    /// Another one was asked for since it was taken.
+    /// Whether another base backup was requested after the snapshot was started.
     pub early: bool,
 }
 
-/// A snapshot that archives wait for. It ends when each of them has begun to make its base.
+/// A snapshot that archives are waiting for. The job ends when each of them has started its base
+/// backup.
 #[derive(Debug)]
 pub(super) struct Job {
-    /// Once it is there.
+    /// Revision of the snapshot, once it has been received.
     pub revision: Option<Revision>,
-    /// Archives that wait for it.
+    /// Indexes of the archives that wait for the snapshot.
     pub waiting: BTreeSet<usize>,
-    /// Up to where it was compacted.
+    /// Compact revision of the snapshot.
     pub compact: Option<Revision>,
-    /// So many answers of the watch are still to come, until it is known that the watch outlived the
-    /// snapshot: both are of one history then, for none survives that its cluster is restored.
+    /// Number of progress responses still needed to show that the watch outlived the snapshot. Both
+    /// then belong to one timeline, because no watch survives a restore.
     pub answers: u32,
-    /// When it was asked last for one.
+    /// Time of the last progress request for this job.
     pub asked: Duration,
-    /// When it came.
+    /// Time at which the snapshot was requested, and later the time at which it arrived.
     pub since: Duration,
-    /// It is of before what is followed now.
+    /// Whether the snapshot predates the current watch, and may belong to another timeline.
     pub stale: bool,
-    /// Another one was asked for since.
+    /// Whether another base backup was requested after the snapshot was started.
     pub early: bool,
 }
 
-/// What members say of their keyspaces, on its way.
+/// A HashKV check in progress.
 #[derive(Debug)]
 pub(super) struct Asked {
-    /// The watch that was open before they were asked.
+    /// Sequence number of the watch that was open when the check started.
     pub watch: u64,
-    /// What it is of, once it is there.
+    /// The hashed revision, once the hashes have arrived.
     pub revision: Option<Revision>,
-    /// As of a [`Job`].
+    /// Number of progress responses still needed, as in [`Job`].
     pub answers: u32,
-    /// When it was asked for, or came.
+    /// Time at which the hashes were requested, and later the time at which they arrived.
     pub since: Duration,
-    /// Archives that are still to have it.
+    /// Indexes of the archives that must still store the hashes.
     pub waiting: BTreeSet<usize>,
 }
 
-/// What an archive lacks behind its end, of what was compacted, where a base of `base` is there: that is a
-/// restore point itself, and so is the revision up to which it was compacted.
+/// Returns the revisions after `end` that were lost to compaction. The base backup at `base` and
+/// the compact revision are themselves restore points.
 pub(super) fn gap_between(
     end: Option<Revision>,
     compact: Revision,

@@ -1,44 +1,45 @@
-//! The last revisions that are known, by which a cluster is recognised.
+//! The last known revisions, which are used to recognise the timeline when a watch restarts.
 
 use rekindle_archive::{Change, Witness};
 use rekindle_etcd::{RaftTerm, RecordKey, Revision};
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};
 
-/// The last revision that is known.
+/// The last known revision and its changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tail {
-    /// The first revision of the journal whose last this is.
+    /// First revision of the journal run that ends with this revision.
     first: Revision,
     revision: Revision,
     witness: Witness,
-    /// Whether each of its changes was a delete, and the value of its record.
+    /// For each change, whether it is a delete, and its encoded record.
     records: Vec<(bool, Vec<u8>)>,
-    /// A member has said that all was said, and not this; or has said something else.
+    /// Whether a member has already skipped this revision or delivered different changes for it.
     is_denied: bool,
 }
 
-/// So many revisions are said again when a watch begins anew. Of a cluster that was restored and has come further since then, the
-/// last one alone says little: whoever holds a lock puts and deletes the same key again and again.
+/// Maximum number of revisions that a new watch replays. The last revision alone is weak evidence
+/// for a restored cluster that has advanced since, because a lock holder puts and deletes the same
+/// key repeatedly.
 pub(super) const RECENT: usize = 500;
-/// Or as many as have so many bytes: no put is answered while etcd reads them.
+/// Byte limit for the replayed revisions, because etcd blocks writes while it reads them.
 const RECENT_BYTES: usize = 8 << 20;
 
-/// What is known of the last revisions, one after the other.
+/// Digests of the last consecutive revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recent {
-    /// Each with a digest of its records, and their bytes.
+    /// Each revision with the digest and the total bytes of its records.
     known: VecDeque<(Revision, (u64, usize))>,
     bytes: usize,
 }
 
 impl Recent {
-    /// Adds the next revision: whether each of its changes was a delete, and the value of its record.
+    /// Adds the next revision. Each item of `records` is a delete flag and an encoded record.
     pub fn add<'a>(&mut self, revision: Revision, records: impl Iterator<Item = (bool, &'a [u8])>) {
         self.push((revision, mark(records)));
     }
 
-    /// The oldest ones go as long as it is full without them.
+    /// Appends a revision, and drops the oldest ones that exceed the limits.
     fn push(&mut self, next @ (_, (_, bytes)): (Revision, (u64, usize))) {
         self.known.push_back(next);
         self.bytes += bytes;
@@ -50,23 +51,24 @@ impl Recent {
         }
     }
 
-    /// As many are known as are ever said again.
+    /// Whether the revision or byte limit for a replay has been reached.
     pub(super) fn is_full(&self) -> bool {
         self.known.len() >= RECENT || self.bytes >= RECENT_BYTES
     }
 
-    /// These, behind what came before them.
+    /// Appends these revisions to the earlier ones in `before`.
     pub(super) fn behind(self, mut before: Self) -> Self {
         self.known.into_iter().for_each(|next| before.push(next));
         before
     }
 
-    /// The first one.
+    /// Returns the oldest known revision.
     pub(super) fn first(&self) -> Option<Revision> {
         self.known.front().map(|(revision, _)| *revision)
     }
 
-    /// Whether a revision is known, and as something else. Of the first, deletes may be missing by now.
+    /// Whether `changes` differ from the record of `revision`. The oldest revision is not compared,
+    /// because compaction may have removed its deletes.
     pub(super) fn contradicts(&self, revision: Revision, changes: &[Change<'_>]) -> bool {
         let at = self.known.binary_search_by_key(&revision, |(known, _)| *known);
         let known = at.ok().filter(|at| *at > 0).and_then(|at| self.known.get(at));
@@ -87,21 +89,22 @@ fn mark<'a>(records: impl Iterator<Item = (bool, &'a [u8])>) -> (u64, usize) {
     (hasher.finish(), bytes)
 }
 
-/// What the first revision of a watch is.
+/// Result of comparing a new watch's first revision with the tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Match {
-    /// The one that is known, as it is known.
+    /// The revision is the tail, with the same changes.
     Same,
-    /// What comes behind it; it had only deletes, and may be gone.
+    /// The revision follows the tail, which had only deletes and may have been compacted.
     Gone,
-    /// One before it.
+    /// The revision precedes the tail.
     Before,
-    /// None that goes on from it.
+    /// The revision does not continue the tail.
     Other,
 }
 
 impl Tail {
-    /// Of a journal: its first and its last revision, and that one's records, and who told of it.
+    /// Creates a tail from a journal's first and last revision, the member that delivered the last
+    /// revision, and its records.
     #[must_use]
     pub fn new(
         (first, revision): (Revision, Revision),
@@ -121,19 +124,20 @@ impl Tail {
         self.records.iter().map(|(is_delete, value)| (*is_delete, value.as_slice()))
     }
 
-    /// The first and the last revision of the journal.
+    /// Returns the first and last revision of the journal.
     pub(super) fn journal(&self) -> (Revision, Revision) {
         (self.first, self.revision)
     }
 
-    /// That revision.
+    /// Returns the last known revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// A member says that all was said up to a revision, and has not said this. Of one that lags that means nothing, and old
-    /// versions of etcd answer before they have said anything: once more it is true. Whether it was said before.
+    /// Records that a member failed to replay this revision, and returns whether that has happened
+    /// before. Only a second failure counts, because a member may lag, and old etcd versions report
+    /// progress before replaying.
     pub(super) fn deny(&mut self) -> bool {
         std::mem::replace(&mut self.is_denied, true)
     }
@@ -142,23 +146,25 @@ impl Tail {
         self.is_denied
     }
 
-    /// A member has said it as it is known.
+    /// Records that a member replayed this revision correctly.
     pub(super) fn confirm(&mut self) {
         self.is_denied = false;
     }
 
-    /// Older versions of etcd remove a delete at the very revision of a compaction.
+    /// Whether compaction may have removed the whole revision. Older etcd versions remove deletes
+    /// at the compact revision itself.
     pub(super) fn may_be_gone(&self) -> bool {
         self.records.iter().all(|(is_delete, _)| *is_delete)
     }
 
-    /// Whoever watches now is of another cluster, or of one that went back.
+    /// Whether `witness` belongs to another cluster, or to one whose raft term went backwards.
     pub(super) fn contradicts(&self, witness: Witness) -> bool {
         let known = self.witness.term != RaftTerm::default();
         witness.cluster != self.witness.cluster || (known && witness.term < self.witness.term)
     }
 
-    /// Compares the first revision that comes, of which deletes may be missing.
+    /// Compares a watch's first revision with the tail, allowing for deletes that compaction
+    /// removed.
     pub(super) fn matches(&self, revision: Revision, changes: &[Change<'_>]) -> Match {
         if revision < self.revision {
             return Match::Before;
@@ -171,7 +177,7 @@ impl Tail {
         for change in came {
             let it = (change.is_delete, change.value());
             let is_it = |record: &&(bool, Vec<u8>)| **record == it;
-            // What is passed over may be missing only where it is a delete.
+            // Only deletes may be missing.
             let passed = known.clone().take_while(|record| !is_it(record));
             if passed.clone().any(|(is_delete, _)| !is_delete) {
                 return Match::Other;
@@ -226,7 +232,7 @@ mod tests {
         assert_eq!(deletes.matches(revision(9), &[put(b"a")]), Match::Other);
     }
 
-    /// Somebody holds a lock in both histories, and takes and gives it back at the same revisions.
+    /// A client holds a lock in both timelines, and acquires and releases it at the same revisions.
     #[test]
     fn what_came_before_the_last_revision_tells_histories_apart() {
         let (lock, other): ([&[u8]; 3], [&[u8]; 3]) =
@@ -247,7 +253,7 @@ mod tests {
         assert!(!recent.contradicts(revision(8), &[put(b"new")]));
     }
 
-    /// Each new watch had etcd read 500 values again, of a megabyte each.
+    /// A new watch must not make etcd read 500 values of a megabyte each.
     #[test]
     fn fewer_revisions_are_said_again_where_they_are_large() {
         for (bytes, first) in [(10, 101), (1 << 20, 593), (9 << 20, 600)] {

@@ -1,46 +1,51 @@
-//! How long the machine waits for what, and other limits of it.
+//! Timeouts, intervals and limits of the capture state machine.
 
 use std::time::Duration;
 
-/// Most leases of which is known that they were looked up.
+/// Maximum number of lease IDs remembered as already looked up.
 pub(super) const LEASES_MAX: usize = 100_000;
-/// How long a watch that fails must have lasted to be opened anew at once, at first and at most; it is waited for the rest.
+/// Initial and maximum backoff after a watch fails, measured from the start of that watch.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(200);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(5);
-/// So many times the revisions that a watch may begin behind are more than a blink of a busy cluster.
+/// Factor on `behind_max` for a running watch, so that a short burst on a busy cluster does not end
+/// it.
 pub(super) const BLINK: i64 = 10;
-/// How long a member may leave a question for progress without an answer.
+/// Timeout for a member's response to a progress request.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// After so long without a word the cluster is not followed, unless it is asked less often.
+/// Time without a message after which continuous backup counts as stopped. A long flush interval
+/// extends it.
 pub(super) const SILENT: Duration = Duration::from_secs(60);
-/// How long a member may be behind what the cluster has agreed on.
+/// Maximum time that the watched member may lag behind the cluster's committed revision.
 pub(super) const LAG_MAX: Duration = Duration::from_secs(10);
-/// How long a watch that begins with what is known has time to say it before it is asked how far it has come: etcd before
-/// 3.4.25 and 3.5.8 answers at once, whatever it has still to say (its issue 15220).
+/// Time for a new watch to replay known revisions before the first progress request. etcd before
+/// 3.4.25 and 3.5.8 responds immediately, even with events pending (etcd issue 15220).
 pub(super) const FIRST_WORD: Duration = Duration::from_secs(1);
-/// After so long without a word a watch is asked how far it has come: that tells a quiet cluster from a member that stands still.
+/// Idle time after which progress is requested, to distinguish an idle cluster from a stalled
+/// member.
 pub(super) const QUIET: Duration = Duration::from_secs(1);
-/// So long without a word is a stall, and for so long afterwards the watch may say what had waited.
+/// Time without a message that counts as a stall. For the same time afterwards, events may be
+/// delayed ones.
 pub(super) const STALL: Duration = Duration::from_secs(2);
-/// How long an answer may take.
+/// Time after which a progress response is no longer expected.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// How often is asked when all is to end.
+/// Interval between progress requests during shutdown.
 pub(super) const ASK_AT_LAST: Duration = Duration::from_millis(100);
-/// How often is asked while a snapshot waits for the answer that it needs: some versions of etcd leave one out.
+/// Interval between progress requests while a snapshot waits for confirmation. Some etcd versions
+/// drop a response.
 pub(super) const ASK_FOR_SNAPSHOT: Duration = Duration::from_millis(250);
-/// How long a snapshot waits until an archive's log has come to where it is.
+/// Maximum time that a snapshot waits for an archive's change log to reach its revision.
 pub(super) const LOG_WAIT: Duration = Duration::from_secs(60);
-/// How long what has come waits for the leases that it hangs on.
+/// Maximum delay of a flush for pending lease lookups.
 pub(super) const LOOK_UP_WAIT: Duration = Duration::from_secs(1);
-/// After so long members are asked for their HashKV first, at most.
+/// Maximum delay before the first HashKV check.
 pub(super) const FIRST_WITNESS: Duration = Duration::from_secs(60);
-/// How long is waited where they could not be asked.
+/// Delay before retrying a failed HashKV check.
 pub(super) const WITNESS_RETRY: Duration = Duration::from_secs(60);
-/// They are asked so seldom that it takes at most one part in so many of their time.
+/// Minimum ratio of the interval between HashKV checks to their duration.
 pub(super) const WITNESS_SHARE: u32 = 1000;
-/// How long is waited for what the watch has still to say when all is to end.
+/// Timeout for the watch's remaining events at shutdown.
 pub(super) const LAST_WORDS: Duration = Duration::from_secs(2);
-/// How long is waited then for an archive that was away to be reached after all.
+/// Timeout for the final attempt to reach an unreachable archive at shutdown.
 pub(super) const LAST_TRY: Duration = Duration::from_secs(5);
-/// How long is waited for archives then.
+/// Overall timeout for writing to the archives at shutdown.
 pub(super) const FAREWELL: Duration = Duration::from_secs(20);

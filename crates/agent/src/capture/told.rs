@@ -1,4 +1,4 @@
-//! What capture tells whoever looks on.
+//! The messages and status that capture reports to its caller.
 
 use super::{Disagreement, Notice};
 use rekindle_archive::BaseWritten;
@@ -7,146 +7,148 @@ use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
 use std::time::Duration;
 
-/// What is told of it while it works.
+/// A message from a running capture.
 #[derive(Debug)]
 pub enum Told {
-    /// What the machine noticed.
+    /// A notice from the state machine.
     Notice(Notice),
-    /// The cluster has other members than before.
+    /// The cluster's membership has changed.
     Members {
-        /// Where it is asked now.
+        /// The endpoints now in use.
         endpoints: Vec<Endpoint>,
     },
-    /// The cluster does not answer. It is waited for, and archives get what came of it before.
+    /// The cluster is unreachable at startup. Capture waits for it and uploads the journal
+    /// meanwhile.
     ClusterAway {
-        /// Why.
+        /// The error message.
         cause: String,
-        /// The last revision that this host has of it.
+        /// Last revision in this host's journal.
         until: Revision,
     },
-    /// The cluster cannot be watched now.
+    /// The watch failed, and will be retried.
     WatchFailed {
-        /// Why.
+        /// The error message.
         cause: String,
     },
-    /// Endpoints are of another cluster than the others, and are left out.
+    /// Some endpoints belong to a different cluster and are ignored.
     Strangers {
-        /// They.
+        /// The ignored endpoints.
         endpoints: Vec<Endpoint>,
     },
-    /// The cluster wants a user, and none was given, or his password has changed: no base can be made, so nothing has its users
-    /// and passwords.
+    /// The cluster requires authentication, and the credentials are missing or no longer valid. No
+    /// base backup is possible, so users and passwords are not backed up.
     NoUser,
-    /// The spool has no room: what has come is kept in memory, and is lost with this process where an archive is away.
+    /// The spool is full, so changes are buffered in memory. They are lost if the process ends
+    /// while an archive is unreachable.
     SpoolFull,
-    /// A snapshot could not be had.
+    /// A snapshot failed.
     SnapshotFailed {
-        /// Why.
+        /// The error message.
         cause: String,
     },
-    /// An archive cannot be written into now.
+    /// Writing to an archive failed, and will be retried.
     ArchiveFailed {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
-        /// Why.
+        /// The error message.
         cause: String,
     },
-    /// It can again.
+    /// An archive is writable again after a failure.
     ArchiveBack {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// Another host writes into an archive: this one takes over when it falls silent.
+    /// Another host is writing to an archive. This host takes over if that host stops.
     StandingBy {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// That host.
+        /// Name of the host that is writing.
         host: String,
     },
-    /// This host writes into an archive now.
+    /// This host is now the archive's writer.
     Writing {
-        /// Its number.
+        /// Index of the archive.
         archive: usize,
     },
-    /// A base was made.
+    /// A base backup was written.
     Base {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// What it is.
+        /// Details of the base backup.
         written: Box<BaseWritten>,
     },
-    /// A base could not be made.
+    /// A base backup failed.
     BaseFailed {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// Why.
+        /// The cause of the failure.
         error: rekindle_archive::Error,
     },
-    /// Something of an archive, or of the journal, cannot be read; a base is made without it.
+    /// Part of an archive or the journal is unreadable. The base backup is written without it.
     Unreadable {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// What, and why.
+        /// The unreadable object and the error.
         cause: String,
     },
-    /// Members have said their HashKV of a revision, and agree as far as they can be compared.
+    /// The members reported their HashKV, and all comparable hashes are equal.
     Witnesses {
-        /// So many.
+        /// Number of members that reported a hash.
         members: usize,
-        /// That revision.
+        /// The revision that was hashed.
         revision: Revision,
-        /// Those that had not come so far.
+        /// Members that had not reached the revision.
         lagging: Vec<MemberId>,
     },
-    /// Members contradict each other.
+    /// The members' hashes differ.
     Disagreement(Disagreement),
-    /// Members could not be asked for their HashKV.
+    /// The HashKV check could not run.
     NoWitness {
-        /// Why.
+        /// The error message.
         cause: String,
     },
-    /// What they have said could not be kept in an archive.
+    /// The member hashes could not be stored in an archive.
     WitnessFailed {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// Why.
+        /// The cause of the failure.
         error: rekindle_archive::Error,
     },
-    /// An archive got what it had been away for when the cluster became another one.
+    /// An archive has received the changes that it missed before the cluster left its timeline.
     Brought {
-        /// The archive's number.
+        /// Index of the archive.
         archive: usize,
-        /// The cluster as it was.
+        /// Cluster ID of the old timeline.
         cluster: ClusterId,
-        /// The last revision that came of it.
+        /// Last revision of the old timeline.
         until: Revision,
     },
-    /// It is to end: what has come is written first.
+    /// Shutdown has started. Received changes are written first.
     Stopping,
-    /// How far it is, now and then.
+    /// A periodic progress report.
     Status(Status),
 }
 
-/// How far it is.
+/// Progress of a capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The last revision that has come.
+    /// The last revision received.
     pub head: Option<Revision>,
-    /// So many revisions the cluster is ahead of it, as far as is known.
+    /// Known lag behind the cluster, in revisions.
     pub behind: i64,
-    /// For so long, at least.
+    /// Lower bound on how long the lag has lasted.
     pub behind_for: Duration,
-    /// For how long the cluster has not said anything; none: it never has.
+    /// Time since the cluster's last message, or `None` if there has been no message.
     pub silent_for: Option<Duration>,
-    /// That is too long: it is not followed.
+    /// Whether the cluster has been silent for so long that continuous backup counts as stopped.
     pub is_silent: bool,
-    /// How far each archive is.
+    /// Progress of each archive.
     pub archives: Vec<ArchiveStatus>,
 }
 
 impl Status {
-    /// The last revision that every archive has, in a base and all before that. One that another host writes into needs nothing
-    /// old of this one.
+    /// Returns the last revision that every archive covers with both a base backup and its change
+    /// log. An archive that another host writes to needs nothing from this journal.
     pub(super) fn settled(&self) -> Option<Revision> {
         let settled = |archive: &ArchiveStatus| match archive.stands_by {
             true => self.head,
@@ -156,20 +158,21 @@ impl Status {
     }
 }
 
-/// How far an archive is.
+/// Progress of one archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveStatus {
-    /// The last revision that it has for good.
+    /// The last revision that is durably stored in the archive.
     pub written: Option<Revision>,
-    /// Another host writes into it.
+    /// Whether another host is writing to the archive.
     pub stands_by: bool,
-    /// Bytes of the records that this capture has written into its log, before compression.
+    /// Uncompressed bytes of the records that this capture has written to the change log.
     pub record_bytes: u64,
-    /// What they take in the store.
+    /// Bytes that those records occupy in storage.
     pub stored_bytes: u64,
-    /// Its newest base, as far as this host knows, and when that was the cluster's.
+    /// Revision and time of the newest base backup that this host knows of.
     pub base: Option<(Revision, Moment)>,
-    /// The revision of the last base that this capture made, if that found it equal to the cluster.
+    /// Revision of this capture's last base backup, if it verified that the archive equals the
+    /// cluster.
     pub proven: Option<Revision>,
 }
 
@@ -177,7 +180,8 @@ pub struct ArchiveStatus {
 mod tests {
     use super::*;
 
-    /// A stand-by never forgot anything: its journal kept secrets unencrypted for as long as it ran.
+    /// A standby must trim its journal, which would otherwise keep unencrypted secrets for as long
+    /// as it runs.
     #[test]
     fn an_archive_that_another_host_writes_into_needs_nothing_old() {
         let at = |number| Revision::new(number).unwrap();

@@ -1,4 +1,4 @@
-//! The watch of a cluster, and what is looked up of it.
+//! Runs the watch and the other queries that capture sends to the cluster.
 
 use super::events::{Event, From, Said};
 use super::members::Members;
@@ -17,23 +17,25 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
-/// How long is waited for a message before it is looked for questions; these come at once.
+/// Timeout for one read from the watch. Progress requests interrupt the read.
 const WAIT: Duration = Duration::from_secs(60);
-/// How often is looked whether users and roles have changed, and members.
+/// Interval between polls for changes to members, users and roles.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Questions for progress that may wait: what waits for an answer asks once more for each that may be to an older question.
+/// Capacity of the queue of progress requests. A caller sends one extra request for each response
+/// that is still outstanding.
 const QUESTIONS: usize = 8;
-/// Leases that are looked up at once.
+/// Maximum number of concurrent lease lookups.
 const LOOKING_UP: usize = 4;
 
-/// Watches a cluster at one of its members.
+/// Watches a cluster through one of its members.
 pub(super) struct Watcher {
     members: Arc<Members>,
-    /// No watch is opened that begins more revisions behind: it would be given up at once.
+    /// Maximum lag in revisions at which a watch is opened. A watch that starts further behind
+    /// would be abandoned immediately.
     behind_max: i64,
     said: mpsc::Sender<Report>,
     reports: Reports,
-    /// The member that is watched at.
+    /// Index of the watched member, modulo the number of members.
     turn: Arc<AtomicUsize>,
     current: Option<Current>,
     looking_up: Arc<Semaphore>,
@@ -41,7 +43,7 @@ pub(super) struct Watcher {
 
 /// A watch that is open or being opened.
 struct Current {
-    /// Its number.
+    /// Sequence number of the watch.
     watch: u64,
     task: AbortHandle,
     questions: mpsc::Sender<()>,
@@ -58,7 +60,7 @@ impl Watcher {
         Self { members, behind_max, said, reports, turn, current: None, looking_up }
     }
 
-    /// Begins a watch.
+    /// Opens a watch, replacing the current one.
     pub(super) fn watch(&mut self, runtime: &Runtime, watch: u64, from: From, elsewhere: bool) {
         self.end();
         if elsewhere {
@@ -85,29 +87,30 @@ impl Watcher {
         self.current = Some(Current { watch, task: task.abort_handle(), questions });
     }
 
-    /// Ends it as if it had failed; what there is to be told of that.
+    /// Closes the watch as if it had failed, and returns the event that reports this.
     pub(super) fn break_off(&mut self) -> Option<Event> {
         let watch = self.current.as_ref()?.watch;
         self.end();
         Some(Event::Watch { watch, said: Said::Ended { compacted: false } })
     }
 
-    /// Ends it.
+    /// Closes the current watch.
     pub(super) fn end(&mut self) {
         if let Some(current) = self.current.take() {
             current.task.abort();
         }
     }
 
-    /// Asks it how far it has come.
+    /// Requests a progress notification on the current watch.
     pub(super) fn ask_progress(&self) {
         if let Some(current) = &self.current {
-            // Where so many wait, whoever needs an answer asks again.
+            // If the queue is full, callers that need a response ask again.
             let _ = current.questions.try_send(());
         }
     }
 
-    /// Looks now and then whether users, roles or members have changed, and where the cluster is: a watch tells nothing of that.
+    /// Starts a task that polls the members, the authentication status and the committed revision.
+    /// A watch reports none of these.
     pub(super) fn look_around(&self, runtime: &Runtime) {
         let (members, reports) = (Arc::clone(&self.members), self.reports.clone());
         runtime.spawn(async move {
@@ -116,7 +119,7 @@ impl Watcher {
                 members.call_roll().await;
                 members.list().await;
                 let client = members.client();
-                // A member that is behind says nothing of that itself.
+                // A lagging member does not report its own lag.
                 let agreed = client.header().await;
                 let is_let_in = agreed.is_ok();
                 let fault = agreed.as_ref().err().and_then(Error::etcd_fault);
@@ -138,14 +141,15 @@ impl Watcher {
                     let _ =
                         reports.send(Report::Event(Event::Agreed { revision: revision(agreed) }));
                 }
-                // Where it cannot be known, bases come by their schedule.
+                // If the status is unavailable, base backups still follow their schedule.
                 let found = client.auth_status().await.ok();
                 let found =
                     found.map(|it| Auth { enabled: it.enabled, revision: it.auth_revision });
                 answered = found.or(answered);
                 let guess = match answered {
                     _ if wants_user => Some(shut_out(answered)),
-                    // Of etcd 3.4, which has no such call, a guess must not outlast its reason.
+                    // etcd 3.4 has no AuthStatus call, so reset the guess once requests succeed
+                    // again.
                     None if is_let_in => known.map(|_| Auth::default()),
                     _ => None,
                 };
@@ -162,7 +166,7 @@ impl Watcher {
         &self.members
     }
 
-    /// Asks members for their HashKV.
+    /// Starts a task that requests each member's HashKV.
     pub(super) fn ask_members(&self, runtime: &Runtime, now: fn() -> Moment) {
         let (members, reports) = (Arc::clone(&self.members), self.reports.clone());
         runtime.spawn(async move {
@@ -172,7 +176,7 @@ impl Watcher {
         });
     }
 
-    /// Looks up a lease.
+    /// Starts a task that looks up a lease's TTL.
     pub(super) fn look_up(&self, runtime: &Runtime, id: i64) {
         let (client, reports) = (self.members.client(), self.reports.clone());
         let looking_up = Arc::clone(&self.looking_up);
@@ -185,13 +189,14 @@ impl Watcher {
     }
 }
 
-/// What is known of the users of a cluster that lets nobody in any more, by what it has answered last.
+/// Infers the authentication state of a cluster that now rejects this client, from its last
+/// response.
 fn shut_out(answered: Option<Auth>) -> Auth {
     let Auth { enabled, revision } = answered.unwrap_or_default();
     Auth { enabled: true, revision: revision.saturating_add(enabled.into()) }
 }
 
-/// What a watch speaks with.
+/// Sends one watch's messages to the driver.
 struct Mouth {
     watch: u64,
     said: mpsc::Sender<Report>,
@@ -199,21 +204,21 @@ struct Mouth {
 
 impl Mouth {
     async fn say(&self, said: Said) {
-        // Where nobody listens any more, all ends.
+        // The receiver is gone only when capture ends.
         let _ = self.said.send(Report::Event(Event::Watch { watch: self.watch, said })).await;
     }
 }
 
-/// Where a watch is to begin.
+/// Parameters for opening a watch.
 struct Beginning {
-    /// At this member, if that can; it is set to the one that could.
+    /// Index of the member to try first. It is updated to the member that accepted the watch.
     turn: Arc<AtomicUsize>,
     from: From,
-    /// At most so many revisions behind.
+    /// Maximum lag in revisions at which the watch is opened.
     behind_max: i64,
 }
 
-/// Why there is no watch.
+/// The reason why a watch failed.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     #[error(transparent)]
@@ -222,7 +227,7 @@ enum Ended {
     Stranger,
 }
 
-/// Watches until that fails.
+/// Opens a watch and forwards its messages until it fails.
 async fn follow(
     known: &Members,
     beginning: Beginning,
@@ -269,8 +274,8 @@ async fn report_compactions(members: &Members, turn: &AtomicUsize, mouth: &Mouth
     }
 }
 
-/// Opens a watch at a member, or at the next one that can. What the cluster's newest revision is, is read
-/// before: where the member is behind, or the cluster went back, that shows.
+/// Opens a watch on the first member that accepts it. The cluster's newest revision is read first,
+/// which reveals a lagging member or a rolled-back cluster.
 async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Watch, Ended> {
     let Beginning { turn, from, behind_max } = beginning;
     let agreed = agreed(known).await?;
@@ -284,7 +289,8 @@ async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Wa
         From::Revision(revision) => revision,
     };
     if newest.get().saturating_sub(from.get()) > behind_max {
-        // Whoever hears this gives it up. Had it begun, etcd might read all that it lacks before that.
+        // The state machine will abandon this watch. Do not open it, or etcd might first read all
+        // the missing revisions.
         mouth.say(Said::Began { from, witness: witness(agreed), newest }).await;
         return std::future::pending().await;
     }
@@ -301,7 +307,8 @@ async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Wa
                 }
                 turn.store(first + offset, Ordering::Relaxed);
                 let newest = newest.max(revision(header.revision));
-                // A member that lags tells an older term, though the cluster has not gone back.
+                // A lagging member reports an older term even though the cluster was not rolled
+                // back.
                 let header = Header { raft_term: header.raft_term.max(agreed.raft_term), ..header };
                 mouth.say(Said::Began { from, witness: witness(header), newest }).await;
                 return Ok(watch);
@@ -312,13 +319,13 @@ async fn open(known: &Members, beginning: Beginning, mouth: &Mouth) -> Result<Wa
     Err(failed)
 }
 
-/// Where the cluster is, by a linearizable read.
+/// Returns the header of a linearizable read, which has the cluster's committed revision.
 async fn agreed(known: &Members) -> Result<Header, Ended> {
     let answer = known.client().header().await?;
     if known.is_own(answer) {
         return Ok(answer);
     }
-    // Whether it was restored, or this endpoint alone has changed, the others tell.
+    // The other endpoints show whether the cluster was restored or only this endpoint has changed.
     known.call_roll().await;
     let answer = known.client().header().await?;
     known.is_own(answer).then_some(answer).ok_or(Ended::Stranger)

@@ -1,4 +1,4 @@
-//! Asking members for their HashKV, and whether they agree.
+//! Requests the members' HashKV and compares the results.
 
 use super::members::Members;
 use crate::snapshot::ask_all;
@@ -10,28 +10,30 @@ use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision, TombstonesAtCompact
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A cluster that takes longer for a read has enough to do.
+/// If a linearizable read takes longer than this, the cluster is busy and the check is skipped.
 const SLOW: Duration = Duration::from_millis(100);
-/// Where a scan took longer, the leader is not asked: nobody writes while that scans.
+/// If a follower's scan takes longer than this, the leader is skipped, because its scan blocks all
+/// writes.
 const SCAN_MAX: Duration = Duration::from_millis(500);
-/// A member that has more in its database is not asked: the scan would keep it busy for seconds.
+/// Maximum database size in use, in bytes. A larger scan would block a member for seconds.
 const IN_USE_MAX: u64 = 2 << 30;
-/// How long a member that is behind may catch up.
+/// Time that a lagging member gets to reach the revision.
 const CATCH_UP: Duration = Duration::from_secs(1);
 const CATCH_UP_EVERY: Duration = Duration::from_millis(100);
 
-/// What members have said.
+/// The result of one HashKV check.
 pub(super) struct Said {
-    /// Of which revision.
+    /// The revision that was hashed.
     pub revision: Revision,
     pub hashes: Vec<MemberHash>,
-    /// Those that had not come so far.
+    /// Members that had not reached the revision.
     pub lagging: Vec<MemberId>,
-    /// How long all their scans took.
+    /// Total duration of all members' scans.
     pub took: Duration,
 }
 
-/// Asks one member after the other, followers first; why none was asked.
+/// Requests the HashKV from one member at a time, followers first. Fails if no member returned a
+/// hash.
 pub(super) async fn ask(members: &Members, now: fn() -> Moment) -> Result<Said, String> {
     let client = members.client();
     let began = Instant::now();
@@ -91,7 +93,7 @@ fn member_id(status: &Status) -> MemberId {
     MemberId(status.header.member_id)
 }
 
-/// None where it does not catch up.
+/// Requests a member's HashKV. Returns `None` if the member does not reach `revision` in time.
 async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::HashKv>, Error> {
     let deadline = Instant::now() + CATCH_UP;
     loop {
@@ -110,15 +112,15 @@ async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::
 /// Members whose keyspaces differ at the same revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disagreement {
-    /// That revision.
+    /// The revision that was hashed.
     pub revision: Revision,
-    /// What each has said.
+    /// Each member's hash.
     pub hashes: Vec<(MemberId, u32)>,
-    /// Those that most others contradict; none where nobody has a majority.
+    /// Members whose hash differs from the majority. Empty if there is no majority.
     pub suspects: BTreeSet<MemberId>,
 }
 
-/// Who is contradicted by most others, and who agrees with them.
+/// The members that disagree with the majority, and those that agree with it.
 #[derive(Debug, Default)]
 pub(super) struct Judgement {
     pub suspects: BTreeSet<MemberId>,
@@ -141,7 +143,8 @@ impl Judgement {
     }
 }
 
-/// Those that can be compared: that were compacted alike, and hash by the same rule.
+/// Groups the hashes that can be compared: same revision, same compact revision and same hashing
+/// rule.
 fn comparable(hashes: &[MemberHash]) -> impl Iterator<Item = Vec<&MemberHash>> {
     let rule = |hash: &MemberHash| {
         let version = Version::parse(&hash.etcd);
@@ -154,14 +157,14 @@ fn comparable(hashes: &[MemberHash]) -> impl Iterator<Item = Vec<&MemberHash>> {
     alike.into_values()
 }
 
-/// What most of them say; one alone is not most of anything.
+/// Returns the majority's hash. A single member is never a majority.
 fn majority(group: &[&MemberHash]) -> Option<u32> {
     let votes = |hash: u32| group.iter().filter(|it| it.said.hash == hash).count();
     let is_most = |hash: &u32| votes(*hash) > 1 && votes(*hash) * 2 > group.len();
     group.iter().map(|it| it.said.hash).find(is_most)
 }
 
-/// Whether members that can be compared differ.
+/// Returns a disagreement if any comparable hashes differ.
 pub(super) fn disagreement(hashes: &[MemberHash]) -> Option<Disagreement> {
     let differ = |group: &Vec<&MemberHash>| {
         group
@@ -201,7 +204,7 @@ mod tests {
             assert_eq!((found.suspects, found.cleared), (of(suspects), of(cleared)));
         };
         check(&[said(1, 5, 7), said(2, 5, 8), said(3, 5, 7)], &[2], &[1, 3]);
-        // Nobody else can be compared with it: that clears nobody.
+        // A member that cannot be compared with any other is not cleared.
         check(&[said(1, 5, 7), said(2, 6, 8), said(3, 5, 7)], &[], &[1, 3]);
         check(&[said(2, 5, 8)], &[], &[]);
         check(&[said(1, 5, 7), said(2, 5, 8)], &[], &[]);
@@ -217,7 +220,7 @@ mod tests {
         check(&[said(1, 5, 7), said(2, 5, 7), said(3, 5, 7)], None);
         check(&[said(1, 5, 7), said(2, 5, 8), said(3, 5, 7)], Some(&[2]));
         check(&[said(1, 5, 7), said(2, 5, 8)], Some(&[]));
-        // Compacted otherwise, or by another rule: that says nothing.
+        // Hashes with different compact revisions or hashing rules are not compared.
         check(&[said(1, 5, 7), said(2, 6, 8), said(3, 7, 9)], None);
         let old = MemberHash { etcd: "3.5.15".to_owned(), ..said(2, 5, 8) };
         check(&[said(1, 5, 7), old.clone()], None);

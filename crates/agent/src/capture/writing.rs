@@ -1,4 +1,4 @@
-//! The thread that writes into one archive.
+//! The thread that writes the change log of one archive.
 
 use super::events::Event;
 use super::{Current, Histories, Report, Reports, SharedReach, Told, WriterId};
@@ -16,39 +16,40 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A stand-by looks twice a flush interval. Whoever shows no sign at so many looks in a row has lost the turn: within three
-/// intervals of the last sign.
+/// Number of consecutive checks without activity after which a standby takes over. It checks twice
+/// per flush interval, so it takes over within three intervals.
 const SILENT_LOOKS: u32 = 5;
-/// How long is waited after a failure, at first and at most.
+/// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// All archives come to a large merge at the same moment; there is memory for one.
+/// Serialises large merges. They become due in all archives at once, and there is memory for only
+/// one.
 static LARGE_MERGE: Mutex<()> = Mutex::new(());
-/// So long one waits for that of another archive, whose store may hang.
+/// Maximum wait for another archive's large merge, whose storage may hang.
 const LARGE_MERGE_WAIT: Duration = Duration::from_secs(60);
 
-/// What is to be written.
+/// A command for an archive's writer thread.
 pub(super) enum Order {
-    /// What the journal has: some of it may have been written before, and be left to be merged.
+    /// Look for segments of this journal view that were written earlier and not merged yet.
     MergeOn(LogView),
-    /// Whether what came here goes on from what the archive has.
+    /// Check whether the journal continues the archive's change log.
     Compare(LogView),
-    /// A piece of the journal, with its file.
+    /// Write a piece of the journal. The file is already open.
     Write(Kept, Option<File>),
-    /// That nothing has come.
+    /// Write a heartbeat, which records that no changes have arrived.
     Beat(Cut),
-    /// That somebody is here.
+    /// Write a liveness marker for standby hosts.
     ShowLife,
-    /// What members say of their keyspaces.
+    /// Store member hashes.
     Testify(Arc<[MemberHash]>),
-    /// There is a base of another history now.
+    /// Reopen the archive, because its timeline has changed.
     OpenAgain,
-    /// What fails is to be tried at once.
+    /// Retry a failed operation without further delay.
     TryNow,
 }
 
-/// What one archive is written with.
+/// Context of one archive's writer thread.
 pub(super) struct Writing {
     pub number: usize,
     pub cluster: Current,
@@ -60,10 +61,10 @@ pub(super) struct Writing {
     pub reports: Reports,
 }
 
-/// Nobody gives orders any more.
+/// The command channel is closed, so the thread must exit.
 struct Over;
 
-/// Failures that follow each other: only the first is told, and the longer they go on the longer is waited.
+/// State of a series of failures. Only the first is reported, and the backoff grows with each.
 struct Trouble {
     told: bool,
     retry: Duration,
@@ -74,7 +75,7 @@ impl Trouble {
         Self { told: false, retry: RETRY_MIN }
     }
 
-    /// How long is to be waited.
+    /// Returns the next delay and doubles the backoff.
     fn wait(&mut self) -> Duration {
         let retry = self.retry;
         self.retry = (retry * 2).min(RETRY_MAX);
@@ -82,9 +83,9 @@ impl Trouble {
     }
 }
 
-/// How serving an archive ended.
+/// The reason why the write loop ended.
 enum Left {
-    /// It is to be opened again; another host writes into it where `overtaken`.
+    /// The archive must be reopened. `overtaken` means that another host is writing to it.
     Again {
         overtaken: bool,
     },
@@ -92,17 +93,17 @@ enum Left {
 }
 
 impl Writing {
-    /// Begins to serve; it ends with whoever gives the orders.
+    /// Starts the writer thread. It exits when the returned sender is dropped.
     pub(super) fn start(self, reach: SharedReach) -> io::Result<Sender<Order>> {
         let (orders, ordered) = channel();
         let name = format!("archive {}", self.number);
         std::thread::Builder::new().name(name).spawn(move || {
-            // While it can be opened, but not be written into.
+            // This state outlives a reopen, for an archive that can be opened but not written to.
             let mut trouble = Trouble::none();
             loop {
                 let turn = || match self.open(&reach, &ordered) {
                     Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut trouble),
-                    // That nobody listens any more ends it.
+                    // The driver has gone.
                     Err(Over) => Left::Over,
                 };
                 let overtaken = match crate::panics::catch(turn) {
@@ -130,7 +131,7 @@ impl Writing {
         let _ = self.reports.send(Report::Told(told));
     }
 
-    /// Waits for its turn, as long as it takes.
+    /// Opens the archive, retrying until it is reachable and no other host is writing to it.
     fn open(
         &self,
         reach: &SharedReach,
@@ -141,7 +142,7 @@ impl Writing {
             let reached = reach.lock().unwrap_or_else(PoisonError::into_inner)();
             let opened = reached.and_then(|is| {
                 match self.try_open(&is, orders) {
-                    // Another one was quicker: it is waited for him.
+                    // Another host claimed the archive first, so stand by.
                     Err(Error::Overtaken { host, .. }) => {
                         self.tell(Told::StandingBy { archive, host });
                         Ok(None)
@@ -177,7 +178,7 @@ impl Writing {
         }
     }
 
-    /// Waits so long whatever is ordered.
+    /// Waits for the full `time`, discarding any commands.
     fn wait_out(&self, orders: &Receiver<Order>, time: Duration) -> Result<(), Over> {
         let until = Instant::now() + time;
         while let left = until.saturating_duration_since(Instant::now())
@@ -188,11 +189,11 @@ impl Writing {
         Ok(())
     }
 
-    /// Waits a while, or until something is ordered.
+    /// Waits for `time`, or until a command arrives.
     fn wait(&self, orders: &Receiver<Order>, time: Duration) -> Result<(), Over> {
         match orders.recv_timeout(time) {
             Err(RecvTimeoutError::Disconnected) => Err(Over),
-            // What was ordered meanwhile is ordered again once the archive is open.
+            // A discarded command is sent again once the archive is open.
             Ok(_) | Err(RecvTimeoutError::Timeout) => Ok(()),
         }
     }
@@ -202,7 +203,7 @@ impl Writing {
         let (number, is) = (self.number, archive.clone());
         let _ = self.reports.send(Report::Reached { archive: number, is, current });
         let Some(end) = end else {
-            // The base that it needs first makes its history.
+            // The first base backup creates the timeline.
             archive.check_writable()?;
             return Ok(Opened::Yes { writer: None, end: None });
         };
@@ -210,19 +211,20 @@ impl Writing {
             return Ok(Opened::Over);
         }
         let writer = archive.claim(end.timeline, self.writer, &self.host, (self.now)())?;
-        // What came until then was listed; what comes now is nobody's but ours.
+        // Read the end again: after the claim, only this host can extend the change log.
         let (end, _) = self.end(archive)?;
         match end.filter(|end| end.timeline == writer.timeline()) {
             Some(end) => {
                 let writer = Some(Box::new(writer));
                 Ok(Opened::Yes { writer, end: Some(end) })
             }
-            // Another history has begun meanwhile.
+            // A new timeline has started in the meantime.
             None => self.try_open(archive, orders),
         }
     }
 
-    /// How far its log goes that is written next, and in which history the cluster is there.
+    /// Returns the end of the change log to write next, and the cluster's current timeline in the
+    /// archive.
     fn end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
         let histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
         let first = histories.get(&archive.id()).copied();
@@ -238,7 +240,7 @@ impl Writing {
         Ok((before.filter(lacks).or(newest), current))
     }
 
-    /// Waits until whoever has the turn is silent; none where all ends before.
+    /// Waits until the current writer shows no activity. Returns `None` if capture ends first.
     fn wait_for_turn(
         &self,
         archive: &Archive,
@@ -282,7 +284,7 @@ impl Writing {
             let Some((writer, signs)) = writer.as_mut().zip(signs.as_mut()) else {
                 match order {
                     Order::OpenAgain => return Left::Again { overtaken: false },
-                    // Without a base nothing was ordered.
+                    // Other commands do not apply before the first base backup.
                     _ => continue,
                 }
             };
@@ -294,13 +296,13 @@ impl Writing {
                     continue;
                 }
                 Order::Compare(log) => {
-                    // Where that is not known, a base shows it.
+                    // If the check fails, a base backup decides.
                     let goes_on = archive.has_seen(&log).unwrap_or_default();
                     let _ = self.reports.send(Report::Seen { archive: self.number, goes_on });
                     continue;
                 }
                 Order::ShowLife => {
-                    // What fails shows with the next segment.
+                    // Any other failure is reported by the segment write.
                     if let Err(Error::Overtaken { host, .. }) = signs.show() {
                         self.tell(Told::StandingBy { archive: self.number, host });
                         return Left::Again { overtaken: true };
@@ -315,7 +317,8 @@ impl Writing {
                 Order::Beat(cut) => (cut, None),
                 Order::Write(kept, file) => match kept.read_from(file) {
                     Ok(cut) => {
-                        // Nobody here can read what is sealed: by the journal alone it is known that it is of this cluster.
+                        // This host cannot decrypt the archive, so the journal is the only evidence
+                        // that the archive belongs to this cluster.
                         if archive.is_sealed() {
                             kept.sync();
                         }
@@ -353,7 +356,7 @@ impl Writing {
         }
     }
 
-    /// Writes until it is written, or another one's turn has come.
+    /// Appends a segment, retrying until it is stored or the archive must be reopened.
     fn append(
         &self,
         (writer, life): (&mut LogWriter, Option<&Life>),
@@ -364,7 +367,8 @@ impl Writing {
         let archive = self.number;
         loop {
             let mut append = || writer.append(cut, (self.now)());
-            // Whoever tries in vain again and again leaves the turn to others.
+            // After repeated failures, stop writing liveness markers so that a standby can take
+            // over.
             let appended = match life.filter(|_| trouble.retry <= RETRY_MIN * 2) {
                 Some(life) => life.during(append),
                 None => append(),
@@ -381,7 +385,7 @@ impl Writing {
                     return Err(Left::Again { overtaken: true });
                 }
                 Err(error) if is_of_its_place(&error) => {
-                    // The place has to be looked at anew.
+                    // The archive must be reopened.
                     self.tell_failure(error.to_string(), trouble);
                     return match self.wait(orders, trouble.wait()) {
                         Ok(()) => Err(Left::Again { overtaken: false }),
@@ -401,7 +405,8 @@ impl Writing {
     }
 }
 
-/// The place is not what it was, or nobody knows this host any more: what is known of it is of no use.
+/// Whether `error` means that the archive or its credentials have changed, so that the open handle
+/// is useless.
 fn is_of_its_place(error: &Error) -> bool {
     use StoreFaultKind as K;
     match error {
@@ -414,7 +419,7 @@ fn is_of_its_place(error: &Error) -> bool {
     }
 }
 
-/// Shows others that somebody is here while a segment takes long, in a thread of its own.
+/// Handle to a thread that writes liveness markers during a slow segment upload.
 struct Life(Sender<bool>);
 
 impl Life {
@@ -430,7 +435,7 @@ impl Life {
                 };
                 match waited {
                     Ok(says) => is_busy = says,
-                    // What fails shows with the segment.
+                    // Any other failure is reported by the segment write.
                     Err(RecvTimeoutError::Timeout) => drop(signs.show()),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -447,10 +452,11 @@ impl Life {
     }
 }
 
-/// Merging, in a thread of its own: what comes does not wait for it.
+/// Merges segments on a separate thread, so that new changes do not wait.
 struct Background {
     merging: Merging,
-    /// What the journal had when the archive was opened, until what is left of it was looked for.
+    /// The journal's contents when the archive was opened. Cleared once its unmerged segments have
+    /// been found.
     before: Option<LogView>,
     running: Option<(Merge, JoinHandle<Result<Written, Error>>)>,
     now: fn() -> Moment,
@@ -467,8 +473,9 @@ impl Background {
         }
     }
 
-    /// Hears what came of the last one, and begins the next one where it is due. What fails leaves things as
-    /// they are: nothing but the number of objects depends on it. The log is written up to `until`.
+    /// Collects the last merge's result, and starts the next merge if one is due. A failed merge is
+    /// harmless, because it affects only the number of objects. `until` is the time up to which the
+    /// change log is written.
     fn go_on(&mut self, writer: &LogWriter, until: Moment) {
         if let Some((merge, thread)) = self.running.take_if(|(_, thread)| thread.is_finished()) {
             let result = thread.join().unwrap_or(Err(Error::Panicked));
@@ -494,7 +501,7 @@ impl Background {
     }
 }
 
-/// None where another keeps it for longer.
+/// Locks `mutex`, or returns `None` after waiting for `time`.
 fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> {
     let until = Instant::now() + time;
     loop {
@@ -507,11 +514,11 @@ fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> 
     }
 }
 
-/// What came of opening.
+/// The result of opening an archive.
 enum Opened {
-    /// It is open; without a writer it needs a base first.
+    /// The archive is open. `writer` is `None` if it needs a base backup first.
     Yes { writer: Option<Box<LogWriter>>, end: Option<LogEnd> },
-    /// Nobody wants it any more.
+    /// Capture ended before the archive was opened.
     Over,
 }
 
@@ -539,7 +546,7 @@ mod tests {
         }
     }
 
-    /// Another host once took the turn of one whose segment was on its way for longer than three flush intervals.
+    /// A standby must not take over while a segment upload lasts longer than three flush intervals.
     #[test]
     fn whoever_writes_for_long_shows_that_he_is_there() {
         let objects = FaultStore::in_memory();
@@ -557,7 +564,8 @@ mod tests {
         assert!(listed.iter().any(|it| it.name.ends_with(".seg")), "it waited for a sign in vain");
     }
 
-    /// An archive on a mount that hung amid a large merge kept all others from merging, for ever.
+    /// An archive whose mount hangs during a large merge must not block the merges of other
+    /// archives.
     #[test]
     fn a_merge_that_hangs_is_not_waited_for_without_end() {
         let large = Mutex::new(());
@@ -566,7 +574,7 @@ mod tests {
         assert!(lock_within(&large, Duration::from_millis(1)).is_none());
     }
 
-    /// Merging once began anew whenever an archive was opened, and what was written before stayed as it was.
+    /// Segments written before an archive was reopened must still be merged.
     #[test]
     fn what_was_written_before_the_archive_was_opened_is_merged() {
         let (spool, timeline) = (tempfile::tempdir().unwrap(), TimelineId([1; 16]));

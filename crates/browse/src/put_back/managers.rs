@@ -1,4 +1,4 @@
-//! Who has written which field of an object, by its managedFields.
+//! Finds the managers of an object's field from its `managedFields`.
 
 use super::{MANAGER, managed};
 use crate::changes::joined;
@@ -6,8 +6,8 @@ use rekindle_k8s::Object;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Who has written a field of an object, or one below it, but for us. The path is that of a
-/// [`FieldChange`](crate::FieldChange).
+/// Returns the managers, other than Rekindle, of the field at `path` or of any field below it.
+/// `path` has the format of a [`FieldChange`](crate::FieldChange).
 #[must_use]
 pub fn written_by(object: &Object, path: &str) -> BTreeSet<String> {
     let mut all = managed(object);
@@ -16,8 +16,9 @@ pub fn written_by(object: &Object, path: &str) -> BTreeSet<String> {
     names.filter(|name| *name != MANAGER).map(str::to_owned).collect()
 }
 
-/// Whether a field at a path is among these, which lie at `own`. Fields are `f:NAME`, items of lists `k:{"name":"app"}`,
-/// and what has nothing below it is written as a whole (structured-merge-diff, `fieldpath/serialize-pe.go`).
+/// Whether the field set `fields`, rooted at `own`, covers `path`. Fields are `f:NAME`, list items
+/// are `k:{"name":"app"}`, and an entry without children is owned entirely (structured-merge-diff,
+/// `fieldpath/serialize-pe.go`).
 fn has(fields: &Value, own: &str, path: &str) -> bool {
     let below = fields.as_object().filter(|below| !below.is_empty());
     let Some(below) = below.filter(|_| own.is_empty() || !is_within(own, path)) else {
@@ -31,14 +32,14 @@ fn has(fields: &Value, own: &str, path: &str) -> bool {
                     let name = key.get("name").and_then(Value::as_str).unwrap_or_default();
                     has(below, &format!("{own}[{name}]"), path)
                 }
-                // Known by something else than we know it by.
+                // The item's key is not its name, so assume that it matches.
                 _ => true,
             },
             _ => false,
         })
 }
 
-/// Whether a field is another, or lies in it.
+/// Whether `path` equals `other` or is below it.
 fn is_within(path: &str, other: &str) -> bool {
     let rest = path.strip_prefix(other);
     other.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))

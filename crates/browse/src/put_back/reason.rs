@@ -1,33 +1,33 @@
-//! What is not put back, and why.
+//! Rules for the objects that a restore skips.
 
 use super::Extent;
 use rekindle_k8s::{Object, Owner};
 use serde_json::{Map, Value};
 
-/// Why an object is not put back.
+/// The reason why an object is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// A controller makes it anew.
+    /// A controller recreates the object.
     MadeAnew,
-    /// It has done its work.
+    /// The pod or job had finished.
     Ended,
-    /// It tells of a moment that is over.
+    /// The object is short-lived, such as an Event or a Lease.
     Passing,
-    /// It was being deleted then.
+    /// The object was being deleted at the restore point.
     WasGoing,
-    /// It is being deleted now: it can be put back once it is gone.
+    /// The object is being deleted now. It can be restored after the deletion.
     IsGoing,
-    /// Not all of it can be read.
+    /// The object cannot be fully decoded.
     Unreadable,
 }
 
-/// Why an object is left out, if it is.
+/// Returns the reason to skip `object`, or `None` if it should be restored.
 #[must_use]
 pub fn left_out(object: &Object, extent: Extent) -> Option<Reason> {
     if !object.is_whole {
         return Some(Reason::Unreadable);
     }
-    // What was in a namespace then is to have one.
+    // A terminating Namespace is still restored, because its objects need it.
     let is_going = object.value.pointer("/metadata/deletionTimestamp").is_some();
     if is_going && object.kind != "Namespace" {
         return Some(Reason::WasGoing);
@@ -58,7 +58,8 @@ fn has_ended(object: &Object) -> bool {
     }
 }
 
-/// Kubernetes' own controllers make these; what others' make may hold what cannot be made again.
+/// Whether a built-in controller recreates `object`. Objects of third-party controllers are
+/// restored, because they may hold data that cannot be recreated.
 fn is_made_anew(object: &Object) -> bool {
     const MAKERS: &[&str] = &[
         "Deployment",
@@ -86,7 +87,7 @@ fn is_made_anew(object: &Object) -> bool {
     }
 }
 
-/// Whether somebody has told an account more than that it is there.
+/// Whether a ServiceAccount has any settings beyond the defaults.
 fn has_any_of_its_own(account: &Object) -> bool {
     const OWN: [&str; 3] =
         ["/imagePullSecrets", "/automountServiceAccountToken", "/metadata/annotations"];

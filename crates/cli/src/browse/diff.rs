@@ -1,4 +1,4 @@
-//! `rekindle diff`: what two keyspaces differ in.
+//! `rekindle diff`: compares two keyspaces.
 
 use super::objects::KubernetesArgs;
 use super::open::{Opened, Reach};
@@ -76,7 +76,8 @@ pub(crate) fn run(args: &DiffArgs) -> Result<(), Failure> {
     until_enough(report.print())
 }
 
-/// What the log says between two points of one history, if they are that and it has all.
+/// Computes the differences from the change log. Returns `None` unless both sources are on one
+/// timeline of an archive and the log between them is complete.
 fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences>, Failure> {
     let Some((one, other)) = a.archived().zip(b.archived()) else { return Ok(None) };
     let timeline = one.entry.header.facts.timeline;
@@ -132,7 +133,7 @@ fn compare(a: &Opened, b: &Opened, wanted: Wanted) -> Result<Differences, Failur
     Ok(found.finish())
 }
 
-/// What a source has of the keys that changed.
+/// One source's entries for the changed keys.
 type Values = BTreeMap<Box<[u8]>, Entry>;
 
 fn values(source: &Opened, differences: &Differences) -> Result<Values, Failure> {
@@ -239,8 +240,8 @@ impl Report<'_> {
         Ok(())
     }
 
-    /// Whether the sizes of all that was before are known, and of all that was after: the log between two points has only
-    /// those of the later one.
+    /// Whether all value sizes are known for the first and for the second source. The change log
+    /// has only the sizes at the later restore point.
     fn known(&self) -> (bool, bool) {
         let all = || self.differences.iter();
         (

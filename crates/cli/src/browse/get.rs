@@ -1,4 +1,4 @@
-//! `rekindle get`: values, as they are or as the objects that they are.
+//! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
 
 use super::history;
 use super::list::List;
@@ -81,7 +81,7 @@ pub(crate) enum Form {
 }
 
 impl Choice {
-    /// Whether anything says that objects are meant.
+    /// Whether any flag that selects Kubernetes objects was given.
     pub(super) fn is_made(&self) -> bool {
         self.namespace.is_some()
             || self.all_namespaces
@@ -89,11 +89,11 @@ impl Choice {
             || !self.kind.is_empty()
     }
 
-    /// The kinds of `--kind`.
+    /// Parses the values of `--kind`.
     pub(super) fn kinds(&self) -> Result<Vec<Named>, Failure> {
         let mut all = Vec::new();
         for kind in &self.kind {
-            // A variable of the shell that is empty must not mean everything.
+            // An empty shell variable must not select everything.
             let named = objects::names(&[kind.into()]).ok_or_else(|| {
                 Failure::usage(format!("invalid --kind {kind:?}: not a Kubernetes resource type"))
                     .remedy("use a resource type that kubectl accepts, such as --kind deploy")
@@ -136,10 +136,10 @@ pub(crate) fn run(args: &GetArgs) -> Result<(), Failure> {
     until_enough(get.run())
 }
 
-/// Bytes of values that are held at once.
+/// Maximum bytes of values held in memory at once.
 const VALUES_MAX: u64 = 32 << 20;
 
-/// Some of the keys that there are.
+/// Entries by key.
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
 struct Get<'a> {
@@ -149,7 +149,7 @@ struct Get<'a> {
     secrets: Secrets,
 }
 
-/// An object that was found.
+/// A selected key with its decoded object.
 struct Found {
     key: Box<[u8]>,
     entry: Entry,
@@ -158,7 +158,8 @@ struct Found {
 }
 
 impl Get<'_> {
-    /// What kubectl would take names objects; all else is a key, and so is what names no object that there is.
+    /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
+    /// object, are treated as keys.
     fn run(&self) -> Result<(), Halt> {
         let choice = &self.args.choice;
         let typed = objects::names(&self.args.what);
@@ -193,7 +194,7 @@ impl Get<'_> {
         Err(Failure::new(Code::NotFound, what).remedy(self.where_it_went()).into())
     }
 
-    /// What to do where nothing was found.
+    /// Returns the advice for a key or object that was not found.
     fn where_it_went(&self) -> String {
         let deleted = match &self.args.what[..] {
             [typed] => {
@@ -209,7 +210,7 @@ impl Get<'_> {
         })
     }
 
-    /// Prints the values of the keys; false where none is there.
+    /// Prints the values of the given keys. Returns false if none of them exists.
     fn keys(&self) -> Result<bool, Halt> {
         let typed: BTreeSet<_> = self.args.what.iter().map(|it| key_bytes(it).to_vec()).collect();
         let found = self.values(Wanted::Keys(typed.clone()))?;
@@ -282,7 +283,7 @@ impl Get<'_> {
         }
     }
 
-    /// Prints the objects; false where there is none.
+    /// Prints the selected objects. Returns false if there are none.
     fn objects(&self, names: &[Named]) -> Result<bool, Halt> {
         let targets = match names {
             [] => Vec::new(),
@@ -324,7 +325,8 @@ impl Get<'_> {
         Ok(is_any)
     }
 
-    /// Shows what is selected, in the order of keys. Holds a part of the values at once, and reads again for the others.
+    /// Calls `show` for each selected object in key order. To bound memory, it reads the source
+    /// again for each page of values.
     fn each(
         &self,
         selection: &Selection,
@@ -354,7 +356,7 @@ impl Get<'_> {
         Ok(())
     }
 
-    /// An object as it may be printed, or why it cannot be.
+    /// Returns the decoded object, masked if secrets are hidden. Fails if it cannot be decoded.
     fn whole(&self, found: Found) -> Result<Object, Halt> {
         let Found { key, entry, object, .. } = found;
         let Some(object) = object else {
@@ -370,7 +372,7 @@ impl Get<'_> {
     }
 }
 
-/// How objects are printed.
+/// Output layout for a list of objects.
 enum Layout {
     Names,
     Table(Vec<Row>),
@@ -378,7 +380,8 @@ enum Layout {
     Values,
 }
 
-/// Takes the first entries whose values may be held at once: one at least.
+/// Removes and returns the first entries whose values fit in memory together, and always at least
+/// one.
 fn first_page(left: &mut Entries) -> Entries {
     let mut bytes = 0;
     let second_page = left.iter().find(|(_, entry)| {
@@ -401,7 +404,7 @@ impl Found {
         }
     }
 
-    /// As `kubectl get -o name` has it.
+    /// Formats the name as `kubectl get -o name` does.
     fn name(&self) -> String {
         let kind = self.object.as_ref().map(|object| object.kind.to_lowercase());
         let kind = kind.unwrap_or_else(|| self.named.resource.clone());
@@ -410,12 +413,12 @@ impl Found {
     }
 }
 
-/// A terminal obeys nothing that stands in an object.
+/// Escapes control characters if standard output is a terminal.
 pub(super) fn on_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { printable_text(text.as_bytes()) } else { text }
 }
 
-/// The same of JSON, which has a way to write such letters.
+/// Escapes control characters in JSON syntax if standard output is a terminal.
 fn json_on_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { printable_json(&text) } else { text }
 }
@@ -429,7 +432,7 @@ fn warn_if_cut(object: &Object, shown: &str) {
     }
 }
 
-/// A line of the table.
+/// One row of the object table.
 struct Row {
     namespace: String,
     revision: i64,
@@ -447,7 +450,7 @@ fn table(rows: &[Row], lines: &mut Lines) -> Result<(), Halt> {
     Ok(())
 }
 
-/// A key with its value as etcdctl prints them.
+/// Formats a key and its value as etcdctl does.
 fn as_etcdctl(format: Format, key: &[u8], entry: &Entry, value: &[u8]) -> Vec<u8> {
     let Entry { create_revision, mod_revision, version, lease, .. } = entry;
     match format {

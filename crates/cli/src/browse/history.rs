@@ -1,4 +1,4 @@
-//! `rekindle history`: what became of a key.
+//! `rekindle history`: prints the versions of a key.
 
 use super::objects::{self, KubernetesArgs};
 use super::open::{Opened, Reach};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Most fields that are named of one change.
+/// Maximum number of changed fields that the table shows per version.
 const FIELDS_MAX: usize = 12;
 
 /// Show every version of a key, with its time and its changes.
@@ -45,7 +45,8 @@ pub(crate) struct HistoryArgs {
     pub output: OutputArgs,
 }
 
-/// The versions of a key, the times that are known of them, and what keeps them from being all, or the only ones.
+/// The versions of a key, their known times, and any errors that make the list incomplete or
+/// ambiguous.
 #[derive(Default)]
 struct Told {
     versions: Vec<Version>,
@@ -87,7 +88,8 @@ pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
     }
 }
 
-/// When a key, or an object, was deleted, and how to have what it was; none where that is not known.
+/// Returns advice on reading a deleted key or object from an earlier revision. Returns `None` if no
+/// deletion is known.
 pub(super) fn deleted(
     typed: &OsString,
     namespace: Option<&str>,
@@ -110,7 +112,7 @@ pub(super) fn deleted(
     ))
 }
 
-/// The key of an object, if one is named.
+/// Returns the etcd key of the object that `typed` names, if it names one.
 fn object_key(
     typed: &OsString,
     namespace: Option<&str>,
@@ -136,7 +138,7 @@ fn tell(source: &Opened, key: &[u8]) -> Result<Told, Failure> {
         let timeline = point.entry.header.facts.timeline;
         let versions = point.archive.versions(timeline, point.revision(), key)?;
         for (record, when) in &versions.found {
-            // It was read when it was found.
+            // The record was already parsed during the search.
             history.add(record.key, &KeyValue::parse(&record.value).unwrap_or_default());
             told.times.insert(record.key, *when);
         }
@@ -151,7 +153,7 @@ fn tell(source: &Opened, key: &[u8]) -> Result<Told, Failure> {
     Ok(told)
 }
 
-/// What became of the key since the version before.
+/// Returns the fields that changed since the previous version.
 fn changes(
     (args, decoder): (&HistoryArgs, &Decoder),
     key: &[u8],

@@ -1,4 +1,4 @@
-//! `rekindle keys`: which keys there are, and who fills a keyspace.
+//! `rekindle keys`: lists keys, or their space usage.
 
 use super::open::{Opened, Reach};
 use super::shown::{Row, base64, key_bytes, lease};
@@ -51,10 +51,11 @@ pub(crate) fn run(args: &KeysArgs) -> Result<(), Failure> {
     until_enough(list(&source, prefix, args.limit, format))
 }
 
-/// What it begins with; not before something was read, or a failure would follow it.
+/// Start of the JSON output. It is written only after a successful read, so that an error does not
+/// follow partial JSON.
 const JSON: &str = "{\"kvs\":[";
 
-/// Keys as they come, in the order of their names.
+/// Streams keys to the output in key order.
 struct Listing {
     lines: Lines,
     format: Format,
@@ -64,7 +65,7 @@ struct Listing {
 
 fn list(source: &Opened, prefix: &[u8], limit: Option<usize>, format: Format) -> Result<(), Halt> {
     let wanted = Wanted::prefix(prefix);
-    // None, as etcdctl has it, is no limit.
+    // As in etcdctl, 0 means no limit.
     let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let mut listing = Listing { lines: Lines::new(), format, count: 0, limit };
     let listed = if source.is_live() {
@@ -81,7 +82,7 @@ fn list(source: &Opened, prefix: &[u8], limit: Option<usize>, format: Format) ->
         Err(Halt::Enough) if listing.count == listing.limit => true,
         listed => listed.map(|()| false)?,
     };
-    // A running cluster says its revision with its first answer.
+    // A running cluster's revision may be known only after its first response.
     listing.end(is_cut, source.revision()?.get())
 }
 
@@ -148,7 +149,7 @@ impl Listing {
     }
 }
 
-/// As etcdctl prints them.
+/// Formats a key like etcdctl's `-w fields`.
 fn fields(key: &[u8], entry: &Entry) -> String {
     format!(
         "\"Key\" : \"{}\"\n\"CreateRevision\" : {}\n\"ModRevision\" : {}\n\"Version\" : {}\n\"Lease\" : {}\n\

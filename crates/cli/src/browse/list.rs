@@ -1,9 +1,9 @@
-//! Several objects as kubectl prints them: a `List`, written while its items come.
+//! Streams several objects as a `List`, in kubectl's format.
 
 use rekindle_k8s::{Object, to_yaml};
 use serde_json::Value;
 
-/// A list of which some is written. It is whole once its end is.
+/// A `List` being written. The output is valid only after `end`.
 pub(super) struct List {
     is_json: bool,
     is_begun: bool,
@@ -14,7 +14,7 @@ impl List {
         Self { is_json, is_begun: false }
     }
 
-    /// The next item, with what stands before it.
+    /// Formats the next item, preceded by the header or a separator.
     pub(super) fn item(&mut self, object: Object) -> String {
         let is_first = !std::mem::replace(&mut self.is_begun, true);
         if !self.is_json {

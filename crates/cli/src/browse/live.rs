@@ -1,4 +1,4 @@
-//! A running cluster as a source: read in pages, all at one revision.
+//! Reads a running cluster as a source, in pages at a single revision.
 
 use super::open::Hear;
 use crate::args::ConnectArgs;
@@ -11,17 +11,18 @@ use rekindle_client::{Client, Error, EtcdFault, Keys, Range};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use std::cell::Cell;
 
-/// Keys of the first page, and fewest and most of the others.
+/// Number of keys in the first page, followed by the bounds for later pages.
 const PAGE: i64 = 200;
 const PAGE_MIN: i64 = 8;
 const PAGE_MAX: i64 = 5000;
-/// Pages are to have about so many bytes: etcd puts each together before it sends any of it.
+/// Target page size in bytes. etcd builds each response in memory before sending it.
 const PAGE_BYTES: i64 = 2 << 20;
 
 pub(crate) struct Live {
     calls: Calls,
     client: Client,
-    /// That of its first answer. 0 before: who may read only some keys may not ask for it.
+    /// The revision being read. It is 0 until the first page if the user may read only some keys,
+    /// and so cannot query the revision.
     revision: Cell<i64>,
 }
 

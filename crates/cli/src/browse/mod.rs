@@ -1,4 +1,5 @@
-//! `rekindle keys`, `get`, `history` and `diff`: looking inside whatever holds a keyspace; `put-back`: having it again.
+//! Commands that inspect a keyspace (`keys`, `get`, `history`, `diff`) or restore parts of it
+//! (`put-back`).
 
 mod diff;
 mod get;

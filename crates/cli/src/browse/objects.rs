@@ -1,4 +1,4 @@
-//! Objects of Kubernetes as they are typed, and how they are read.
+//! Parses kubectl-style object arguments, and configures the object decoder.
 
 use super::open::Opened;
 use crate::failure::{Code, Failure};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Where a cluster keeps the definitions of its custom resources, below its prefix.
+/// Key prefix of CustomResourceDefinitions, relative to the API server's etcd prefix.
 const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
 /// Flags that control how Kubernetes objects are decoded.
@@ -35,7 +35,7 @@ impl KubernetesArgs {
         let Some(path) = &self.encryption_config else { return Ok(decoder) };
         let text =
             std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
-        // Neither says more of what is wrong: a key may stand there.
+        // Do not include the parser's error, which could quote an encryption key.
         let senseless = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
         let value: Value =
             serde_saphyr::from_str(&text).map_err(|_| senseless("the file is not valid YAML"))?;
@@ -48,15 +48,15 @@ impl KubernetesArgs {
     }
 }
 
-/// A resource as it is called, and perhaps one object of it.
+/// A resource type as the user typed it, with an optional object name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Named {
     resource: String,
     name: Option<String>,
 }
 
-/// Reads what kubectl takes: `deploy/web svc/web`, `deploy web api`, `pods,services`. None where it is no such thing:
-/// then these are keys.
+/// Parses kubectl's argument forms: `deploy/web svc/web`, `deploy web api` and `pods,services`.
+/// Returns `None` for other arguments, which are then etcd keys.
 pub(super) fn names(typed: &[OsString]) -> Option<Vec<Named>> {
     let is_word = |word: &str| {
         !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-.:_".contains(it))
@@ -80,12 +80,12 @@ pub(super) fn names(typed: &[OsString]) -> Option<Vec<Named>> {
     kinds.split(',').flat_map(of_kind).collect()
 }
 
-/// What is meant, by these resources; none where one of them is called otherwise.
+/// Resolves `names` against `resources`. Returns `None` if any resource type is unknown.
 pub(super) fn targets(names: &[Named], resources: &[Resource]) -> Option<Vec<Target>> {
     let mut targets = Vec::new();
     for Named { resource: called, name } in names {
         let found: Vec<_> = resources.iter().filter(|it| it.is_called(called)).collect();
-        // Who says service means Kubernetes' own, whoever else has called something so.
+        // A built-in resource takes precedence over a custom resource with the same name.
         let is_built_in = |it: &&Resource| Resource::built_in().any(|own| own == **it);
         let own: Vec<_> = found.iter().copied().filter(is_built_in).collect();
         let meant = if own.is_empty() { found } else { own };
@@ -99,7 +99,8 @@ pub(super) fn targets(names: &[Named], resources: &[Resource]) -> Option<Vec<Tar
     Some(targets)
 }
 
-/// What is meant, by the resources that are built in, and those that the source defines.
+/// Resolves `names` against the built-in resources and, if necessary, the source's custom
+/// resources.
 pub(super) fn all_targets(
     names: &[Named],
     source: &Opened,
@@ -113,7 +114,7 @@ pub(super) fn all_targets(
     Ok(targets(names, &resources))
 }
 
-/// The custom resources that a source defines.
+/// Returns the custom resources that are defined in `source`.
 pub(super) fn defined(source: &Opened, decoder: &Decoder) -> Result<Vec<Resource>, Failure> {
     let prefix = decoder.prefix().to_owned() + DEFINITIONS;
     let wanted = Wanted::prefix(prefix.as_bytes());
@@ -131,7 +132,7 @@ pub(super) fn defined(source: &Opened, decoder: &Decoder) -> Result<Vec<Resource
     Ok(resources)
 }
 
-/// Why a value is not shown as an object, and what to do.
+/// Builds the error for a value that cannot be shown, because it is undecodable or a Secret.
 pub(super) fn unreadable(stored: &Stored<'_>, decoder: &Decoder, shown: &str) -> Failure {
     match decoder.decode(stored.key, stored.value, stored.mod_revision) {
         Err(fault) => Failure::new(Code::BadData, format!("{shown}: {fault}")),

@@ -1,4 +1,4 @@
-//! Whatever can be looked into, as one: its records in the order of their revisions.
+//! A common interface for reading the records of any source in revision order.
 
 use super::live::Live;
 use crate::archive::{ReadKeys, parse_source};
@@ -13,7 +13,7 @@ use rekindle_browse::Wanted;
 use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_record};
 use std::path::Path;
 
-/// The source that is the cluster which the flags of the connection name.
+/// Source name for the running cluster that the connection flags select.
 const LIVE: &str = "live";
 
 /// Flags for opening a source: the spool, private keys and the cluster connection.
@@ -27,7 +27,7 @@ pub(crate) struct Reach {
     pub connect: ConnectArgs,
 }
 
-/// Hears of each record; may end it.
+/// Callback for each record. It can stop the iteration by returning an error.
 pub(crate) type Hear<'a> = dyn FnMut(RecordKey, &KeyValue<'_>) -> Result<(), Halt> + 'a;
 
 /// An opened source.
@@ -41,7 +41,8 @@ impl Reach {
         self.open_with(&self.keys, source, store)
     }
 
-    /// The same where another source may be the archive that the keys are for.
+    /// Opens one of two sources. The private keys may be meant for the other source, so they are
+    /// applied only to an archive or an encrypted snapshot.
     pub(crate) fn open_beside(&self, source: &Path, store: &StoreArgs) -> Result<Opened, Failure> {
         let is_archive = match source.to_str() {
             Some(text) if source != Path::new(LIVE) => parse_source(text, store)?.is_some(),
@@ -75,7 +76,7 @@ impl Reach {
         Ok(Opened::At(Box::new(Source::open_any(source, None, &access)?.reading_ahead())))
     }
 
-    /// Refuses flags that name a cluster where none is looked into.
+    /// Rejects connection flags if no source is `live`.
     pub(crate) fn check(&self, sources: &[&Path]) -> Result<(), Failure> {
         let named = self.connect.endpoints.is_some() || self.connect.from_manifest.is_some();
         if named && !sources.contains(&Path::new(LIVE)) {
@@ -91,7 +92,7 @@ impl Reach {
 }
 
 impl Opened {
-    /// Its revision.
+    /// Returns the revision of the source.
     pub(crate) fn revision(&self) -> Result<Revision, Failure> {
         match self {
             Self::Live(live) => Ok(live.revision()),
@@ -102,7 +103,7 @@ impl Opened {
         }
     }
 
-    /// The point of an archive that it is.
+    /// Returns the restore point, if the source is an archive.
     pub(crate) fn archived(&self) -> Option<&ArchivedBase> {
         match self {
             Self::At(source) => match &source.kind {
@@ -113,13 +114,14 @@ impl Opened {
         }
     }
 
-    /// Whether it knows of the versions of a key the newest only.
+    /// Whether the source is a running cluster, which provides only the newest version of each key.
     pub(crate) fn is_live(&self) -> bool {
         matches!(self, Self::Live(_))
     }
 
-    /// Shows the records of some keys in the order of their revisions, and perhaps others; a running cluster, and whoever
-    /// is asked for few keys, show only the newest of each, and in the order of their keys.
+    /// Calls `hear` for the records of the wanted keys, and possibly others, in revision order. A
+    /// running cluster, or an archive queried for exact keys, yields only the newest version of
+    /// each key, in key order.
     pub(crate) fn each(&self, wanted: &Wanted, hear: &mut Hear<'_>) -> Result<(), Halt> {
         let source = match self {
             Self::Live(live) => return live.each(wanted, hear),
@@ -131,7 +133,7 @@ impl Opened {
             for FoundRecord { key, value } in
                 found.map_err(|error| source.with_what_remains(error.into()))?
             {
-                // It was read when it was found.
+                // The record was already parsed during the search.
                 let kv = KeyValue::parse(&value).unwrap_or_default();
                 hear(key, &kv)?;
             }
@@ -140,7 +142,7 @@ impl Opened {
         self.each_version(hear)
     }
 
-    /// Shows all that there is, but of a running cluster.
+    /// Calls `hear` for every record in revision order. Yields nothing for a running cluster.
     pub(crate) fn each_version(&self, hear: &mut Hear<'_>) -> Result<(), Halt> {
         let Self::At(source) = self else { return Ok(()) };
         let Some(mut records) = source.records()? else {

@@ -1,4 +1,4 @@
-//! Keys, values and changes as they are printed.
+//! Output formatting for keys, values and changes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,25 +8,25 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 
-/// Most letters of a value that changed.
+/// Maximum number of characters shown of a changed value.
 const LETTERS_MAX: usize = 200;
 
-/// A key as it was typed: whatever bytes these are.
+/// Returns the raw bytes of a key argument, which need not be UTF-8.
 pub(super) fn key_bytes(typed: &OsStr) -> &[u8] {
     typed.as_bytes()
 }
 
-/// As etcdctl has keys and values in JSON.
+/// Encodes a key or value as in etcdctl's JSON output.
 pub(super) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A lease as etcdctl prints it; a dash where there is none.
+/// Formats a lease ID in hexadecimal as etcdctl does, or as a dash for no lease.
 pub(super) fn lease(id: i64) -> String {
     if id == 0 { "-".to_owned() } else { format!("{id:x}") }
 }
 
-/// A line of a list of keys, which comes as it is found: the key stands last, for nobody knows how long it is.
+/// One row of the streamed key table. The key is the last column, because its width is unknown.
 pub(super) struct Row<'a> {
     pub revision: &'a str,
     pub version: &'a str,
@@ -47,7 +47,7 @@ impl fmt::Display for Row<'_> {
     }
 }
 
-/// What became of a field, in one line.
+/// Formats a field change on one line.
 pub(super) fn change(change: &FieldChange) -> String {
     let path = printable(change.path.as_bytes());
     let name = if path.is_empty() { path } else { format!("{path}: ") };
@@ -59,12 +59,12 @@ pub(super) fn change(change: &FieldChange) -> String {
     }
 }
 
-/// The same for machines.
+/// Formats a field change as JSON.
 pub(super) fn change_json(change: &FieldChange) -> Value {
     json!({"field": change.path, "before": change.before, "after": change.after})
 }
 
-/// A value in one line, if need be the beginning of it.
+/// Formats a value on one line, truncated if necessary.
 fn short(value: &Value) -> String {
     let text = match value {
         Value::String(text) => printable_text(text.as_bytes()).replace('\n', "\\n"),

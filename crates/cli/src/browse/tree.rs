@@ -1,4 +1,4 @@
-//! `rekindle keys --tree`: who fills a keyspace.
+//! `rekindle keys --tree`: space usage by prefix.
 
 use super::open::Opened;
 use crate::args::Format;
@@ -26,7 +26,7 @@ pub(super) fn run(
     out.add("revision", "Revision", source.revision()?.get());
     out.add("keys", "Keys", total.keys);
     out.add("bytes", "Bytes", total.bytes);
-    // A running cluster tells the newest version of each key only.
+    // A running cluster returns only the newest version of each key.
     let has_versions = !source.is_live();
     if has_versions {
         out.add("versions", "Versions", total.records);
@@ -50,7 +50,8 @@ fn level_json(level: &Level, has_versions: bool) -> Value {
     json
 }
 
-/// Bytes of keys that exist, and of all versions that are kept of them, as these are what fills a database.
+/// Formats the table. It shows the size of all retained versions next to that of the current keys,
+/// because old versions also fill the database.
 fn text(levels: &[Level], has_versions: bool) -> String {
     let line = |keys: &str, size: &str, versions: &str, all: &str, prefix: &str| match has_versions
     {

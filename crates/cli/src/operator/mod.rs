@@ -1,4 +1,4 @@
-//! `rekindle operator`: backups as Kubernetes resources.
+//! `rekindle operator`: runs the Kubernetes operator and prints its manifests.
 
 mod pod;
 mod wish;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Where it is installed.
+/// Default namespace of the operator.
 const NAMESPACE: &str = "rekindle";
 const STOPS_EVERY: Duration = Duration::from_millis(100);
 
@@ -77,7 +77,8 @@ pub(crate) struct VolumeArgs {
     pub agent_storage_class: Option<String>,
 }
 
-/// The API server would refuse another one, and agents would wait for it for ever.
+/// Validates a volume size early. The API server would reject an invalid size, and the agents would
+/// wait for their volume forever.
 fn parse_size(text: &str) -> Result<String, String> {
     let digits = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -137,6 +138,7 @@ pub(crate) fn run(args: &OperatorArgs) -> Result<(), Failure> {
     }
 }
 
+/// Renders the manifests as YAML. With default arguments, the result is
 /// `dist/kubernetes/rekindle.yaml`.
 fn installed(args: &ManifestsArgs) -> String {
     let (namespace, image) = (args.namespace.clone(), args.image.clone());
@@ -160,7 +162,7 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
     let namespace = args.namespace.clone().or_else(|| env("POD_NAMESPACE"));
     let namespace = namespace.unwrap_or_else(|| NAMESPACE.to_owned());
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    // Two of one host are told apart by their processes.
+    // The process ID distinguishes two operators on the same host.
     let process = || format!("{host}-{}", std::process::id());
     let identity = env("POD_NAME").unwrap_or_else(process);
     let format = args.log_format;
@@ -193,7 +195,7 @@ fn serve(listen: SocketAddr, identity: &str, log: &Log) -> Result<Dashboard, Fai
     Ok(dashboard)
 }
 
-/// Works whenever it holds the Lease, until it is to stop.
+/// Runs the controller whenever this operator holds the Lease, until `stop` is set.
 async fn lead(
     client: Client,
     settings: Settings,
@@ -235,7 +237,7 @@ async fn stopped(stop: &AtomicBool) {
     }
 }
 
-/// The way to the API server.
+/// Creates a Kubernetes API client from `kubeconfig`, or from the environment.
 async fn client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let unusable = |error: &dyn std::fmt::Display| {
@@ -267,7 +269,7 @@ mod tests {
         }
     }
 
-    /// `dist/kubernetes` is a base for kustomize, and is what the program prints.
+    /// `dist/kubernetes` is a kustomize base and must match the program's output.
     #[test]
     fn the_manifests_are_what_the_program_prints() {
         let kept = include_str!("../../../../dist/kubernetes/rekindle.yaml");

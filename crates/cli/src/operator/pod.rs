@@ -1,8 +1,9 @@
-//! What an agent's pod runs: the agent, with what the operator has told it last.
+//! Entry point of an agent's pod: runs the agent with the operator's latest configuration.
 //!
-//! What is told lies in a volume; it is copied to where the agent remembers, which on a control-plane node is a directory of the
-//! node. So a person finds there, whatever is left of Kubernetes, the configuration with its certificates and keys, and this very
-//! program: `/var/lib/rekindle/bin/rekindle recover --config /var/lib/rekindle/config.yaml`.
+//! The configuration is mounted from a Secret and copied to the agent's state directory, which on a
+//! control-plane node is a host directory. The configuration, its certificates and keys, and this
+//! binary are therefore available on the node even if Kubernetes is down:
+//! `/var/lib/rekindle/bin/rekindle recover --config /var/lib/rekindle/config.yaml`.
 
 use crate::agent::{self, AgentArgs, LogFormat, say};
 use crate::archive::open_configured;
@@ -23,11 +24,11 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-/// A changed volume is seen within this time; the kubelet takes up to a minute to change one.
+/// Interval between checks of the mounted Secret. The kubelet takes up to a minute to update it.
 const LOOKS_EVERY: Duration = Duration::from_secs(2);
-/// An archive that could not be made is tried again.
+/// Interval between attempts to create missing archives.
 const MAKES_EVERY: Duration = Duration::from_secs(10);
-/// What stands for something that only the pod knows.
+/// Environment variables of the pod that are substituted into the configuration.
 const OF_POD: [&str; 2] = ["NODE_IP", "POD_IP"];
 
 /// Run the agent inside a pod that the operator created.
@@ -47,7 +48,7 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
         loop {
             thread::sleep(LOOKS_EVERY);
             match take() {
-                // The agent reads its configuration anew.
+                // SIGHUP makes the agent reload its configuration.
                 Ok(true) => _ = kill_process(getpid(), Signal::HUP),
                 Ok(false) => {}
                 Err(error) => {
@@ -71,9 +72,10 @@ fn tell(level: Level, text: String) {
     say(LogFormat::Text, &LogLine { level, cluster: None, job: None, text });
 }
 
-/// Copies what is told to where it is kept; whether any of it is new. The configuration comes last, for it names the others.
+/// Copies the mounted files from `from` to `to`, and returns whether any of them changed. The
+/// configuration is written last, because it refers to the other files.
 fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Result<bool> {
-    // The kubelet puts all of a new version in place at once, by this link.
+    // The kubelet switches to a new version atomically by replacing this symlink.
     let from = fs::canonicalize(from.join("..data")).unwrap_or_else(|_| from.to_owned());
     let mut told = BTreeMap::new();
     for entry in fs::read_dir(from)? {
@@ -106,12 +108,12 @@ fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Res
     Ok(is_new)
 }
 
-/// Writes a file, if it is not that already.
+/// Writes a file atomically unless it already has this content. Returns whether it changed.
 fn put(path: &Path, value: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|old| old == value) {
         return Ok(false);
     }
-    // No file that is told has such a name.
+    // The operator never supplies a file with this name.
     let part = path.with_file_name(".part");
     let _ = fs::remove_file(&part);
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
@@ -121,7 +123,8 @@ fn put(path: &Path, value: &[u8]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Leaves this program where a person finds it when nothing can be downloaded any more; what an older one has left may look like it.
+/// Copies this binary to the node, for recoveries in which nothing can be downloaded. It always
+/// copies, because an older binary may look the same.
 fn leave_program(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let part = folder.join("rekindle.part");
@@ -134,8 +137,8 @@ fn leave_program(folder: &Path) -> io::Result<()> {
     copied
 }
 
-/// Makes archives that are missing, whenever their stores can be reached. Agents that begin at once do not get in each other's
-/// way: an archive is made once.
+/// Creates missing archives as soon as their storage is reachable. Concurrent agents do not
+/// conflict, because an archive can be created only once.
 fn make_archives(given: &Path) {
     let (mut there, mut told) = (BTreeSet::new(), BTreeMap::new());
     loop {
@@ -147,7 +150,7 @@ fn make_archives(given: &Path) {
             match make(given, &archive) {
                 Ok(()) => _ = there.insert(archive.place),
                 Err(why) => {
-                    // Once, until it is something else.
+                    // Log an error only when it differs from the previous one.
                     if told.insert(archive.place.clone(), why.clone()).as_ref() != Some(&why) {
                         let text = format!(
                             "cannot create archive {} yet, will retry: {why}",

@@ -1,4 +1,5 @@
-//! `kubectl rekindle backup` and `drill`: a resource is made, and waited for.
+//! `kubectl rekindle backup` and `drill`: creates an `EtcdBackup` or `EtcdDrill` and waits for its
+//! result.
 
 use super::{NAMESPACE, client};
 use crate::failure::{Code, Failure};

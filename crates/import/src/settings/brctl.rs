@@ -1,4 +1,4 @@
-//! etcdbrctl, by its flags or by the `Etcd` of etcd-druid.
+//! Reads etcdbrctl's settings from its flags or from an etcd-druid `Etcd` resource.
 
 use super::{
     Bucket, Cluster, ConvertFault, Job, Note, S3_SECRETS, Settings, at, line, names, not_carried,
@@ -6,7 +6,7 @@ use super::{
 };
 use serde_json::Value;
 
-/// What both of them say.
+/// The settings that the flags and the resource have in common.
 #[derive(Default)]
 struct Told {
     schedule: Option<String>,
@@ -20,12 +20,12 @@ struct Told {
     most: Option<String>,
 }
 
-/// How often changes are written where nobody says it (etcdbrctl's `--delta-snapshot-period`).
+/// Default of etcdbrctl's `--delta-snapshot-period`.
 const DELTA_PERIOD: &str = "20s";
-/// Full ones without a schedule (its `--schedule`).
+/// Default of etcdbrctl's `--schedule` for full snapshots.
 const SCHEDULE: &str = "0 */1 * * *";
 
-/// Its flags that something is made of, or that say what is so anyway.
+/// Flags that are converted or need no equivalent.
 const CARRIED: [&str; 15] = [
     "--schedule",
     "--delta-snapshot-period",
@@ -46,7 +46,7 @@ const CARRIED: [&str; 15] = [
 const DEFRAGMENTS: &str = "The defragmentation schedule was not converted. Set `defragment` on the cluster to \
      defragment members when they need it.";
 
-/// An `Etcd` of etcd-druid, group `druid.gardener.cloud`.
+/// Reads an etcd-druid `Etcd` resource (API group `druid.gardener.cloud`).
 pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
     let tool = "an etcd-druid Etcd resource";
     let backup = at(document, "/spec/backup");
@@ -97,7 +97,7 @@ pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
     Ok(settings(tool, told, cluster, notes))
 }
 
-/// A command with flags of etcdbrctl, or the flags alone, each on a line or all on one.
+/// Reads an etcdbrctl command line, or only its flags, on one or several lines.
 pub(super) fn of_flags(text: &str) -> Option<Settings> {
     let words = line::words(text);
     let flag = |name: &str| line::flag(&words, name);
@@ -143,7 +143,7 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
     if matches!(provider.as_str(), "ecs" | "ocs") && told.endpoint.is_none() {
         notes.push("Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.".into());
     }
-    // Beside what the old tool has, which stays to be restored from.
+    // Use a separate prefix, so that the old tool's backups stay restorable.
     let root =
         if scheme.is_empty() { format!("/{container}") } else { format!("{scheme}{container}") };
     let place = [root.as_str(), prefix, "rekindle"]
@@ -157,7 +157,8 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
     );
     let keep = match told.policy.as_deref() {
         Some("LimitBased") => vec![("last", told.most.unwrap_or_else(|| "7".to_owned()))],
-        // Its exponential policy: all of an hour, then one an hour, a day, a week.
+        // etcdbrctl's exponential policy keeps the last hour, then one backup per hour, day and
+        // week.
         _ => [("within", "1h"), ("hourly", "24"), ("daily", "7"), ("weekly", "4")]
             .map(|(rule, value)| (rule, value.to_owned()))
             .to_vec(),

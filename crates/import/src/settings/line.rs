@@ -1,13 +1,13 @@
-//! `etcdctl snapshot save` in a crontab or a CronJob.
+//! Reads `etcdctl snapshot save` commands from a crontab or a CronJob.
 
 use super::written::quoted;
 use super::{Cluster, ConvertFault, Job, Note, Settings, at, not_carried, text};
 use serde_json::Value;
 
 const SAVE: &str = "snapshot save";
-/// What variables begin with that say the same as its flags.
+/// Prefix of the environment variables that correspond to etcdctl's flags.
 const VARIABLE: &str = "ETCDCTL_";
-/// Flags of etcdctl that no value follows.
+/// etcdctl flags that take no value.
 const SWITCHES: [&str; 5] = [
     "--debug",
     "--hex",
@@ -16,7 +16,7 @@ const SWITCHES: [&str; 5] = [
     "--insecure-transport",
 ];
 
-/// Each line of a crontab that calls it.
+/// Converts each crontab line that runs `etcdctl snapshot save`.
 pub(super) fn of_crontab(text: &str) -> Vec<Result<Settings, ConvertFault>> {
     let (mut zone, mut variables) = (None, String::new());
     let mut found = Vec::new();
@@ -44,7 +44,7 @@ fn of_line(line: &str, zone: Option<String>, variables: &str) -> Result<Settings
         return Err(ConvertFault::Empty { tool, what: "the line does not start with a schedule" });
     }
     let is_local = zone.is_none();
-    // In a crontab a bare % is the end of the command.
+    // In a crontab, an unescaped % ends the command, so dates use an escaped one.
     let mut settings =
         of_command(tool, schedule, zone, &(variables.to_owned() + &rest.replace("\\%", "%")))?;
     if is_local {
@@ -58,7 +58,7 @@ fn of_line(line: &str, zone: Option<String>, variables: &str) -> Result<Settings
     Ok(settings)
 }
 
-/// `CronJob` of `batch`.
+/// Converts a `CronJob` (API group `batch`).
 pub(super) fn of_cron_job(document: &Value) -> Result<Settings, ConvertFault> {
     let tool = "a CronJob";
     let spec = at(document, "/spec");
@@ -100,7 +100,7 @@ fn of_command(
     command: &str,
 ) -> Result<Settings, ConvertFault> {
     let dated = with_dates(&command.replace("\\\n", " "));
-    // What comes before and behind it is done with the file, or is something else.
+    // Isolate the etcdctl command from the commands before and after it.
     let save = dated.find(SAVE).unwrap_or_default();
     let from = dated.get(..save).and_then(|before| before.rfind("etcdctl")).unwrap_or_default();
     let own = dated.get(from..).unwrap_or_default();
@@ -108,7 +108,7 @@ fn of_command(
     let own = own.split("&&").next().unwrap_or_default();
     let words = words(own);
     let behind = words.iter().skip_while(|word| *word != "save").skip(1);
-    // It may have been the word of a shell.
+    // The command may have been a quoted argument of a shell.
     let target = plain(behind).next().map(|target| target.trim_matches(['"', '\'']).to_owned());
     let Some(target) = target else {
         return Err(ConvertFault::Empty {
@@ -153,7 +153,7 @@ fn of_command(
     Ok(Settings { tool, cluster, paused: None, job, notes })
 }
 
-/// Puts the patterns of `date` in the place of its calls.
+/// Replaces each `$(date +PATTERN)` in `command` with its pattern.
 pub(super) fn with_dates(command: &str) -> String {
     let mut text = String::new();
     let mut rest = command;
@@ -171,13 +171,14 @@ pub(super) fn with_dates(command: &str) -> String {
     text + rest
 }
 
-/// Where a command within a command begins, how long its opening is, and what closes it.
+/// Finds the next command substitution. Returns its offset, the length of its opening and its
+/// closing character.
 fn next_call(text: &str) -> Option<(usize, usize, char)> {
     let calls = [text.find("$(").map(|at| (at, 2, ')')), text.find('`').map(|at| (at, 1, '`'))];
     calls.into_iter().flatten().min()
 }
 
-/// The words of a command, as a shell would see them, with those of lists in YAML.
+/// Splits a command into words as a shell does, dropping YAML list markers.
 pub(super) fn words(text: &str) -> Vec<String> {
     let plain = text.replace("\\\n", " ");
     let words = shlex::split(&plain)
@@ -185,7 +186,7 @@ pub(super) fn words(text: &str) -> Vec<String> {
     words.into_iter().filter(|word| word != "-").collect()
 }
 
-/// The value of a flag, behind it or behind its `=`.
+/// Returns a flag's value, from either `--name value` or `--name=value`.
 pub(super) fn flag(words: &[String], name: &str) -> Option<String> {
     words.iter().enumerate().find_map(|(at, word)| {
         let own = word.strip_prefix("--")?.strip_prefix(name)?;
@@ -197,7 +198,7 @@ pub(super) fn flag(words: &[String], name: &str) -> Option<String> {
     })
 }
 
-/// Words that are neither flags nor their values.
+/// Returns the positional arguments: words that are neither flags nor their values.
 fn plain<'a>(words: impl Iterator<Item = &'a String>) -> impl Iterator<Item = &'a String> {
     let mut is_value = false;
     words.filter(move |word| {
@@ -208,13 +209,14 @@ fn plain<'a>(words: impl Iterator<Item = &'a String>) -> impl Iterator<Item = &'
     })
 }
 
-/// The flags among words, without their values.
+/// Returns the flag names in `words`, without their values.
 pub(super) fn flags(words: &[String]) -> impl Iterator<Item = String> {
     let flags = words.iter().filter(|word| word.starts_with("--") && word.len() > 2);
     flags.map(|word| word.split('=').next().unwrap_or_default().to_owned())
 }
 
-/// How etcdctl and its kin are told where a cluster is: by flags, or by variables that are set before.
+/// Reads etcdctl-style connection settings from `flags`, or from the variables assigned in
+/// `before`.
 pub(super) fn cluster(flags: &[String], before: &str) -> Cluster {
     let variables = words(before);
     let told = |name: &str| {

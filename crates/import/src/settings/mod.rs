@@ -1,7 +1,7 @@
-//! What other tools were told, as the configuration of our agent or of our operator.
+//! Converts other tools' settings to a configuration for the agent or the operator.
 //!
-//! Each tool's settings are read into [`Settings`], and written from there: what is scheduled, where it goes, what stays,
-//! and a note for each thing that is not carried over.
+//! Each tool's settings are read into [`Settings`], which holds the schedule, destinations and
+//! retention, and a note for each setting that was not converted. The output is written from that.
 
 mod brctl;
 mod line;
@@ -13,7 +13,7 @@ mod written;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// What is made of the settings.
+/// The output format of a conversion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
     /// The configuration of `rekindle agent`.
@@ -23,50 +23,50 @@ pub enum Form {
     Resource,
 }
 
-/// Why nothing came of it.
+/// The reason why the input could not be converted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConvertFault {
-    /// Nothing in it is known.
+    /// The input matches no supported tool.
     #[error(
         "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags, a k3s or \
              rke2 configuration, an OpenShift Backup resource, an Alauda EtcdBackupConfiguration, \
              or a CronJob or crontab line that runs etcdctl snapshot save"
     )]
     Unknown,
-    /// It is known, and tells nothing that could be done.
+    /// The input was recognised, but configures no usable backup.
     #[error("found {tool}, but {what}")]
     Empty {
-        /// Whose it is.
+        /// Description of the recognised input.
         tool: &'static str,
-        /// What is missing.
+        /// The missing or disabled setting.
         what: &'static str,
     },
 }
 
-/// What a tool was told.
+/// One backup job of another tool, in a common form.
 #[derive(Debug, Default)]
 struct Settings {
-    /// Whose it is, for people.
+    /// Description of the input, for the output's header.
     tool: &'static str,
     cluster: Cluster,
-    /// Why nothing is to be done for now.
+    /// The reason why the job is paused, if it is.
     paused: Option<String>,
     job: Job,
     notes: Vec<Note>,
 }
 
-/// What is not carried over, or to be looked at.
+/// A comment in the output about a setting that needs the user's attention.
 #[derive(Debug)]
 enum Note {
-    /// Whatever is made.
+    /// A note for both output formats.
     Any(String),
-    /// In the configuration of an agent: it names fields of that, or what a resource does not need.
+    /// A note only for an agent configuration.
     Agent(String),
 }
 
 impl Note {
-    /// What it says where this is made.
+    /// Returns the note's text if it applies to `form`.
     fn of(&self, form: Form) -> Option<&str> {
         match self {
             Self::Any(text) => Some(text),
@@ -87,68 +87,69 @@ impl From<String> for Note {
     }
 }
 
-/// Names what a tool was told beside what is carried over, if it was told more.
+/// Returns a note that lists the settings in `said` that are not in `carried`, if there are any.
 fn not_carried(said: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
     let others: BTreeSet<_> = said.filter(|name| !carried.contains(&name.as_str())).collect();
     let others = others.into_iter().collect::<Vec<_>>().join(", ");
     (!others.is_empty()).then(|| format!("Settings that were not converted: {others}").into())
 }
 
-/// The names of what a mapping has.
+/// Returns the keys of a mapping.
 fn names(mapping: &Value) -> impl Iterator<Item = String> {
     mapping.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
 }
 
-/// How the cluster is reached.
+/// Connection settings of the cluster.
 #[derive(Debug, Default, PartialEq)]
 struct Cluster {
     endpoints: Vec<String>,
-    /// The static pod that says the rest.
+    /// Path of the static pod manifest that provides the other settings.
     manifest: Option<&'static str>,
     cacert: Option<String>,
     cert: Option<String>,
     key: Option<String>,
 }
 
-/// What is done for it.
+/// Schedule, destinations and retention of a backup job.
 #[derive(Debug, Default)]
 struct Job {
     schedule: String,
     time_zone: Option<String>,
-    /// Where it goes: files or URLs; of an archive its place.
+    /// Paths or URLs of the snapshot files, or of the archive.
     to: Vec<String>,
     store: Bucket,
-    /// Rules of `keep`, as they are written.
+    /// Retention rules as name and value. `ttl` is in seconds.
     keep: Vec<(&'static str, String)>,
-    /// Each revision is kept, written so often; else plain snapshots are.
+    /// Flush interval for continuous backup, or `None` for plain snapshots.
     follows: Option<String>,
 }
 
-/// How a store is reached.
+/// Connection settings of the object storage.
 #[derive(Debug, Default)]
 struct Bucket {
     endpoint_url: Option<String>,
     region: Option<String>,
     ca: Option<String>,
-    /// Variables of its provider whose values somebody has to give.
+    /// Names of the credential variables that the user must supply.
     secrets: &'static [&'static str],
-    /// Secrets of Kubernetes with these values, and with its authority.
+    /// Names of the Kubernetes Secrets with the credentials and with the CA certificate.
     secret: Option<String>,
     ca_secret: Option<String>,
-    /// Nobody looks whose certificate it has.
+    /// Whether TLS certificate verification is disabled.
     skip_tls_verify: bool,
 }
 
-/// What is said where a store's certificate was not looked at.
+/// Note for settings that disable TLS certificate verification.
 const UNVERIFIED: &str = "The storage server's TLS certificate is not verified. Prefer a CA certificate in \
      storage.cacert (operator: caSecretRef).";
 
 const S3_SECRETS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
-/// Makes a configuration of another tool's. `path` is what the file is called, which tells k3s from rke2.
+/// Converts another tool's settings to YAML. `path` is the input's file name, which distinguishes
+/// k3s from rke2.
 ///
 /// # Errors
-/// [`ConvertFault`].
+/// Returns a [`ConvertFault`] if the input is not recognised or configures no backup.
 pub fn convert(text: &str, path: &str, form: Form) -> Result<String, ConvertFault> {
     let mut known: Vec<_> = documents(text).iter().filter_map(|it| of_document(it, path)).collect();
     if known.is_empty() {
@@ -174,7 +175,7 @@ pub fn convert(text: &str, path: &str, form: Form) -> Result<String, ConvertFaul
     })
 }
 
-/// What the one of this index is called.
+/// Returns a unique name for item `index`: `name`, `name-2`, and so on.
 fn nth(name: &str, index: usize) -> String {
     match index {
         0 => name.to_owned(),
@@ -182,10 +183,10 @@ fn nth(name: &str, index: usize) -> String {
     }
 }
 
-/// The documents of a YAML file that say anything; none where it is something else.
+/// Returns the mappings in a YAML stream, or nothing if `text` is not YAML.
 fn documents(text: &str) -> Vec<Value> {
     let found: Vec<Value> = serde_saphyr::from_multiple(text).unwrap_or_default();
-    // A list of kubectl has more of them.
+    // A kubectl `List` contains several documents.
     let items = |it: Value| match at(&it, "/items").as_array() {
         Some(items) => items.clone(),
         None => vec![it],
@@ -196,7 +197,7 @@ fn documents(text: &str) -> Vec<Value> {
 fn of_document(document: &Value, path: &str) -> Option<Result<Settings, ConvertFault>> {
     match at(document, "/kind").as_str() {
         Some("Etcd") => Some(brctl::of_druid(document)),
-        // Others have Backups, too.
+        // Velero also has a kind named Backup.
         Some("Backup")
             if !text(at(document, "/apiVersion")).is_some_and(|it| it.contains("velero")) =>
         {
@@ -209,12 +210,13 @@ fn of_document(document: &Value, path: &str) -> Option<Result<Settings, ConvertF
     }
 }
 
-/// What lies at a path of fields; null where nothing does.
+/// Returns the value at a JSON pointer, or null if there is none.
 fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
     value.pointer(path).unwrap_or(&Value::Null)
 }
 
-/// A text, number or truth as text; none where it is empty.
+/// Returns a string, number or boolean as text. Returns `None` for an empty string or any other
+/// value.
 fn text(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) => text.clone(),

@@ -1,4 +1,4 @@
-//! The embedded etcd of k3s and rke2.
+//! Reads the snapshot settings of the embedded etcd in k3s and rke2.
 
 use super::{
     Bucket, Cluster, ConvertFault, Job, Note, S3_SECRETS, Settings, UNVERIFIED, names, not_carried,
@@ -6,7 +6,7 @@ use super::{
 };
 use serde_json::Value;
 
-/// What something is made of; the keys of the bucket are asked for.
+/// Settings that are converted. The bucket's keys are not copied, and the user must supply them.
 const CARRIED: [&str; 14] = [
     "etcd-snapshot-dir",
     "etcd-snapshot-name",
@@ -24,7 +24,7 @@ const CARRIED: [&str; 14] = [
     "etcd-s3-secret-key",
 ];
 
-/// Whether a mapping is their configuration, as far as it is about snapshots.
+/// Whether `document` is a k3s or rke2 configuration with etcd settings.
 pub(super) fn is_one(document: &Value) -> bool {
     let keys = document.as_object().into_iter().flat_map(|fields| fields.keys());
     keys.into_iter().any(|key| key.starts_with("etcd-") || key == "cluster-init")

@@ -1,9 +1,9 @@
-//! Settings as a resource of the operator.
+//! Writes converted settings as resources for the operator.
 
 use super::written::{field, head, line, list, quoted};
 use super::{Bucket, Cluster, Form, Job, Settings, nth};
 
-/// An `EtcdBackupConfiguration` for each of them, whose fields `kubectl explain ebc.spec` has.
+/// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.
 pub(super) fn yaml(settings: &[Settings]) -> String {
     let mut text = head(settings, Form::Resource, "kubectl apply --dry-run=server -f FILE");
     for (index, one) in settings.iter().enumerate() {
@@ -49,7 +49,8 @@ fn resource(settings: &Settings, name: &str) -> String {
     text
 }
 
-/// Whether it is the etcd of the cluster that the resource is in.
+/// Writes the `etcd` section. Returns whether the endpoints refer to the Kubernetes cluster's own
+/// etcd, which needs none.
 fn of_cluster(text: &mut String, cluster: &Cluster) -> bool {
     let is_here =
         |url: &String| ["localhost", "127.0.0.1", "[::1]"].iter().any(|it| url.contains(it));
@@ -88,7 +89,7 @@ fn of_cluster(text: &mut String, cluster: &Cluster) -> bool {
 fn storage(text: &mut String, job: &Job, is_own: bool) {
     for to in &job.to {
         let Some((scheme, path)) = to.split_once("://") else {
-            // The operator gives files their names itself.
+            // The operator chooses the file names, so keep only the directory.
             let directory = match job.follows {
                 Some(_) => to,
                 None => {
@@ -163,7 +164,8 @@ fn remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, store:
     field(text, 8, "name", Some(store.secret.as_deref().unwrap_or("etcd-backups")));
 }
 
-/// `ttl` is a field of `localStorage`; where there is none, the same is said of buckets.
+/// Writes the `retention` section. `ttl` is a field of `localStorage`; without local storage, it
+/// becomes `within`.
 fn retention(text: &mut String, job: &Job, has_local: bool) {
     let rule = |(rule, value): &(&str, String)| match *rule {
         "ttl" if has_local => None,

@@ -1,4 +1,4 @@
-//! Resources of Kubernetes with which others configure backups.
+//! Reads the backup resources of OpenShift and Alauda.
 
 use super::{
     Bucket, Cluster, ConvertFault, Job, Note, S3_SECRETS, Settings, UNVERIFIED, at, names,
@@ -6,7 +6,7 @@ use super::{
 };
 use serde_json::Value;
 
-/// `Backup` of `config.openshift.io`.
+/// Reads a `Backup` resource (API group `config.openshift.io`).
 pub(super) fn of_openshift(document: &Value) -> Result<Settings, ConvertFault> {
     let tool = "an OpenShift Backup resource";
     let spec = at(document, "/spec/etcd");
@@ -51,7 +51,7 @@ pub(super) fn of_openshift(document: &Value) -> Result<Settings, ConvertFault> {
     Ok(Settings { tool, cluster, paused: None, job, notes })
 }
 
-/// `EtcdBackupConfiguration` of `enhancement.cluster.alauda.io`.
+/// Reads an `EtcdBackupConfiguration` resource (API group `enhancement.cluster.alauda.io`).
 pub(super) fn of_alauda(document: &Value) -> Result<Settings, ConvertFault> {
     let tool = "an Alauda EtcdBackupConfiguration";
     let spec = at(document, "/spec");

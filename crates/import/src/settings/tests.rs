@@ -1,5 +1,5 @@
-//! Each sample of another tool, and the configuration that is made of it. After a change that is meant:
-//! `REKINDLE_WRITE_SAMPLES=1 cargo test -p rekindle-import`, and read the difference.
+//! Compares each converted sample with its expected output. After an intended change, run
+//! `REKINDLE_WRITE_SAMPLES=1 cargo test -p rekindle-import` and review the diff.
 
 use super::*;
 use std::fs;
@@ -58,7 +58,7 @@ fn dates_of_a_shell_become_those_of_names() {
     check("/a/$(date", "/a/$(date");
 }
 
-/// Of a resource without `localStorage`, which has the field of that name.
+/// Only `localStorage` has a `ttl` field, so a resource without it needs a retention rule.
 #[test]
 fn a_ttl_holds_for_buckets_alone_too() {
     let text = include_str!("../../samples/alauda.yaml");
@@ -70,7 +70,7 @@ fn a_ttl_holds_for_buckets_alone_too() {
     assert!(!made.contains("localStorage:"), "{made}");
 }
 
-/// A list of all jobs of a cluster has others, too.
+/// A listing of all CronJobs in a cluster also contains unrelated ones.
 #[test]
 fn what_is_something_else_among_others_is_left_out() {
     let job = include_str!("../../samples/cronjob.yaml");

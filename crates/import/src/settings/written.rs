@@ -1,10 +1,10 @@
-//! Settings as a file that people go on with.
+//! Writes converted settings as an agent configuration for the user to edit.
 
 use super::{Bucket, Cluster, Form, Job, Settings, nth};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// The configuration of an agent, whose fields `docs/configuration.md` has.
+/// Writes the agent configuration. `docs/configuration.md` describes the fields.
 pub(super) fn yaml(settings: &[Settings]) -> String {
     let mut text = head(settings, Form::Agent, "rekindle agent --config FILE --check");
     text += "clusters:\n";
@@ -29,13 +29,14 @@ pub(super) fn yaml(settings: &[Settings]) -> String {
     text
 }
 
-/// Of one cluster there may be several snapshots, each with a schedule.
+/// Whether two snapshot jobs can share one cluster entry, each with its own schedule.
 fn is_one_cluster(one: &Settings, other: &Settings) -> bool {
     let is_plain = one.job.follows.is_none() && other.job.follows.is_none();
     is_plain && one.cluster == other.cluster && one.paused == other.paused
 }
 
-/// Where they come from, how it is looked at, and what is to be known.
+/// Writes the header comment: the input's origin, the command that validates the file, and the
+/// notes.
 pub(super) fn head(settings: &[Settings], form: Form, check: &str) -> String {
     let once = |mut all: Vec<String>| {
         let mut known = BTreeSet::new();
@@ -147,7 +148,7 @@ pub(super) fn line(text: &mut String, indent: usize, what: &str) {
     let _ = writeln!(text, "{:indent$}{what}", "");
 }
 
-/// A text as YAML takes it, whatever is in it: a string of JSON is one of YAML.
+/// Quotes any text for YAML. A JSON string is a valid YAML string.
 pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

@@ -1,4 +1,5 @@
-//! Asks agents how it goes: each by itself, so that one that hangs delays no other.
+//! Polls the agents for their status. Each agent has its own task, so a hung agent does not delay
+//! the others.
 
 use crate::desired::{AGENT, Access, PORT};
 use crate::heard::{Agent, Cluster, Heard, Record};
@@ -18,18 +19,19 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// An agent is asked so often.
+/// Interval between two polls of an agent.
 const ASKS_EVERY: Duration = Duration::from_secs(5);
-/// Where their API begins.
+/// Path prefix of the agents' HTTP API.
 const API: &str = "/api/v1";
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
-/// What was done is read from the agent's disk: so many rounds later at the latest.
+/// Maximum number of polls between two fetches of the job history, which the agent reads from disk.
 const RECORDS_EVERY: u32 = 6;
-/// Who does not answer so often in a row is silent: one that begins, or is busy, is not.
+/// Number of consecutive failed polls after which an agent counts as unreachable. This tolerates an
+/// agent that is starting or busy.
 const SILENT_AFTER: u32 = 3;
 const RECORDS_MAX: usize = 20;
 
-/// The agents of all pods.
+/// Polling tasks and last known status of all agent pods.
 pub(super) struct Agents {
     heard: Arc<Mutex<Heard>>,
     followed: BTreeMap<String, Followed>,
@@ -38,7 +40,7 @@ pub(super) struct Agents {
 
 struct Followed {
     door: Door,
-    /// By which it knows us.
+    /// Credentials with which the polling task was started.
     access: Access,
     task: AbortHandle,
 }
@@ -49,7 +51,7 @@ impl Drop for Followed {
     }
 }
 
-/// The way to an agent.
+/// An authenticated HTTP client for one agent.
 #[derive(Clone)]
 pub(super) struct Door {
     address: IpAddr,
@@ -62,18 +64,18 @@ impl Agents {
         Self { heard: Arc::default(), followed: BTreeMap::new(), changed }
     }
 
-    /// What they said when they were last asked.
+    /// Returns each agent's status as of its last poll.
     pub(super) fn heard(&self) -> Heard {
         lock(&self.heard).clone()
     }
 
-    /// The ways to all of them, by the node or the pod.
+    /// Returns the client of each agent, keyed by node or pod name.
     pub(super) fn doors(&self) -> BTreeMap<String, Door> {
         let doors = self.followed.iter().map(|(name, it)| (name.clone(), it.door.clone()));
         doors.collect()
     }
 
-    /// Asks those that there are, from now on.
+    /// Starts polling new pods, and stops polling pods that are gone.
     pub(super) fn follow(&mut self, pods: &[Arc<Pod>], access: &Access) {
         let mut there = BTreeMap::new();
         for pod in pods {
@@ -90,7 +92,7 @@ impl Agents {
                 continue;
             }
             let Some(door) = Door::new(address, access) else { continue };
-            // Who has not answered yet is waited for.
+            // Register the agent before its first response, so that on-demand requests wait for it.
             let begins = Agent { group: group.clone(), ..Agent::default() };
             lock(&self.heard).entry(name.clone()).or_insert(begins);
             let (heard, changed) = (Arc::clone(&self.heard), Arc::clone(&self.changed));
@@ -100,7 +102,8 @@ impl Agents {
         }
     }
 
-    /// Asks an agent for a run of a job now. One that runs already is no failure: it is asked again later.
+    /// Requests an immediate job run from an agent. A job that is already running is not an error:
+    /// the request is repeated later.
     pub(super) async fn ask(&self, ask: &Ask) -> Result<(), String> {
         let Some(Followed { door, .. }) = self.followed.get(&ask.agent) else {
             return Err(format!("agent {} is no longer running", ask.agent));
@@ -119,14 +122,14 @@ fn lock(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
     heard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// People know nodes; agents of other clusters are known by their pods.
+/// Returns an agent's display name: the node name on the control plane, otherwise the pod name.
 fn who(pod: &Pod) -> String {
     let spec = pod.spec.as_ref();
     let node = spec.filter(|it| it.host_network == Some(true)).and_then(|it| it.node_name.clone());
     node.unwrap_or_else(|| pod.name_any())
 }
 
-/// Where an agent is, and of which workload.
+/// Returns the IP address and the workload name of a running agent pod.
 fn place(pod: &Pod) -> Option<(IpAddr, String)> {
     let status = pod.status.as_ref()?;
     if pod.metadata.deletion_timestamp.is_some() || status.phase.as_deref() != Some("Running") {
@@ -187,7 +190,7 @@ impl Door {
         Some(Self { address, token, client: client.ok()? })
     }
 
-    /// A request for a path, as somebody whom the agent knows.
+    /// Builds a request for `path` with the operator's bearer token.
     pub(super) fn asks(&self, method: Method, path: &str) -> RequestBuilder {
         let url = format!("https://{AGENT}:{PORT}{path}");
         self.client.request(method, url).bearer_auth(&self.token)
@@ -204,7 +207,8 @@ impl Door {
             .map_err(|error| format!("cannot parse the agent's response: {error}"))
     }
 
-    /// How all its clusters are; records only where something seems to have been done, and now and then.
+    /// Refreshes the status of the agent's clusters. The job history is fetched only after a
+    /// visible change, and periodically.
     async fn look(
         &self,
         clusters: &mut BTreeMap<String, Cluster>,
@@ -215,7 +219,7 @@ impl Door {
         for (number, view) in views.into_iter().enumerate() {
             let name = view.name.clone();
             let is_new = clusters.get(&name).is_none_or(|old| has_news(&old.view, &view));
-            // Not all of many clusters in the same round.
+            // Spread the fetches for many clusters over different rounds.
             let is_due = (round.wrapping_add(number as u32)).is_multiple_of(RECORDS_EVERY);
             let cluster = clusters.entry(name.clone()).or_default();
             let has_archive =
@@ -227,7 +231,7 @@ impl Door {
             let records = format!("clusters/{name}/records?limit={RECORDS_MAX}");
             cluster.records = self.get::<Records>(&records).await?.records;
             if has_archive && is_due {
-                // An archive that was not listed yet has none.
+                // An archive that the agent has not listed yet reports no restore points.
                 let points = self.get::<Points>(&format!("clusters/{name}/points?limit=1")).await;
                 let oldest = points.ok().and_then(|it| it.spans.iter().map(|span| span.from).min());
                 cluster.oldest = oldest.or(cluster.oldest);
@@ -237,7 +241,7 @@ impl Door {
     }
 }
 
-/// Something but the log has gone on.
+/// Whether a job may have finished between two views. Progress of the change log does not count.
 fn has_news(old: &ClusterView, new: &ClusterView) -> bool {
     let of_files = |view: &ClusterView| {
         let files = view.destinations.iter().filter(|it| !it.is_archive);
@@ -259,7 +263,7 @@ async fn fault(answer: reqwest::Response) -> String {
     }
 }
 
-/// The innermost cause says what is wrong.
+/// Returns the innermost cause of `error`, which is the most specific one.
 pub(super) fn plain(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {

@@ -1,4 +1,4 @@
-//! Makes objects what they should be, and takes away those of agents that nobody needs any more.
+//! Applies the desired objects, and deletes the objects of agents that are no longer needed.
 
 use super::watched::Watched;
 use crate::desired::Access;
@@ -14,14 +14,15 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The Secret by which the operator and its agents know each other.
+/// Name of the Secret with the credentials that the operator and its agents use to authenticate
+/// each other.
 const ACCESS: &str = "rekindle-access";
 const ACCESS_KEYS: [&str; 3] = ["tls.crt", "tls.key", "token"];
 
 pub(super) struct Applied {
     client: Client,
     namespace: String,
-    /// Workloads as they were applied, with the generation that they had then.
+    /// Each workload as last applied, with its generation at that time.
     workloads: BTreeMap<String, (Value, Option<i64>)>,
 }
 
@@ -30,12 +31,12 @@ impl Applied {
         Self { client, namespace: namespace.to_owned(), workloads: BTreeMap::new() }
     }
 
-    /// Whether no operator has worked here yet.
+    /// Whether this is the first start of an operator in the namespace.
     pub(super) fn is_new(&self, secrets: &Secrets) -> bool {
         !secrets.contains_key(ACCESS)
     }
 
-    /// Makes a first configuration, if there is none.
+    /// Creates the default configuration if the namespace has no configuration.
     pub(super) async fn begin(
         &self,
         configurations: &[Arc<EtcdBackupConfiguration>],
@@ -52,7 +53,7 @@ impl Applied {
         }
     }
 
-    /// How agents are asked: made once, by whoever is first.
+    /// Returns the credentials for the agents' API. The first operator creates them.
     pub(super) async fn access(&self, secrets: &Secrets) -> Result<Access, kube::Error> {
         if let Some(access) = secrets.get(ACCESS).and_then(|secret| access_of(secret)) {
             return Ok(access);
@@ -70,7 +71,7 @@ impl Applied {
             Ok(_) => Ok(made),
             Err(kube::Error::Api(answer)) if answer.code == 409 => {
                 let found = api.get(ACCESS).await?;
-                // Somebody has emptied it.
+                // The Secret exists but is incomplete, so replace it.
                 let Some(access) = access_of(&found) else {
                     api.delete(ACCESS, &DeleteParams::default()).await?;
                     return api.create(&PostParams::default(), &secret).await.map(|_| made);
@@ -81,7 +82,8 @@ impl Applied {
         }
     }
 
-    /// Applies what differs, and removes what is not wanted any more. The first failure is told.
+    /// Applies the objects that differ and deletes obsolete ones. Continues after an error, and
+    /// returns the first.
     pub(super) async fn bring_about(
         &mut self,
         objects: &[Value],
@@ -141,11 +143,11 @@ fn access_of(secret: &Secret) -> Option<Access> {
     ACCESS_KEYS.iter().map(of).collect()
 }
 
-/// A certificate that is its own authority, and a token.
+/// Generates a self-signed certificate and a random token.
 fn new_access() -> Access {
     let (made, mut token) =
         (rcgen::generate_simple_self_signed([crate::desired::AGENT.to_owned()]), [0; 32]);
-    // The first fails only where a name is none, the second where a machine has no chance to offer.
+    // These fail only for an invalid host name or if the system has no source of randomness.
     let (Ok(made), Ok(())) = (made, getrandom::fill(&mut token)) else { return Access::new() };
     let token: String = token.iter().map(|byte| format!("{byte:02x}")).collect();
     Access::from([

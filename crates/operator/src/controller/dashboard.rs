@@ -1,7 +1,8 @@
-//! One dashboard, one API and one page of metrics for all that the operator's agents guard.
+//! A combined dashboard, API and metrics page for all clusters of the operator's agents.
 //!
-//! All but the overview is passed on to an agent, as somebody who may look and have things done, and sees no secrets. Without TLS it
-//! is for those whom `kubectl port-forward` brings to this pod; metrics are for whoever reaches it.
+//! Every request except the overview is forwarded to an agent with the roles `view` and `operate`,
+//! so it cannot read secrets. There is no TLS: the dashboard is meant for `kubectl port-forward`,
+//! while the metrics are open to any client that can reach the pod.
 
 use super::agents::Door;
 use crate::desired::Access;
@@ -23,12 +24,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Prometheus waits for ten.
+/// Timeout for fetching an agent's metrics. Prometheus' default scrape timeout is 10 seconds.
 const MEASURED_WITHIN: Duration = Duration::from_secs(5);
-/// Who looks at a page has it kept fresh for an hour, and is then asked anew who he is.
+/// Timeout for a forwarded request. A page's live updates last an hour, after which the client must
+/// authenticate again.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3700);
 
-/// What is served.
+/// Handle to the operator's HTTP server and the data that it shows.
 pub struct Dashboard {
     shared: Shared,
     shown: Arc<Mutex<Shown>>,
@@ -41,10 +43,10 @@ struct Shown {
 }
 
 impl Dashboard {
-    /// Begins to serve it; where.
+    /// Starts the HTTP server, and returns it with its bound address.
     ///
     /// # Errors
-    /// The address cannot be had.
+    /// Fails if `listen` cannot be bound.
     pub fn serve(listen: SocketAddr, host: String, log: Log) -> io::Result<(Self, SocketAddr)> {
         let mut board = Board::new(Timestamp::now());
         board.http = Arc::new(known(&Access::new()));
@@ -66,7 +68,7 @@ impl Dashboard {
         Ok((Self { shared, shown }, address))
     }
 
-    /// Whoever knows the token by which agents are asked may look.
+    /// Updates the displayed data. Any client with the agents' API token may view it.
     pub(super) fn show(&self, fleet: Fleet, doors: BTreeMap<String, Door>, access: &Access) {
         let http = known(access);
         let mut board = self.shared.board();
@@ -77,13 +79,13 @@ impl Dashboard {
         *locked(&self.shown) = Shown { fleet, doors };
     }
 
-    /// Another operator works, and knows.
+    /// Clears the displayed data after this operator has lost the Lease.
     pub fn clear(&self) {
         *locked(&self.shown) = Shown::default();
     }
 }
 
-/// Who may look. Before there is a token it is nobody.
+/// Builds the dashboard's access list. It admits no client until a token exists.
 fn known(access: &Access) -> Http {
     let token = access.get("token").map(|token| String::from_utf8_lossy(token));
     let operator = json!({"name": "operator", "token": token, "roles": ["view", "operate"]});
@@ -94,7 +96,7 @@ fn locked(shown: &Mutex<Shown>) -> MutexGuard<'_, Shown> {
     shown.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The agents, as the dashboard asks them.
+/// Routes the dashboard's requests to the agents.
 struct All(Arc<Mutex<Shown>>);
 
 impl Others for All {
@@ -122,7 +124,7 @@ impl Others for All {
     }
 }
 
-/// What all agents measure; who does not answer is missing.
+/// Merges the metrics of all agents. Agents that do not respond are omitted.
 async fn measured(doors: BTreeMap<String, Door>) -> Response<Body> {
     let pages = doors.into_iter().map(|(agent, door)| async move {
         let page =
@@ -154,7 +156,7 @@ async fn pass_on(
         remedy: "try again, or check the agent's pod with `kubectl get pods` and `kubectl logs`",
     })?;
     let mut answer = Response::<reqwest::Body>::from(answer).map(Body::new);
-    // These are of the way to the agent.
+    // These hop-by-hop headers apply only to the connection to the agent.
     for name in [header::CONNECTION, header::TRANSFER_ENCODING] {
         answer.headers_mut().remove(name);
     }

@@ -1,8 +1,8 @@
-//! One of several operators works: the one that holds the Lease.
+//! Leader election: only the operator that holds the Lease is active.
 //!
-//! Clocks are not compared: a Lease is free when its holder has not renewed it for as long as it says, by the clock of whoever
-//! looks. One that was held up for longer may still do something beside the next; as all that is done is to make things what they
-//! should be, that does no harm.
+//! Clocks are never compared. A Lease expires when an observer has seen no renewal for the lease
+//! duration, measured on the observer's own clock. A stalled leader may briefly overlap with its
+//! successor, which is harmless because reconciliation is idempotent.
 
 use k8s_openapi::api::coordination::v1::{Lease as Object, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -16,29 +16,29 @@ const HOLDS_FOR: Duration = Duration::from_secs(30);
 const RENEWS_EVERY: Duration = Duration::from_secs(10);
 const LOOKS_EVERY: Duration = Duration::from_secs(3);
 
-/// The Lease, as one operator sees it.
+/// One operator's view of the leader-election Lease.
 pub struct Lease {
     api: Api<Object>,
     identity: String,
-    /// As it was last seen, and since when it has been so.
+    /// The Lease as last read, and the time since which it has not changed.
     seen: Option<(Object, Instant)>,
 }
 
 impl Lease {
-    /// For an operator with a name that no other has.
+    /// Creates a candidate for the Lease. `identity` must be unique among the operators.
     #[must_use]
     pub fn new(client: Client, namespace: &str, identity: String) -> Self {
         Self { api: Api::namespaced(client, namespace), identity, seen: None }
     }
 
-    /// Waits until it is held.
+    /// Waits until this operator holds the Lease.
     pub async fn acquire(&mut self) {
         while !matches!(self.hold().await, Ok(true)) {
             tokio::time::sleep(LOOKS_EVERY).await;
         }
     }
 
-    /// Holds it until it is lost.
+    /// Renews the Lease periodically, and returns when it is lost.
     pub async fn keep(&mut self) {
         let mut held = Instant::now();
         loop {
@@ -52,7 +52,7 @@ impl Lease {
         }
     }
 
-    /// Gives it up, so that the next one need not wait.
+    /// Releases the Lease, so that the next operator does not have to wait for it to expire.
     pub async fn release(&mut self) {
         if let Some((lease, _)) = self.seen.take()
             && holder(&lease) == Some(&self.identity)
@@ -61,12 +61,12 @@ impl Lease {
             if let Some(spec) = &mut free.spec {
                 spec.holder_identity = None;
             }
-            // Else it runs out.
+            // If this fails, the Lease expires.
             let _ = self.api.replace(NAME, &PostParams::default(), &free).await;
         }
     }
 
-    /// Takes or renews it; whether it is held.
+    /// Acquires or renews the Lease, and returns whether this operator holds it.
     async fn hold(&mut self) -> Result<bool, kube::Error> {
         let is_own = self.seen.as_ref().is_some_and(|(it, _)| holder(it) == Some(&self.identity));
         if !is_own {
@@ -96,7 +96,7 @@ impl Lease {
                 self.seen = Some((lease, Instant::now()));
                 Ok(true)
             }
-            // Another one was quicker, or it was deleted.
+            // Another operator wrote first, or the Lease was deleted.
             Err(kube::Error::Api(answer)) if [404, 409].contains(&answer.code) => {
                 self.seen = None;
                 Ok(false)
@@ -105,7 +105,7 @@ impl Lease {
         }
     }
 
-    /// As it is when this one holds it.
+    /// Builds the Lease object with this operator as its holder.
     fn held(&self, before: Option<&Object>) -> Object {
         let now = MicroTime(Timestamp::now());
         let old = before.and_then(|lease| lease.spec.clone()).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Brings about what is desired, and tells people how it goes.
+//! The reconciliation loop: applies the desired state and reports status.
 //!
-//! One of several operators works at a time, the one that holds the Lease. It looks at everything anew whenever something has
-//! changed, and writes only what differs; whatever fails is tried again, later each time. Agents need none of it to go on. No
-//! backup is ever removed from here: not even agents are told to.
+//! Only the operator that holds the Lease is active. After any change it reconciles everything and
+//! writes only the differences. Failures are retried with backoff. Agents keep running without the
+//! controller. The controller never deletes a backup, and never requests that an agent delete one.
 
 mod agents;
 mod applied;
@@ -36,18 +36,19 @@ use tokio::sync::Notify;
 use watched::Watched;
 use wishes::Wishes;
 
-/// What changes at once is looked at once.
+/// Debounce delay, so that a burst of changes causes one reconciliation.
 const GATHERS: Duration = Duration::from_millis(300);
-/// And all is looked at so often, whatever was missed.
+/// Interval of the periodic reconciliation, which covers missed events.
 const LOOKS_EVERY: Duration = Duration::from_secs(60);
-/// Of many configurations so many are told of at once, and in one look: what somebody changes meanwhile waits for it.
+/// Limits on status updates: concurrent requests, and total per reconciliation. New changes wait
+/// until the current reconciliation ends.
 const TOLD_AT_ONCE: usize = 16;
 const TOLD_IN_A_LOOK: usize = 32;
-/// What has failed is tried again, later each time.
+/// Initial and maximum backoff after a failed reconciliation.
 const AGAIN_FIRST: Duration = Duration::from_secs(1);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
-/// Works until it is dropped: as long as this operator holds the Lease.
+/// Runs the controller forever. The caller drops the future when this operator loses the Lease.
 pub async fn work(client: Client, settings: Settings, dashboard: Option<&Dashboard>, log: Log) {
     let changed = Arc::new(Notify::new());
     let watched = Watched::begin(&client, &settings.namespace, &changed, &log);
@@ -82,13 +83,13 @@ pub async fn work(client: Client, settings: Settings, dashboard: Option<&Dashboa
                 std::mem::replace(&mut again, later)
             }
         };
-        // It is over or not: there is a look either way.
+        // Reconcile after either a change or the timeout.
         let _ = tokio::time::timeout(wait, changed.notified()).await;
         tokio::time::sleep(GATHERS).await;
     }
 }
 
-/// What was last written of a configuration.
+/// The status last written for a configuration, and the time of that write.
 struct Told {
     status: ConfigurationStatus,
     at: Timestamp,
@@ -109,7 +110,8 @@ struct Controller<'a> {
 }
 
 impl Controller<'_> {
-    /// Looks at everything once. The first failure is told; it keeps nothing else from being done.
+    /// Reconciles everything once. A failed step does not skip the later ones, and the first error
+    /// is returned.
     async fn look(&mut self) -> Result<(), kube::Error> {
         let secrets = self.watched.secrets();
         if self.settings.begins && self.applied.is_new(&secrets) {
@@ -131,7 +133,7 @@ impl Controller<'_> {
         applied.and(told).and(wishes)
     }
 
-    /// Writes the status of every configuration of which something new is known.
+    /// Writes the status of each configuration whose status has changed.
     async fn tell(
         &mut self,
         configurations: &[Arc<EtcdBackupConfiguration>],
@@ -167,12 +169,12 @@ impl Controller<'_> {
         for (name, status, written) in written {
             match written {
                 Ok(()) => _ = self.told.insert(name, Told { status, at: now }),
-                // It was deleted meanwhile.
+                // The configuration was deleted in the meantime.
                 Err(kube::Error::Api(answer)) if answer.code == 404 => {}
                 Err(error) => result = result.and(Err(error)),
             }
         }
-        // What has failed is tried again later, and the rest with it.
+        // After a failure, the remaining updates wait for the retry.
         if has_more && result.is_ok() {
             self.changed.notify_one();
         }
@@ -195,7 +197,7 @@ impl Controller<'_> {
         api.patch_status(&configuration.name_any(), &how, &Patch::Apply(patch)).await.map(drop)
     }
 
-    /// Tells of conditions that have changed, in the log and by events.
+    /// Reports changed conditions in the log and as Kubernetes events.
     async fn announce(
         &self,
         configuration: &EtcdBackupConfiguration,
@@ -222,7 +224,7 @@ impl Controller<'_> {
                 action: type_.clone(),
                 secondary: None,
             };
-            // The status says it, too.
+            // A lost event is harmless, because the status has the same information.
             let _ = self.recorder.publish(&event, &configuration.object_ref(&())).await;
         }
     }

@@ -1,4 +1,5 @@
-//! What there is in the namespace, as the API server last told it: while it is away, that holds.
+//! Cached objects of the namespace. While the API server is unreachable, the last known state stays
+//! in use.
 
 use crate::desired::{CONTROL_PLANE, FLEET};
 use crate::orders::Secrets;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// What there is. Watching ends with it.
+/// Caches of the watched objects. Dropping this value stops the watches.
 pub(super) struct Watched {
     configurations: Store<EtcdBackupConfiguration>,
     secrets: Store<Secret>,
@@ -59,7 +60,8 @@ impl Watched {
         }
     }
 
-    /// All of it has been told once: what is not there now is not there.
+    /// Waits for the initial list of every kind. After that, an object that is not cached does not
+    /// exist.
     pub(super) async fn ready(&self) {
         let (a, b, c, d, e, f, g) = tokio::join!(
             self.configurations.wait_until_ready(),
@@ -70,11 +72,11 @@ impl Watched {
             self.backups.wait_until_ready(),
             self.drills.wait_until_ready(),
         );
-        // They fail only with their watchers, which go on as long as this.
+        // These fail only if their watcher is dropped, and `self` owns the watchers.
         drop((a, b, c, d, e, f, g));
     }
 
-    /// Those that are not being deleted.
+    /// Returns the configurations that are not being deleted.
     pub(super) fn configurations(&self) -> Vec<Arc<EtcdBackupConfiguration>> {
         let all = self.configurations.state();
         all.into_iter().filter(|it| it.metadata.deletion_timestamp.is_none()).collect()
@@ -88,7 +90,7 @@ impl Watched {
         self.pods.state()
     }
 
-    /// The generation of a workload, if it is there.
+    /// Returns the generation of a workload, if it exists.
     pub(super) fn generation(&self, kind: &str, name: &str) -> Option<i64> {
         let of = |metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta| {
             (metadata.name.as_deref() == Some(name)).then_some(metadata.generation)?
@@ -96,12 +98,12 @@ impl Watched {
         match kind {
             "DaemonSet" => self.daemon_sets.state().iter().find_map(|it| of(&it.metadata)),
             "Deployment" => self.deployments.state().iter().find_map(|it| of(&it.metadata)),
-            // A claim has none, and whoever changes one has reasons.
+            // A PersistentVolumeClaim has no generation, and manual changes to it are left alone.
             _ => None,
         }
     }
 
-    /// What the operator has made for agents: kind and name of each.
+    /// Returns the kind and name of each object that the operator created for agents.
     pub(super) fn own(&self) -> Vec<(&'static str, String)> {
         let is_own = |name: &String| name == CONTROL_PLANE || name.starts_with(FLEET);
         let daemon_sets =
@@ -128,7 +130,7 @@ struct Watchers {
 }
 
 impl Watchers {
-    /// Follows all objects of a kind, with these labels. Whatever breaks is begun again, later each time.
+    /// Watches all objects of kind `K` that match `labels`. A failed watch restarts with backoff.
     fn follow<K>(&mut self, labels: Option<&str>) -> Store<K>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,

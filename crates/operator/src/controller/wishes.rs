@@ -1,4 +1,4 @@
-//! What people want now: `EtcdBackup`, `EtcdDrill`, and the annotation that makes the former.
+//! On-demand requests: `EtcdBackup`, `EtcdDrill`, and the annotation that creates an `EtcdBackup`.
 
 use super::agents::Agents;
 use super::watched::Watched;
@@ -21,11 +21,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Any new value of it on a configuration asks for a backup.
+/// Annotation on a configuration that requests a backup. Any value triggers one.
 pub const ANNOTATION: &str = "rekindle.dev/backup";
-/// Who was asked, and has nothing to show for it, is asked again.
+/// Delay before a job is requested again from an agent that has no record of running it.
 const ASKS_AGAIN: Duration = Duration::from_secs(120);
-/// What an annotation has made goes a day after it has ended.
+/// Seconds for which an `EtcdBackup` created from the annotation is kept after it finishes.
 const ANNOTATED_FOR: i64 = 86_400;
 
 pub(super) struct Wishes {
@@ -73,8 +73,9 @@ impl Wishes {
         result
     }
 
-    /// Makes an `EtcdBackup` of an annotation, and takes that away: in this order, and by a name that comes of it, so that there
-    /// is one whenever this ends.
+    /// Creates an `EtcdBackup` for the annotation, then removes the annotation. This order and a
+    /// name derived from the annotation ensure exactly one `EtcdBackup`, even if the operator stops
+    /// in between.
     async fn annotated(
         &self,
         configuration: &EtcdBackupConfiguration,
@@ -92,7 +93,7 @@ impl Wishes {
             let is_final = it.status.as_ref().is_some_and(|status| status.phase.is_final());
             it.name_any() == own && is_final
         };
-        // The same value once more is another wish.
+        // Setting the same value again is a new request.
         if before.iter().any(is_done) {
             own += &format!("-{}", configuration.resource_version().unwrap_or_default());
         }
@@ -105,7 +106,7 @@ impl Wishes {
         }
         let api: Api<EtcdBackupConfiguration> =
             Api::namespaced(self.client.clone(), &self.namespace);
-        // A newer value is another wish.
+        // The resource version protects a newer value, which is a new request.
         let patch = json!({"metadata": {
             "resourceVersion": configuration.resource_version(), "annotations": {ANNOTATION: null},
         }});
@@ -116,7 +117,7 @@ impl Wishes {
         }
     }
 
-    /// Removes the resource alone: no backup is ever removed from here.
+    /// Deletes only the Kubernetes resource, never a backup.
     async fn remove<K>(&self, object: &K) -> Result<(), kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -133,7 +134,7 @@ impl Wishes {
         }
     }
 
-    /// Looks how far something is, asks for what is missing of it, and writes what is new.
+    /// Computes a request's progress, triggers the jobs that have not run, and updates its status.
     async fn go_on<K>(
         &mut self,
         object: &K,
@@ -186,7 +187,7 @@ impl Wishes {
     }
 }
 
-/// It has ended, and for as long as it was to stay.
+/// Whether a request has finished and its TTL, in seconds, has expired.
 fn is_over(status: Option<&RunStatus>, ttl: Option<i64>) -> bool {
     let ended = status.filter(|it| it.phase.is_final()).and_then(|it| it.completion_time);
     let stays = ttl.map(SignedDuration::from_secs);
@@ -199,7 +200,7 @@ struct Look<'a> {
     agents: &'a Agents,
 }
 
-/// The jobs of a cluster whose names begin so.
+/// Returns the names of the cluster's jobs that start with one of the prefixes in `begin`.
 fn names(cluster: &Value, begin: &[&str]) -> Vec<String> {
     let cluster: Result<Cluster, _> = serde_json::from_value(cluster.clone());
     let jobs = cluster.ok().and_then(|cluster| jobs_of(&cluster).ok()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `EtcdBackupConfiguration`: which etcd is backed up, when, and to where.
+//! `EtcdBackupConfiguration`: the etcd cluster to back up, the schedule and the storage.
 
 use super::status::ConfigurationStatus;
 use kube::{CustomResource, KubeSchema};
@@ -400,8 +400,8 @@ pub struct Drill {
     pub schedule: Option<String>,
 }
 
-/// What an operator begins with where nobody has said anything yet, and it was asked to: a snapshot every six hours on each
-/// control-plane node, for a week.
+/// Returns the default configuration for `--first-configuration`: a snapshot every six hours on
+/// each control-plane node, kept for a week.
 #[must_use]
 pub fn first() -> EtcdBackupConfiguration {
     let path = "/var/backups/etcd".to_owned();

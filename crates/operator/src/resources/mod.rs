@@ -1,7 +1,8 @@
-//! What people write into the Kubernetes API, and what they read there.
+//! The custom resources and their status types. Their doc comments become the CRD descriptions.
 //!
-//! None of it has commands, images or hooks: whoever may write a configuration decides where backups go and when, and
-//! runs nothing. What the schema can refuse the API server refuses; the rest is told by a condition.
+//! No resource has a field for a command, an image or a hook, so a configuration's author controls
+//! only the location and schedule of backups. The API server rejects what the schema can detect.
+//! Other errors are reported in a condition.
 
 mod configuration;
 #[expect(clippy::duplicated_attributes, reason = "each column of a table has its name and type")]
@@ -19,10 +20,10 @@ pub use status::{Condition, ConfigurationStatus, RestorePoints, Run};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 
-/// The group of all of them.
+/// API group of all custom resources.
 pub const GROUP: &str = "rekindle.dev";
 
-/// What defines them.
+/// Returns the CustomResourceDefinition of each resource.
 #[must_use]
 pub fn definitions() -> [CustomResourceDefinition; 3] {
     [EtcdBackupConfiguration::crd(), EtcdBackup::crd(), EtcdDrill::crd()]

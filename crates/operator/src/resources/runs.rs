@@ -1,4 +1,4 @@
-//! `EtcdBackup` and `EtcdDrill`: that something be done now, once.
+//! `EtcdBackup` and `EtcdDrill`: on-demand requests that run once.
 
 use super::status::Run;
 use k8s_openapi::jiff::Timestamp;
@@ -104,7 +104,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Nothing more will come of it.
+    /// Whether the request has finished, successfully or not.
     #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Self::Done | Self::Failed)

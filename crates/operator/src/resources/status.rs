@@ -1,4 +1,4 @@
-//! What is known of a configuration, as people read it.
+//! The status of an `EtcdBackupConfiguration`.
 
 use k8s_openapi::jiff::Timestamp;
 use kube::KubeSchema;

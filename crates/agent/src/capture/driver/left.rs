@@ -1,4 +1,5 @@
-//! Journals of histories that have gone: what an archive was away for lies there, and nowhere else.
+//! Journals of ended timelines. They hold the only copy of changes that an unreachable archive has
+//! not received.
 
 use super::start::{Here, Place, runtime, tail_of};
 use super::{Driver, TICK};
@@ -14,15 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What its directory is called before the cluster's id.
+/// Prefix of a journal's directory name. The cluster ID follows it.
 const PREFIX: &str = "journal-";
-/// And behind that where what is followed is another history.
+/// Extension of a journal directory whose timeline the cluster has left.
 const ASIDE: &str = "left";
-/// How long is waited before archives are tried again that were away, at first and at most.
+/// Initial and maximum delay before retrying unreachable archives.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Where the journal of a cluster lies: where it was followed last, under whatever id it began.
+/// Returns the journal directory for `cluster`: the one that was last used for it, even if that is
+/// named after an earlier cluster ID.
 pub(super) fn directory(spool: &Path, cluster: ClusterId, now: Moment) -> PathBuf {
     let all = directories(spool).into_iter().filter(|it| !is_aside(it));
     let newest = |directory: &PathBuf| Journal::newest_in(directory, now).ok().flatten();
@@ -32,16 +34,16 @@ pub(super) fn directory(spool: &Path, cluster: ClusterId, now: Moment) -> PathBu
     last.unwrap_or_else(|| spool.join(format!("{PREFIX}{cluster}")))
 }
 
-/// The newest that each journal of a spool has which went into an archive, from here or from another host, of the last day: it
-/// may lack that.
+/// Returns the newest piece of each journal in `spool` that belongs to `archive`, whichever host
+/// wrote to the archive. Only pieces from the last day count. The archive may not have them yet.
 #[must_use]
 pub fn journals_of(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<Kept> {
     let of_it = directories(spool).into_iter().filter(|it| Journal::is_of(it, archive));
     of_it.filter_map(|it| Journal::newest_in(&it, now).ok().flatten()).collect()
 }
 
-/// The clusters that a spool has journals of, each with the newest that one has of the last day; the one that was followed
-/// last comes first.
+/// Lists the clusters that have a journal in `spool`, each with its newest piece from the last day.
+/// The most recently captured cluster comes first.
 pub(super) fn journals(spool: &Path, now: Moment) -> Vec<(ClusterId, Kept)> {
     let newest = |directory: PathBuf| Journal::newest_in(&directory, now).ok().flatten();
     let mut found: Vec<_> = directories(spool).into_iter().filter_map(newest).collect();
@@ -49,7 +51,7 @@ pub(super) fn journals(spool: &Path, now: Moment) -> Vec<(ClusterId, Kept)> {
     found.into_iter().map(|newest| (newest.witness.cluster, newest)).collect()
 }
 
-/// Where journals lie.
+/// Lists all journal directories in `spool`.
 fn directories(spool: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(spool).into_iter().flatten().flatten();
     let is_it = |path: &PathBuf| {
@@ -62,17 +64,19 @@ fn is_aside(directory: &Path) -> bool {
     directory.extension().is_some_and(|it| it == ASIDE)
 }
 
-/// What came of a history that the cluster has left, for archives that had not got it.
+/// The journal of a timeline that the cluster has left, kept for archives that have not received
+/// all of it.
 pub(super) struct Aside {
     pub journal: Journal,
-    /// Archives that may still lack something of it, by their numbers.
+    /// Indexes of the archives that may still need changes from this journal.
     pub waiting: BTreeSet<usize>,
-    /// Its last revision.
+    /// Last revision in this journal.
     pub last: Revision,
 }
 
 impl Aside {
-    /// What an earlier run has left beside the journal of a cluster.
+    /// Opens the old timeline's journal that an earlier run left next to `journal`, if there is
+    /// one.
     pub(super) fn found(
         journal: &Journal,
         bytes_max: u64,
@@ -90,19 +94,20 @@ impl Aside {
         aside
     }
 
-    /// The history that each archive has to be opened at first.
+    /// Returns the timeline that each archive must be opened at first.
     pub(super) fn histories(&self) -> Result<Histories, Error> {
         Ok(Arc::new(first_of(&self.journal, None)?.into()))
     }
 }
 
-/// The histories that archives get first what a journal has of them, up to a revision; without one until they are told to go on.
+/// Returns, for each archive, the timeline that must first receive the journal's changes up to
+/// `until`. If `until` is `None`, the archive stays on that timeline until the driver moves it.
 pub(super) fn first_of(
     journal: &Journal,
     until: Option<Revision>,
 ) -> Result<BTreeMap<ArchiveId, First>, Error> {
     let first = |(archive, timeline)| {
-        // What came behind that was not for it.
+        // Revisions after that point were not meant for this archive.
         let ended = journal.fed_until(archive).filter(|_| until.is_some());
         (archive, First { timeline, until: ended.map(|(_, ended)| ended).or(until) })
     };
@@ -110,7 +115,8 @@ pub(super) fn first_of(
 }
 
 impl Driver {
-    /// Sends archives on that have of the history before all that the journal had of it at the beginning.
+    /// Moves an archive to the current timeline once its previous timeline has everything that the
+    /// journal held at startup.
     pub(super) fn look_after_first(&mut self) {
         let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
         if self.aside.is_some() || histories.is_empty() {
@@ -120,12 +126,12 @@ impl Driver {
             let id = place.archive.as_ref().map(Archive::id);
             let first = id.and_then(|id| Some((id, *histories.get(&id)?)));
             let Some(((id, first), timeline)) = first.zip(place.timeline) else { continue };
-            // Whoever waits for all of one says himself when that is there.
+            // Without an end revision, `look_after_aside` decides when the archive is complete.
             let Some(until) = first.until else { continue };
             if timeline != first.timeline || self.machine.written(number) >= Some(until) {
                 histories.remove(&id);
                 if place.current != Some(timeline) {
-                    // What comes next is not of that history.
+                    // The following changes belong to a different timeline.
                     self.machine.close(number);
                     let _ = place.orders.send(Order::OpenAgain);
                 }
@@ -133,8 +139,9 @@ impl Driver {
         }
     }
 
-    /// Begins the journal anew. What an archive has not got of it lies nowhere else, and is put aside for that. Where some of
-    /// an earlier history waits there already, that stays, and this one goes.
+    /// Starts a new journal. Changes that an archive still needs exist nowhere else, so the old
+    /// journal is renamed and kept. If an earlier timeline's journal is already kept, that one
+    /// stays and this one is discarded.
     pub(super) fn clear_journal(&mut self, tell: &mut dyn FnMut(Told)) -> Result<(), Error> {
         let archives = 0..self.destinations.len();
         let waiting: BTreeSet<_> = archives.filter(|it| self.machine.has_backlog(*it)).collect();
@@ -142,7 +149,7 @@ impl Driver {
             let directory = self.journal.directory().with_extension(ASIDE);
             match self.journal.set_aside(&directory, (self.now)()) {
                 Ok(journal) => self.keep_aside(journal, waiting.clone(), last)?,
-                // There may be no room for it.
+                // The spool may be full.
                 Err(_) => {
                     for archive in &waiting {
                         self.tell_of_lost(*archive, last, tell);
@@ -153,7 +160,7 @@ impl Driver {
         if self.aside.is_none() {
             self.histories.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
-        // What is followed from now on must not be taken for what others lack.
+        // Changes of the new timeline must not be mistaken for another archive's backlog.
         let served = self.aside.as_ref().map(|aside| aside.waiting.clone()).unwrap_or_default();
         waiting.difference(&served).for_each(|archive| self.machine.forget_backlog(*archive));
         Ok(self.journal.clear()?)
@@ -167,7 +174,7 @@ impl Driver {
     ) -> Result<(), Error> {
         let all = self.destinations.iter().enumerate();
         for (_, place) in all.clone().filter(|(number, _)| !waiting.contains(number)) {
-            // Those that lack nothing go on at once, also after a new start.
+            // Archives without a backlog continue immediately, also after a restart.
             let id = place.archive.as_ref().map(Archive::id);
             id.map_or(Ok(()), |id| journal.feed_not(id))?;
         }
@@ -180,10 +187,11 @@ impl Driver {
         Ok(())
     }
 
-    /// What an archive lacks up to a revision will never come, unless another host writes there.
+    /// Reports that an archive has permanently lost the revisions up to `last`, unless another host
+    /// writes to it.
     fn tell_of_lost(&self, archive: usize, last: Revision, tell: &mut dyn FnMut(Told)) {
         let stands_by = self.destinations.get(archive).is_some_and(|it| it.status.stands_by);
-        // Of one that was not reached nobody knows how much of it it has.
+        // For an archive that was never reached, assume that the whole journal is missing.
         let end = self.machine.written(archive).and_then(|end| end.later(1));
         let first = end.or(self.journal.first());
         if let Some(first) = first.filter(|first| *first <= last && !stands_by) {
@@ -191,7 +199,8 @@ impl Driver {
         }
     }
 
-    /// What an archive may still lack of a history that was left, and which one that is there.
+    /// Returns the kept journal that an archive may still need, and the ID of that timeline in the
+    /// archive.
     pub(super) fn aside_of(&self, archive: usize) -> Option<(&Aside, TimelineId)> {
         let aside = self.aside.as_ref().filter(|aside| aside.waiting.contains(&archive))?;
         let id = self.destinations.get(archive)?.archive.as_ref()?.id();
@@ -199,7 +208,8 @@ impl Driver {
         Some((aside, histories.get(&id)?.timeline))
     }
 
-    /// Sends archives on that have got what they lacked, and forgets what nobody lacks or nobody may get any more.
+    /// Moves archives that have caught up to the current timeline. Deletes the kept journal when no
+    /// archive needs it or it has expired.
     pub(super) fn look_after_aside(&mut self, tell: &mut dyn FnMut(Told)) {
         let Some(aside) = &mut self.aside else { return };
         let done = aside.waiting.extract_if(.., |archive| !self.machine.has_backlog(*archive));
@@ -210,7 +220,7 @@ impl Driver {
             if histories.remove(&id).is_none() {
                 continue;
             }
-            // A mark that stays is looked after by the next start.
+            // If this fails, the next start removes the mark.
             let _ = aside.journal.feed_not(id);
             if self.machine.written(archive) >= Some(aside.last) {
                 let cluster = aside.journal.newest().map(|newest| newest.witness.cluster);
@@ -232,8 +242,8 @@ impl Driver {
 }
 
 impl Here {
-    /// Gives archives what the journals of other clusters have that nobody follows any more, until `over`. Those that are away
-    /// are tried again.
+    /// Uploads the journals of clusters that are no longer captured, until `over` is set.
+    /// Unreachable archives are retried.
     pub(super) fn bring_all(&self, own: &Path, reaches: &[SharedReach], over: &AtomicBool) {
         let (mut done, mut pause) = (BTreeSet::new(), PAUSE_MIN);
         while !over.load(Ordering::Relaxed) {
@@ -242,7 +252,7 @@ impl Here {
             left.retain(|it| it != own && *it != aside && !done.contains(it));
             let mut is_lacking = false;
             for directory in left {
-                // What fails keeps none of the others.
+                // A failed journal does not block the others.
                 match self.bring(&directory, reaches, over) {
                     Ok(true) => _ = done.insert(directory),
                     Ok(false) | Err(_) => is_lacking = true,
@@ -256,7 +266,7 @@ impl Here {
         }
     }
 
-    /// Gives archives what one has. Whether none of those that it went into lacks anything any more.
+    /// Uploads one journal to its archives. Returns whether all of them are now complete.
     fn bring(
         &self,
         directory: &Path,
@@ -279,7 +289,8 @@ impl Here {
         if fed.is_empty() {
             return Ok(!is_away);
         }
-        // Another capture on this host may follow it, and begin any moment: it is not kept from that for long.
+        // Another capture on this host may need this journal at any moment, so hold it only
+        // briefly.
         let journal = Journal::open(directory, self.journal_max, (self.now)())?;
         let Some((tail, last)) = tail_of(&journal)?.zip(journal.last()) else { return Ok(true) };
         let machine = Machine::bringing(self.settings, fed.len(), tail);

@@ -1,6 +1,7 @@
-//! The loop that tells the machine what has happened, and does what it says.
+//! The loop that feeds events to the state machine and executes its actions.
 //!
-//! No network is waited for here: that is left to the tasks and threads that `start` begins, whose `reports` become events.
+//! The loop never waits for the network. The tasks and threads from `start` do that, and `reports`
+//! turns their results into events.
 
 mod left;
 mod reports;
@@ -27,35 +28,37 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-/// How long nothing may happen before the machine is asked.
+/// Maximum idle time before the state machine receives a tick.
 const TICK: Duration = Duration::from_millis(50);
-/// Whoever did nothing for so long was frozen, or waited for a disk. To a watch that is listened to again after that, etcd would
-/// tell all that it has missed, and answer no put while it reads that.
+/// A loop iteration that takes this long means that the process was frozen or blocked on a disk.
+/// The watch is then closed, because etcd would replay everything that it missed and block writes
+/// meanwhile.
 const ABSENCE: Duration = Duration::from_secs(10);
-/// How often the state is told.
+/// Interval between status reports.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 
-/// What comes to a driver.
+/// The driver's input channels.
 struct Channels {
     reported: mpsc::UnboundedReceiver<Report>,
     saying: mpsc::Receiver<Report>,
 }
 
-/// An archive that is written into.
+/// The driver's state for one archive.
 struct Destination {
-    /// Once it was reached.
+    /// The opened archive, or `None` until it is first reached.
     archive: Option<Archive>,
-    /// The timeline in which it had the cluster when it was looked last.
+    /// The cluster's timeline in this archive, as of the last check.
     current: Option<TimelineId>,
-    /// To its thread.
+    /// Channel to the archive's writer thread.
     orders: Sender<Order>,
-    /// The base that is being made begins a history, and the cluster has not become another one since.
+    /// Whether the base backup in progress starts a new timeline, and the cluster has not left that
+    /// timeline since.
     begins: bool,
-    /// The history that is written.
+    /// The timeline being written.
     timeline: Option<TimelineId>,
-    /// That of the last base that was made of it here.
+    /// Timeline of the last base backup that this host wrote to the archive.
     based: Option<TimelineId>,
-    /// All of it but what the machine knows.
+    /// The archive's status, except for the fields that the state machine tracks.
     status: ArchiveStatus,
 }
 
@@ -72,7 +75,7 @@ impl Destination {
         }
     }
 
-    /// Its log was opened; how old its newest base is.
+    /// Records that the change log was opened, and returns the age of the newest base backup.
     fn opened(&mut self, log: Option<LogEnd>, now: Moment) -> Duration {
         self.timeline = log.map(|log| log.timeline);
         self.status.stands_by = false;
@@ -82,7 +85,8 @@ impl Destination {
     }
 }
 
-/// Does what the machine says. What uses the runtime goes before it.
+/// Executes the state machine's actions. Fields that use the runtime are declared before it, so
+/// that they are dropped first.
 struct Driver {
     machine: Machine,
     current: Current,
@@ -91,13 +95,13 @@ struct Driver {
     histories: Histories,
     destinations: Vec<Destination>,
     snapshots: Snapshots,
-    /// The one that bases are made of now.
+    /// The snapshot from which base backups are currently started.
     snapshot: Option<Arc<Taken>>,
     bases: Bases,
     watcher: Watcher,
-    /// What members have said last.
+    /// The most recent member hashes.
     hashes: Arc<[MemberHash]>,
-    /// Whether anybody is asked for a password, and the revision of users and roles.
+    /// Whether authentication is enabled, and the auth revision.
     auth: Option<(bool, u64)>,
     reports: Reports,
     began: Instant,
@@ -159,7 +163,7 @@ impl Driver {
 
     fn status(&self) -> Status {
         let status = |(number, place): (usize, &Destination)| {
-            // After a new start the journal alone knows it.
+            // After a restart, only the journal knows which timeline was left.
             let left = place.archive.as_ref().and_then(|it| self.journal.has_left(it.id()));
             let written = self.machine.followed_into(number);
             let written = written.filter(|_| left.is_none() || left != place.timeline);
@@ -205,7 +209,7 @@ impl Driver {
                 }
             }
             Action::ClearJournal => {
-                // First of all: what comes of it later must not go on from what is there.
+                // Do this first, so that later changes never continue the archives' old timelines.
                 self.journal.leave_all()?;
                 self.destinations.iter_mut().for_each(|place| place.begins = false);
                 self.clear_journal(tell)?;
@@ -283,13 +287,13 @@ impl Driver {
     }
 
     fn report(&self, event: Event) {
-        // The other end is ours.
+        // The driver owns the receiver, so this cannot fail.
         let _ = self.reports.send(Report::Event(event));
     }
 
     fn order(&self, archive: usize, order: Order) {
         if let Some(place) = self.destinations.get(archive) {
-            // It goes on until nobody gives orders.
+            // The writer thread runs until the sender is dropped.
             let _ = place.orders.send(order);
         }
     }

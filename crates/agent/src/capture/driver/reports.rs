@@ -1,4 +1,4 @@
-//! What threads and tasks report, as events for the machine.
+//! Turns the reports of threads and tasks into events for the state machine.
 
 use super::{Destination, Driver};
 use crate::capture::bases::Taken;
@@ -8,7 +8,7 @@ use rekindle_archive::{Archive, BaseWritten, LogEnd};
 use rekindle_etcd::Revision;
 
 impl Driver {
-    /// What a report is to the machine.
+    /// Handles a report, and returns the event for the state machine, if any.
     pub(super) fn event(
         &mut self,
         report: Report,
@@ -34,7 +34,8 @@ impl Driver {
                 {
                     place.status.stands_by = true;
                     let there = place.archive.as_ref().map(Archive::id).zip(place.current);
-                    // The other one may not have noticed yet that the cluster has left that.
+                    // The other host may not have noticed yet that the cluster has left this
+                    // timeline.
                     if let Some((archive, timeline)) = there
                         && self.journal.has_left(archive) != Some(timeline)
                     {
@@ -81,7 +82,7 @@ impl Driver {
         }
     }
 
-    /// What an archive has, and what the journal has for it.
+    /// Compares a newly opened archive with the journal, and builds its `Opened` event.
     fn hear_opened(&mut self, archive: usize, log: Option<LogEnd>) -> Option<Event> {
         let place = self.destinations.get_mut(archive)?;
         let timeline = log.map(|log| log.timeline);
@@ -98,7 +99,8 @@ impl Driver {
             self.order(archive, Order::MergeOn(view));
         }
         let has_hole = log.is_some_and(|log| log.has_hole);
-        // Somebody may have saved the cluster while this host could not write what came.
+        // A base backup may have been saved by another process while this host could not write the
+        // change log.
         let has_next = |end: &Revision| end.later(1).and_then(|it| journal.having(it)).is_some();
         let followed = log.and_then(|log| log.followed).filter(|end| !has_hole && has_next(end));
         let end = followed.or(log.map(|log| log.last));
@@ -108,7 +110,7 @@ impl Driver {
         Some(Event::Opened { archive, end, has_hole, ours, backlog, base_age })
     }
 
-    /// What members have said of their keyspaces.
+    /// Compares the member hashes, reports any disagreement, and marks suspect members.
     fn hear_hashes(&mut self, said: witness::Said, tell: &mut dyn FnMut(Told)) -> Event {
         let witness::Said { revision, hashes, lagging, took } = said;
         let members = hashes.len();
@@ -123,7 +125,7 @@ impl Driver {
         Event::Hashed { revision, took, suspects: judgement.suspects }
     }
 
-    /// What came of a base.
+    /// Handles the result of a base backup.
     fn hear_base(
         &mut self,
         archive: usize,
@@ -152,7 +154,7 @@ impl Driver {
                 }
             }
             Err(rekindle_archive::Error::Overtaken { host, .. }) => {
-                // Another one has begun there meanwhile: it is waited for its turn.
+                // Another host has started writing to the archive, so this host stands by.
                 place.status.stands_by = true;
                 let _ = place.orders.send(Order::OpenAgain);
                 tell(Told::StandingBy { archive, host });
@@ -163,8 +165,9 @@ impl Driver {
     }
 }
 
-/// Whether bases know users as they are `now`. The last of them has what the journal remembers; where nothing was followed
-/// before this began, the first is still to come when it is looked first.
+/// Whether the base backups have, or will have, the auth state `now`. `remembered` is the state in
+/// the last base backup. On the first check of a new capture, the first base backup is still to
+/// come.
 fn bases_know(
     now: (bool, u64),
     before: Option<(bool, u64)>,
@@ -178,14 +181,14 @@ fn bases_know(
 mod tests {
     use super::bases_know;
 
-    /// Where nothing had been written since the first base, users that changed were in none for an hour.
+    /// An auth change must trigger a base backup even if no key was written since the first one.
     #[test]
     fn users_that_change_are_news_in_a_quiet_cluster_too() {
         let (old, new) = (Some((false, 1)), (true, 2));
         assert!(bases_know(new, None, None, false), "the first base is to come");
         assert!(!bases_know(new, old, None, false));
         assert!(!bases_know(new, old, old, false));
-        assert!(!bases_know(new, None, old, true), "they changed while nobody followed");
+        assert!(!bases_know(new, None, old, true), "the users changed while capture was stopped");
         assert!(bases_know(new, None, Some(new), true));
     }
 }

@@ -1,4 +1,4 @@
-//! How a capture begins: which cluster it follows, from which journal, and with which threads.
+//! Startup of a capture: identifies the cluster, opens its journal and starts the threads.
 
 use super::left::{self, Aside, first_of};
 use super::{Channels, Destination, Driver, TICK};
@@ -22,21 +22,22 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-/// So long another capture may have a journal of which it brings archives what they lack.
+/// Maximum wait for a journal that another capture holds while uploading it.
 const BRINGS_FOR: Duration = Duration::from_secs(3);
-/// Members that have not answered after so long are not waited for before anything is followed.
+/// Timeout for the members' first status response at startup.
 const LOOKED_AT_FIRST: Duration = Duration::from_secs(2);
-/// Messages of a watch that may wait.
+/// Capacity of the channel for watch messages.
 const WAITING: usize = 16;
 
 impl Capture {
-    /// Follows the cluster until `stop`, and then writes what has come. Beside that, archives get what the journals of other
-    /// clusters have for them. Where the cluster does not answer, the one that was followed last is waited for, and archives
-    /// get what came of it.
+    /// Backs up the cluster continuously until `stop` is set, then flushes the received changes.
+    /// Journals of other clusters are uploaded in the background. If the cluster is unreachable at
+    /// startup, capture waits for the most recently captured cluster and uploads its journal
+    /// meanwhile.
     ///
     /// # Errors
-    /// What this host cannot go on without. What fails of the cluster or of an archive is told, and tried
-    /// again.
+    /// Fails on problems that this host cannot recover from. Later failures of the cluster or an
+    /// archive are reported through `tell` and retried.
     pub fn run(self, signals: Signals<'_>, tell: &mut dyn FnMut(Told)) -> Result<Ended, Error> {
         let Self { cluster, archives, spool, journal_max, settings, host, now } = self;
         let runtime = runtime()?;
@@ -60,14 +61,15 @@ impl Capture {
         let over = Over(Arc::new(AtomicBool::new(false)));
         let (beside, others, is_over) = (here.clone(), reaches.clone(), Arc::clone(&over.0));
         let except = own.clone();
-        // It is not waited for: an archive may hang, and what it has not brought lies there for the next run.
+        // This thread is never joined: an archive may hang, and the next run uploads whatever
+        // remains.
         let bring = move || beside.bring_all(&except, &others, &is_over);
         std::thread::Builder::new().name("bring".to_owned()).spawn(bring)?;
         here.follow(cluster, &own, runtime, &reaches, signals, tell)
     }
 }
 
-/// Ends what goes on beside a capture with that, however it ends.
+/// Stops the background upload when dropped, however the capture ends.
 struct Over(Arc<AtomicBool>);
 
 impl Drop for Over {
@@ -76,11 +78,11 @@ impl Drop for Over {
     }
 }
 
-/// All of a capture but its archives, which are shared.
+/// The parameters of a capture, without the archives, which are shared between threads.
 #[derive(Clone)]
 pub(super) struct Here {
     cluster: Arc<Client>,
-    /// What its endpoints said at first.
+    /// The endpoints' status responses at startup.
     answers: Arc<[Candidate]>,
     pub spool: PathBuf,
     pub journal_max: u64,
@@ -103,7 +105,8 @@ impl Here {
         let aside = Aside::found(&journal, self.journal_max, reaches.len(), (self.now)());
         let histories = match &aside {
             Some(aside) => aside.histories()?,
-            // Somebody may have begun another one since: what only the journal has of this one comes first.
+            // Another process may have started a new timeline since. Changes that only the journal
+            // has are written to the old timeline first.
             None => Arc::new(first_of(&journal, journal.last())?.into()),
         };
         let machine = Machine::new(self.settings, reaches.len(), tail_of(&journal)?);
@@ -117,7 +120,7 @@ impl Here {
         driver.run(channels, signals, tell)
     }
 
-    /// Opens the journal of a cluster. Another capture may look through it for a moment.
+    /// Opens a journal, retrying briefly because another capture may be holding it.
     fn journal(&self, directory: &Path) -> Result<Journal, Error> {
         let until = Instant::now() + BRINGS_FOR;
         loop {
@@ -130,7 +133,7 @@ impl Here {
         }
     }
 
-    /// Begins with all threads that a machine needs.
+    /// Starts the threads that `machine` needs, and returns its driver.
     pub(super) fn driver(
         &self,
         Place { cluster, reaches, histories }: Place<'_>,
@@ -193,7 +196,7 @@ impl Here {
     }
 }
 
-/// What is written, and into which archives.
+/// The cluster that a driver handles, and the archives that it writes to.
 pub(super) struct Place<'a> {
     pub cluster: ClusterId,
     pub reaches: &'a [SharedReach],
@@ -204,14 +207,14 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
 }
 
-/// What is followed goes on from there.
+/// Returns the journal's last revision, from which the watch resumes.
 pub(super) fn tail_of(journal: &Journal) -> Result<Option<Tail>, Error> {
     let Some(kept) = journal.newest() else { return Ok(None) };
     let first = journal.unbroken().unwrap_or(kept.first);
     Ok(Some(Tail::new((first, kept.last), kept.witness, kept.last_records()?)))
 }
 
-/// What the journal knows of the last revisions, as far as it can be read.
+/// Reads digests of the journal's last revisions, stopping at an unreadable piece.
 fn recent_of(journal: &Journal) -> Recent {
     let (mut recent, mut next) = (Recent::default(), journal.last());
     while let Some(kept) = next.and_then(|next| journal.having(next)).filter(|_| !recent.is_full())
@@ -229,7 +232,7 @@ fn recent_of(journal: &Journal) -> Recent {
     recent
 }
 
-/// What a call comes to, unless all is to stop before.
+/// Blocks on `call`. Fails with [`Error::Stopped`] if `stop` is set first.
 fn unless<T>(
     stop: &AtomicBool,
     runtime: &Runtime,

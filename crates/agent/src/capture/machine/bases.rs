@@ -1,4 +1,4 @@
-//! When a snapshot is taken, which archives get a base of it, and what that shows of them.
+//! Schedules snapshots and base backups, and updates each archive's state from the result.
 
 use super::super::events::{Action, Notice, Now};
 use super::super::state::{Archive, Job, Making, Watch, gap_between};
@@ -28,7 +28,8 @@ impl Machine {
         let Some(job) = &mut self.job else { return };
         let Some(revision) = job.revision.filter(|_| job.answers == 0 || job.stale) else { return };
         if now.passed >= job.since + LOG_WAIT {
-            // Their log does not come on: the others do not wait for them, and etcd gives no snapshot a minute in vain.
+            // These archives' change logs are stuck. Back off, so that other archives do not wait
+            // and etcd does not serve a useless snapshot every minute.
             for number in std::mem::take(&mut job.waiting) {
                 let archive = self.archives.get_mut(number);
                 archive.into_iter().for_each(|it| it.put_off_base(&self.settings, now.passed));
@@ -40,20 +41,22 @@ impl Machine {
             let Some(archive) = archive else { return false };
             let is_there = archive.end >= Some(revision);
             if !archive.wants_base && archive.end.is_some() && !is_there {
-                // The log comes first, so that the base can be compared with it.
+                // Write the change log first, so that the base backup can be compared with it.
                 return true;
             }
             if archive.backlog.is_some() {
-                // What comes first is lost where the base does.
+                // The backlog would be lost if the base backup were written first.
                 return true;
             }
             let followed = archive.trusted && !job.stale;
             if archive.busy && archive.grows && !followed {
-                // What is being written may be of another history than the snapshot, and would go on from its base.
+                // The write in progress may belong to another timeline than the snapshot, and would
+                // appear to continue its base backup.
                 return true;
             }
             let end = archive.end;
-            // Of another history than it has, what was followed before its first base is in no log of it.
+            // On a new timeline, the changes before the first base backup are not in the archive's
+            // change log.
             let known = if archive.is_left { before_run } else { end };
             let gap = job.compact.and_then(|compact| gap_between(known, compact, revision));
             if let Some((first, last)) = gap {
@@ -70,7 +73,8 @@ impl Machine {
         }
     }
 
-    /// Takes a snapshot where one is due; one that is on its way serves archives that come meanwhile.
+    /// Takes a snapshot if a base backup is due. A snapshot in progress also serves archives that
+    /// become due meanwhile.
     fn want_bases(&mut self, now: Now) {
         let is_free = |it: &Archive| {
             it.open && it.making.is_none() && it.backlog.is_none() && now.passed >= it.base_retry
@@ -85,7 +89,8 @@ impl Machine {
             return;
         }
         let waiting: BTreeSet<_> = due.collect();
-        // Those whose bases are still being made have theirs: at most one for each archive lies in the spool.
+        // Running base backups keep their own snapshots, so the spool holds at most one snapshot
+        // per archive.
         let may = now.passed >= self.next_snapshot;
         let is_open = matches!(self.watch, Watch::Open { .. }) && !self.checking;
         if is_open && may && !waiting.is_empty() {
@@ -116,8 +121,8 @@ impl Machine {
         let pause = self.settings.pause(now.passed.saturating_sub(job.since));
         self.next_snapshot = self.next_snapshot.min(now.passed + pause);
         job.revision = Some(revision);
-        // Those that were asked for before say nothing of it. What etcd has left out is asked for again, else the
-        // first answer would pass for that.
+        // Responses to earlier progress requests do not confirm this snapshot. Repeat those
+        // requests, in case etcd dropped their responses and the count would never reach zero.
         job.answers = before + 1;
         (job.asked, job.since, job.compact) = (now.passed, now.passed, compact);
         (0..=before).for_each(|_| self.ask(now));
@@ -145,11 +150,13 @@ impl Machine {
         }
         it.base = Some(revision);
         if stale && it.end < Some(revision) && !moved {
-            // The archive goes on from a snapshot that may be of another history than what is followed, and the journal has.
+            // The archive now continues from a snapshot that may belong to another timeline than
+            // the watch and the journal.
             (it.trusted, it.wants_base) = (false, true);
             self.actions.push_back(Action::Unmark { archive });
         }
-        // What came before it in this run lies in the journal with its times, and is a restore point, too.
+        // Earlier revisions of this run are in the journal with their times, and are restore points
+        // too.
         let before = self.run.and_then(|run| Revision::new(run.get() - 1));
         let before = before.filter(|_| !stale && !it.has_hole);
         let end = before.map_or(revision, |before| before.min(revision));

@@ -1,4 +1,4 @@
-//! Asking members for what their keyspaces hash to.
+//! Schedules the members' HashKV checks and stores their results.
 
 use super::{Action, Asked, LOG_WAIT, Machine, Now, Watch};
 use crate::capture::times::WITNESS_SHARE;
@@ -18,7 +18,8 @@ impl Machine {
         self.ask(now);
     }
 
-    /// What members say counts where the watch outlived it, and only for archives that have what it is of.
+    /// Starts a due HashKV check. Its hashes are stored only if the watch outlived the check, and
+    /// only in archives that have the hashed revision.
     pub(super) fn look_after_witnesses(&mut self, now: Now) {
         let is_open = matches!(self.watch, Watch::Open { .. }) && !self.checking;
         let Some(members) = &mut self.members else {

@@ -1,4 +1,4 @@
-//! What an archive is found to have, and whether what is followed goes on from that.
+//! Decides whether the watch continues the timeline of a newly opened archive.
 
 use super::super::events::{Action, Now};
 use super::super::state::Archive;
@@ -20,7 +20,7 @@ impl Machine {
         let mut trusted = false;
         self.of(archive, |it| {
             (it.is_away, it.is_tried) = (false, false);
-            // Of another history than the one that was followed into it nothing is known.
+            // Trust applies only to the timeline that this host was writing to.
             trusted = ours && (it.trusted && (has_come || it.end == end) || is_old);
             it.wants_base |= !trusted | has_hole;
             (it.open, it.busy, it.end, it.told) = (true, false, end, now.passed);
@@ -32,7 +32,7 @@ impl Machine {
         }
     }
 
-    /// What came here goes on from what an archive has: it need not wait for a base.
+    /// Trusts an archive without a new base backup if the journal continues its change log.
     pub(super) fn hear_seen(&mut self, archive: usize, goes_on: bool) {
         self.of(archive, |it| it.looked_at = true);
         let end = self.archives.get(archive).and_then(|it| it.end);
@@ -50,8 +50,8 @@ impl Machine {
         }
     }
 
-    /// What an archive lacks is in the journal no more: only a base brings it on, if there is none yet. What that has not either
-    /// was told when it was made.
+    /// Handles a piece that is missing from the journal: the archive skips to its newer base
+    /// backup, or requests one. Any gap is reported when the base backup is written.
     pub(super) fn hear_missing(&mut self, archive: usize) {
         self.of(archive, |it| {
             (it.busy, it.backlog) = (false, None);

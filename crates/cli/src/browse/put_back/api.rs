@@ -1,4 +1,4 @@
-//! The Kubernetes API, as far as single objects need it.
+//! A minimal Kubernetes API client that gets, creates and patches single objects.
 
 use crate::failure::{Code, Failure};
 use crate::terminal::{Calls, stop_flag};
@@ -13,11 +13,11 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Where kubeadm leaves an administrator's, for whoever has none of his own.
+/// kubeadm's administrator kubeconfig, used if the user has no kubeconfig.
 const KUBEADM: &str = "/etc/kubernetes/admin.conf";
 
-/// How long an API server may take to serve a definition, and a namespace to get its first account, after these were
-/// made; and to take a request when it is busy.
+/// Time for which a create is retried while the API server is busy, a new CRD is not served yet, or
+/// a new namespace has no service account yet.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 const SETTLES: [&str; 2] = ["namespaces", "customresourcedefinitions"];
 const ASKS_AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -26,19 +26,19 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 pub(super) struct Api {
     client: Client,
     calls: Calls,
-    /// Its URL.
+    /// URL of the API server.
     pub server: String,
-    /// What we have made ourselves has settled by then.
+    /// Deadline by which the namespaces and CRDs that this run created should be usable.
     settled: Cell<Instant>,
 }
 
-/// What came of writing an object.
+/// The result of writing an object.
 pub(super) enum Written {
-    /// It is there now.
+    /// The write succeeded and returned this object.
     Done(Object),
-    /// Somebody else has written it since it was read.
+    /// Another client has modified the object since it was read.
     Changed,
-    /// The API server does not take it, and says why.
+    /// The API server rejected the object with this message.
     Refused(String),
 }
 
@@ -63,7 +63,7 @@ impl Api {
         Ok(Self { client, calls, server, settled: Cell::new(Instant::now()) })
     }
 
-    /// An object as it is; none where it isn't, or where nothing of its kind can be.
+    /// Fetches an object. Returns `None` if the object or its resource type does not exist.
     pub(super) fn get(&self, key: &ObjectKey, version: &str) -> Result<Option<Object>, Failure> {
         let request = request(Method::GET, &path(key, version, Some(&key.name)), None)?;
         match self.ask(request) {
@@ -73,7 +73,7 @@ impl Api {
         }
     }
 
-    /// Makes an object that must not be there.
+    /// Creates an object, which must not exist yet.
     pub(super) fn make(
         &self,
         key: &ObjectKey,
@@ -102,7 +102,7 @@ impl Api {
         }
     }
 
-    /// Changes an object by a JSON merge patch, which names the version that it is for.
+    /// Updates an object with a JSON merge patch that includes the expected resource version.
     pub(super) fn change(
         &self,
         key: &ObjectKey,
@@ -118,7 +118,7 @@ impl Api {
         match answer {
             Ok(object) => Ok(Written::Done(object)),
             Err(Refusal::Status(409, _)) => Ok(Written::Changed),
-            // Gone since it was read.
+            // The object was deleted after it was read.
             Err(Refusal::Status(404, message)) => Ok(Written::Refused(message)),
             Err(Refusal::Status(400 | 403 | 405 | 413 | 422, message)) => {
                 Ok(Written::Refused(message))
@@ -129,7 +129,7 @@ impl Api {
 
     fn ask(&self, request: Request<Vec<u8>>) -> Result<Object, Refusal> {
         let answer = self.calls.wait(async {
-            // The outer error is the user's, who does not want to wait.
+            // The outer error is an interrupt from the user.
             Ok::<_, Failure>(self.client.request::<Value>(request).await)
         });
         match answer {
@@ -147,20 +147,20 @@ impl Api {
     }
 }
 
-/// Why an API server did not do what it was asked for.
+/// The reason why an API request failed.
 enum Refusal {
-    /// It says so: an HTTP status and a message.
+    /// The server responded with this HTTP status and message.
     Status(u16, String),
-    /// It did not answer.
+    /// The request failed without a response from the server.
     Silent(String),
     Failed(Failure),
 }
 
 impl Refusal {
-    /// Whether it comes of what was made a moment ago.
+    /// Whether the error may be temporary, because a namespace or CRD was only just created.
     fn may_settle(&self) -> bool {
         match self {
-            // The definition is not served yet: an object that is missing has a name in the message.
+            // The CRD is not served yet. For a missing object, the message would contain its name.
             Self::Status(404, message) => {
                 message.contains("could not find the requested resource")
                     || message.contains("page not found")
@@ -192,7 +192,7 @@ impl Refusal {
     }
 }
 
-/// What is wrong with a kubeconfig, without any of its text: a token may stand there.
+/// Describes a kubeconfig error without quoting the file, which may contain a token.
 fn without_text(error: &KubeconfigError) -> String {
     match error {
         KubeconfigError::Parse(_) => {
@@ -202,7 +202,8 @@ fn without_text(error: &KubeconfigError) -> String {
     }
 }
 
-/// The same of a client, which may have asked a program for a token.
+/// Describes a client error without quoting a credential plugin's output, which may contain a
+/// token.
 fn of_client(error: &Error) -> String {
     match error {
         Error::Auth(AuthError::AuthExecParse(_) | AuthError::AuthExecRun { .. }) => {
@@ -244,14 +245,14 @@ async fn config(
             Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
         }
         None => match Config::from_kubeconfig(&options).await {
-            // Within a pod the cluster gives one.
+            // Inside a pod, fall back to its service account.
             Err(error) if !has_own => Config::incluster().map_err(|_| error)?,
             found => found?,
         },
     })
 }
 
-/// Where the API has an object; without a name, where it is made.
+/// Returns the API path of an object, or of its collection if `name` is `None`.
 fn path(key: &ObjectKey, version: &str, name: Option<&str>) -> String {
     let mut path =
         if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
@@ -262,7 +263,7 @@ fn path(key: &ObjectKey, version: &str, name: Option<&str>) -> String {
     name.map_or(path.clone(), |name| format!("{path}/{}", segment(name)))
 }
 
-/// A name in a path. Roles may be called almost anything.
+/// Percent-encodes a path segment. Role names can contain almost any character.
 fn segment(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:@".contains(&byte);
     let letter = |byte: u8| match is_plain(byte) {

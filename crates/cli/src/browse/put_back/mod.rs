@@ -1,7 +1,7 @@
-//! `rekindle put-back`: objects and keys as they were, into a running cluster.
+//! `rekindle put-back`: restores objects and keys from a backup into a running cluster.
 //!
-//! The plan comes first, and is what is done. What somebody has changed since it was made is left alone and named;
-//! nothing is deleted; whoever is interrupted runs it again.
+//! The command prints a plan and executes exactly that plan. Objects that changed after planning
+//! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
 
 mod api;
 mod raw;
@@ -113,16 +113,16 @@ pub(crate) fn run(args: &PutBackArgs) -> Result<(), Failure> {
     }
 }
 
-/// What the source has of the selection.
+/// The selected objects as stored in the backup.
 struct Then {
     resources: Vec<Resource>,
     objects: BTreeMap<ObjectKey, Object>,
-    /// What these cannot be without.
+    /// Namespaces and CRDs that the selected objects require.
     needed: BTreeMap<ObjectKey, Object>,
     extent: Extent,
 }
 
-/// The objects that are meant, by what was typed. None where that names none.
+/// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
 pub(super) fn selection(args: &PutBackArgs, source: &Opened) -> Result<Option<Selection>, Failure> {
     let decoder = args.kubernetes.decoder()?;
     let mut names =
@@ -178,7 +178,8 @@ impl Then {
         Ok(then)
     }
 
-    /// Who takes a point from after a mistake has less than there was.
+    /// Warns if a namespace was already terminating at the restore point, because some of its
+    /// objects may be missing.
     fn warn_of_deletions(&self) {
         for (key, object) in self.objects.iter().chain(&self.needed) {
             let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
@@ -198,7 +199,7 @@ impl Then {
         PutBack { resources: &self.resources, then: self.objects.clone(), extent: self.extent }
     }
 
-    /// Manifests for whoever keeps them elsewhere: without what one cluster says of them.
+    /// Prints the objects as portable manifests, without cluster-specific fields.
     fn print(&self, show_secrets: bool) -> Result<(), Failure> {
         let mut lines = Lines::new();
         let mut print = |step: Step| {
@@ -266,7 +267,8 @@ impl Then {
     }
 }
 
-/// Some objects of the source. What cannot be read is there all the same, and not whole.
+/// Reads the selected objects from `source`. An undecodable object is included as an incomplete
+/// placeholder.
 fn read(
     source: &Opened,
     selection: &Selection,
@@ -274,7 +276,7 @@ fn read(
 ) -> Result<BTreeMap<ObjectKey, Object>, Failure> {
     let mut keyspace = Keyspace::with_values(wanted.clone());
     until_enough(source.each(wanted, &mut |key, kv| {
-        // A namespace is wanted of all keys that there are: what else they hold has no room here.
+        // Selecting a namespace scans all keys, so keep only the matching values in memory.
         if selection.key(kv.key).is_some() {
             keyspace.add(key, kv);
         }
@@ -300,24 +302,24 @@ fn read(
     Ok(objects)
 }
 
-/// A line for each that is back. Nobody who listens is no reason to stop.
+/// Prints the name of a restored object. A closed standard output does not stop the restore.
 fn say(name: &str) {
     let _ = writeln!(std::io::stdout(), "{name}");
 }
 
-/// As kubectl takes it.
+/// Formats an object's identity as kubectl arguments.
 fn shown(key: &ObjectKey) -> String {
     let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
     let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
     printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
 }
 
-/// Each that was named is in the backup: one that was mistyped is not passed over.
+/// Checks that every named object is in the backup, so that a typo is not ignored.
 fn check_all_are_there<'a>(
     selection: &Selection,
     objects: impl Iterator<Item = &'a ObjectKey>,
 ) -> Result<(), Failure> {
-    // Of one word several groups may have a resource.
+    // Several API groups can have a resource with the same name.
     let there: BTreeSet<(&str, &str)> =
         objects.map(|key| (key.resource.as_str(), key.name.as_str())).collect();
     let named = selection.targets.iter();
@@ -339,7 +341,8 @@ fn check_none_is_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
         .remedy("list the contents of the backup with `rekindle get` or `rekindle keys`"))
 }
 
-/// Whoever wants a namespace back is not told that it is, where some of it could not be read, or is still going.
+/// Fails if any object was skipped because it is undecodable or still being deleted, so that a
+/// partial restore is not reported as a success.
 fn check_all_were_read(steps: &[Step]) -> Result<(), Failure> {
     if steps.iter().any(|step| step.act == Act::Leave(Reason::IsGoing)) {
         return Err(Failure::new(
@@ -361,7 +364,7 @@ fn check_all_were_read(steps: &[Step]) -> Result<(), Failure> {
     }
 }
 
-/// To how many objects something will be done, and what.
+/// Returns the number of objects to write, and the plan as text.
 fn plan_text(steps: &[Step], now: &BTreeMap<ObjectKey, Object>) -> (usize, String) {
     let (mut todo, mut same, mut text) = (0, 0, String::new());
     let mut left: BTreeMap<Reason, Vec<String>> = BTreeMap::new();
@@ -414,13 +417,13 @@ fn because(reason: Reason) -> &'static str {
     }
 }
 
-/// The plan being carried out.
+/// State of a plan's execution.
 struct Work<'a> {
     api: Api,
     request: PutBack<'a>,
     now: BTreeMap<ObjectKey, Object>,
     done: usize,
-    /// What was not written, and why.
+    /// The objects that were not written, each with the reason.
     left: Vec<String>,
 }
 
@@ -478,14 +481,15 @@ impl Work<'_> {
             (Act::Managers, Some(live)) => Written::Done(live.clone()),
             _ => return Ok(None),
         };
-        // Writing made us the manager of all that was written: kubectl apply would meet conflicts.
+        // The write made Rekindle the manager of every field, which would cause conflicts in
+        // `kubectl apply`.
         let managers = match &written {
             Written::Done(object) => managers_patch(step, object),
             _ => None,
         };
         let Some(managers) = managers else { return Ok(Some(written)) };
         match self.api.change(key, version, &managers)? {
-            // A controller was quicker; the object is back all the same.
+            // A controller modified the object first, but the object is restored.
             Written::Changed => Ok(Some(written)),
             finished => Ok(Some(finished)),
         }

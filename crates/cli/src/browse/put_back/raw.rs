@@ -1,4 +1,5 @@
-//! Keys straight into etcd: one transaction a key, which holds only where the key is as the plan saw it.
+//! Restores keys directly into etcd. Each key has its own transaction, which succeeds only if the
+//! key is unchanged since planning.
 
 use super::super::live::Live;
 use super::super::open::{Hear, Opened};
@@ -18,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
-/// A key that is to be written.
+/// A key to write.
 struct Step {
     key: Box<[u8]>,
     then: Entry,
-    /// The revision at which it was written last; 0 where it is missing.
+    /// The key's modification revision at planning time, or 0 if it was missing.
     seen: i64,
 }
 
@@ -76,7 +77,7 @@ pub(super) fn run(args: &PutBackArgs, source: &Opened) -> Result<(), Failure> {
     write(&client, &steps)
 }
 
-/// What is meant, as it was and as it is.
+/// Returns the selected keys from the backup and from the running cluster.
 fn read(args: &PutBackArgs, source: &Opened) -> Result<(Entries, Entries), Failure> {
     let typed: BTreeSet<Vec<u8>> = args.what.iter().map(|key| key_bytes(key).to_vec()).collect();
     let are_keys = args.prefix || typed.iter().any(|key| key.starts_with(b"/"));
@@ -92,7 +93,7 @@ fn read(args: &PutBackArgs, source: &Opened) -> Result<(Entries, Entries), Failu
     }
     if !are_keys && let Some(selection) = selection(args, source)? {
         let objects = of_objects(args, source, &selection)?;
-        // What names no object may be a key that looks like one: job/42.
+        // An argument that matches no object may be a key that looks like one, such as job/42.
         if !objects.0.is_empty() || args.choice.is_made() {
             return Ok(objects);
         }
@@ -114,15 +115,16 @@ fn read(args: &PutBackArgs, source: &Opened) -> Result<(Entries, Entries), Failu
     Ok((then, now))
 }
 
-/// What the cluster has of these keys.
+/// Reads the current state of the keys in `then` from the cluster.
 fn as_it_is(args: &PutBackArgs, then: &Entries) -> Result<Entries, Failure> {
     let wanted = Wanted::Keys(then.keys().map(|key| key.to_vec()).collect());
     let live = Live::connect(&args.reach.connect)?;
     all_of(&wanted, |_| true, |each| live.each(&wanted, each))
 }
 
-/// The keys of objects, and of their namespace where all of it is meant: without that they would be nobody's. What nobody
-/// has named is left out where the API would leave it out, too; but what cannot be read is there, and is written as it was.
+/// Returns the keys of the selected objects from the backup and the cluster. Selecting a whole
+/// namespace includes the Namespace itself, and skips the same transient objects as the API method.
+/// Undecodable objects are still written, byte for byte.
 fn of_objects(
     args: &PutBackArgs,
     source: &Opened,
@@ -158,7 +160,7 @@ fn of_objects(
     Ok((then, now))
 }
 
-/// Keys with their values, as one source after the other hands them out.
+/// Collects the keys and values that `read` yields and `is_meant` accepts.
 fn all_of(
     wanted: &Wanted,
     is_meant: impl Fn(&[u8]) -> bool,
