@@ -910,7 +910,7 @@ mod tests {
         check(r#"{"format": 1}"#, "missing field `requires`");
         check(r#"{"format": 1, "requires": ["magic"]}"#, "feature \"magic\"");
         let bare = format!(r#"{{"format": 1, "requires": [], "archive": "{id}", "created": ""}}"#);
-        check(&bare, "it is neither sealed nor not");
+        check(&bare, "must contain exactly one of");
         let rest = r#""requires": ["unencrypted"], "created": """#;
         check(&format!(r#"{{"format": 1, "archive": "x", {rest}}}"#), "the archive ID is invalid");
         let more = format!(r#"{{"format": 1, "archive": "{id}", "x": 1, {rest}}}"#);

@@ -99,5 +99,5 @@ fn version_1_sealed() {
     check("sealed", &owner());
     let nobody = Archive::open(Store::directory(&golden("sealed")).unwrap()).unwrap();
     let closed = read_base(&nobody, &nobody.list().unwrap().bases[0]).unwrap_err();
-    assert!(closed.to_string().contains("no identity was given"), "{closed}");
+    assert!(closed.to_string().contains("no private key"), "{closed}");
 }

@@ -322,7 +322,7 @@ fn the_newest_base_and_what_cannot_be_read_are_left_alone() {
     let unreadable = name.replace("-", "-1");
     saving.archive.store().create(&unreadable, b"rekindle".to_vec()).unwrap();
     let refused = plan_prune(&saving.archive, &request(last(1))).unwrap_err();
-    assert!(refused.to_string().contains("it ends within its header"), "{refused}");
+    assert!(refused.to_string().contains("end of data in the object header"), "{refused}");
 }
 
 /// Loses a pack that only the newest base needs, which shares nothing with older ones; or cuts it short.

@@ -201,6 +201,6 @@ fn a_bucket_without_locks_is_told() {
     for place in [azure, Place::parse("/nowhere").unwrap()] {
         let options = StoreOptions { retention, ..StoreOptions::default() };
         let fault = Store::open(&place, &options).unwrap_err();
-        assert!(fault.to_string().contains("S3 buckets only"), "{fault}");
+        assert!(fault.to_string().contains("only for S3 buckets"), "{fault}");
     }
 }

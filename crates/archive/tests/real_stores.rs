@@ -110,7 +110,7 @@ fn certificates() {
         |options: StoreOptions| Store::open(&place, &options).unwrap().read("a", 100).unwrap_err();
     let untrusted = fault(options(&bucket));
     assert_eq!(untrusted.kind, StoreFaultKind::Certificate, "{untrusted}");
-    assert!(untrusted.to_string().contains("no authority that is trusted"), "{untrusted}");
+    assert!(untrusted.to_string().contains("unknown authority"), "{untrusted}");
     let pem = std::fs::read(ca.path()).unwrap();
     let trusted = fault(StoreOptions { ca: Some(pem), ..options(&bucket) });
     assert_eq!(trusted.kind, StoreFaultKind::NotFound, "{trusted}");

@@ -221,7 +221,7 @@ fn objects_that_were_swapped_are_noticed() {
     std::fs::write(other, bytes).unwrap();
     for base in archive.list().unwrap().bases {
         let error = read(&archive, &base).unwrap_err().to_string();
-        assert!(error.contains("belongs to the name"), "{error}");
+        assert!(error.contains("belong to object ID"), "{error}");
     }
 }
 
@@ -239,7 +239,7 @@ fn an_object_under_another_name_is_named() {
     let listing = archive.list().unwrap();
     assert_eq!((listing.bases.len(), listing.unreadable.len()), (1, 1));
     let told = listing.unreadable[0].to_string();
-    assert!(told.contains("belongs to the name"), "{told}");
+    assert!(told.contains("belong to object ID"), "{told}");
 }
 
 fn objects(archive: &Archive) -> usize {

@@ -170,8 +170,8 @@ fn writing_takes_public_keys_only_and_reading_an_identity() {
         let signed = if place.signer.is_some() { FLAG_SIGNED } else { 0 };
         assert_eq!((header.flags, header.generation), (FLAG_SEALED | signed, Generation(1)));
         assert_eq!(header.facts.records, 50);
-        check_told(read(&archive), "and no identity was given");
-        check_told(place.read_as(&[Identity::generate()]), "none of the identities given opens");
+        check_told(read(&archive), "no private key");
+        check_told(place.read_as(&[Identity::generate()]), "none of the private keys");
         for path in files(place.path()) {
             let bytes = std::fs::read(&path).unwrap();
             let seen = bytes.windows(CANARY.len()).any(|window| window == CANARY);
@@ -292,7 +292,7 @@ fn a_body_under_another_header_is_foreign() {
     let archive = place.open().unwrap().with_identities(&place.owners).unwrap();
     let entry = archive.list().unwrap().bases.into_iter().find(|base| other.ends_with(&base.name));
     let told = read_base(&archive, &entry.unwrap()).unwrap_err().to_string();
-    assert!(told.contains("its body belongs to another object"), "{told}");
+    assert!(told.contains("belongs to a different object"), "{told}");
 }
 
 #[test]
@@ -310,17 +310,14 @@ fn what_is_not_protected_as_the_archive_is_is_refused_by_name() {
         let told = listing.unreadable[0].to_string();
         assert!(told.contains(want) && told.contains(name), "{told}");
     };
-    check(&unsigned(&header, body), "is not signed");
+    check(&unsigned(&header, body), "unsigned object");
     let mut forged = whole.clone();
     forged[at::END..header.size()].fill(7);
-    check(&forged, "is signed, but not by one whom the archive names");
+    check(&forged, "invalid signature");
     let plain = Header { flags: 0, generation: Generation::NONE, ..header.clone() };
-    check(&unsigned(&plain, body), "is not sealed");
+    check(&unsigned(&plain, body), "unencrypted object");
     let newer = Header { generation: Generation(9), ..header.clone() };
-    check(
-        &unsigned(&newer, body),
-        "generation 9 of the archive's keys, which the archive does not",
-    );
+    check(&unsigned(&newer, body), "generation 9): the archive has no such key");
 
     // The other way round: an archive that is not encrypted takes nothing that is.
     let open = Place::sealed();
@@ -332,7 +329,7 @@ fn what_is_not_protected_as_the_archive_is_is_refused_by_name() {
     let ours = std::fs::read_to_string(open.path().join("archive.json")).unwrap();
     std::fs::write(open.path().join("archive.json"), json.replace(&id(&json), &id(&ours))).unwrap();
     let told = open.open().unwrap().list().unwrap().unreadable[0].to_string();
-    assert!(told.contains("belongs to an archive that is encrypted"), "{told}");
+    assert!(told.contains("belong to an encrypted archive"), "{told}");
 }
 
 /// An object that somebody has sealed to the archive's public key, which everybody knows, is read as
@@ -371,8 +368,7 @@ fn who_is_added_reads_everything_and_who_is_removed_reads_what_was() {
         assert_eq!(older.header.generation, Generation(1));
         read_base(&archive, older).expect("the older generation stays readable");
     }
-    let want =
-        "generation 2 of the archive's keys, which the identities given do not open: they open 1";
+    let want = "generation 2): the private keys (--identity) decrypt only these key generations: 1";
     check_told(place.read_as(std::slice::from_ref(second)), want);
 }
 
@@ -489,13 +485,13 @@ fn an_attackers_own_keys_are_refused() {
         |place: &Place, path: &Path| place.path().join("keys").join(path.file_name().unwrap());
     let planted = below(&place, public);
     std::fs::copy(public, &planted).unwrap();
-    check_told(place.open().map_err(Failed::from), "belongs to archive");
+    check_told(place.open().map_err(Failed::from), "belong to archive");
     let id = |place: &Place| place.open().unwrap().id().to_string();
     let theirs = std::fs::read_to_string(public).unwrap();
     std::fs::remove_file(&planted).unwrap();
     let ours = theirs.replace(&id(&attacker), &id(&place));
     std::fs::write(&planted, ours).unwrap();
-    check_told(place.open().map_err(Failed::from), "its keys do not have its fingerprint");
+    check_told(place.open().map_err(Failed::from), "fingerprint mismatch");
     std::fs::remove_file(&planted).unwrap();
 
     // His public key in archive.json, everything computed anew: another fingerprint, and the owners see
@@ -505,10 +501,10 @@ fn an_attackers_own_keys_are_refused() {
     let theirs = std::fs::read_to_string(attacker.path().join("archive.json")).unwrap();
     let own = std::fs::read(&json).unwrap();
     std::fs::write(&json, theirs.replace(&id(&attacker), &id(&place))).unwrap();
-    check_told(place.open().map_err(Failed::from), "its keys do not have its fingerprint");
+    check_told(place.open().map_err(Failed::from), "fingerprint mismatch");
     std::fs::write(&json, theirs).unwrap();
     assert_ne!(place.open().unwrap().fingerprint(), fingerprint);
-    check_told(place.read_as(&place.owners), "belongs to archive");
+    check_told(place.read_as(&place.owners), "belong to archive");
     std::fs::write(&json, own).unwrap();
 
     // His key object: the owners' own archive has a name for it.
@@ -519,7 +515,7 @@ fn an_attackers_own_keys_are_refused() {
         place.read_as(&place.owners).unwrap() == records(5),
         "what does not open is passed over"
     );
-    check_told(place.read_as(&attacker.owners), "belongs to archive");
+    check_told(place.read_as(&attacker.owners), "belong to archive");
 }
 
 #[test]
@@ -528,7 +524,7 @@ fn keys_that_are_gone_are_told_from_keys_of_others() {
     save(&place.writer(), &records(5)).unwrap();
     let [key] = &place.files("age")[..] else { panic!() };
     std::fs::remove_file(key).unwrap();
-    check_told(place.read_as(&place.owners), "nothing is left in its keys/");
+    check_told(place.read_as(&place.owners), "missing encryption key");
     std::fs::write(key, "age-encryption.org/v1\n").unwrap();
-    check_told(place.read_as(&place.owners), "it was changed: its name is another's");
+    check_told(place.read_as(&place.owners), "does not match the digest in its name");
 }

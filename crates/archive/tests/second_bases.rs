@@ -238,9 +238,9 @@ fn without_its_table_a_base_is_written_in_full() {
         assert!(saving.read(&written) == keyspace.pairs());
     };
     std::fs::remove_file(&table).unwrap();
-    check("this host has not saved this cluster yet");
+    check("has not backed up this cluster");
     std::fs::write(&table, &whole[1..]).unwrap();
-    check("the digest table was changed");
+    check("checksum mismatch in the digest table");
     // A base that is gone takes nothing with it that others are made of.
     saving.archive.store().remove(&first.name).unwrap();
     std::fs::write(&table, &whole).unwrap();
@@ -262,7 +262,7 @@ fn what_the_archive_has_lost_is_written_again() {
         });
         let written = saving.save(&keyspace);
         let Comparison::Unknown { reason } = &written.comparison else { panic!("{kind}") };
-        assert!(reason.contains("the archive has lost"), "{reason}");
+        assert!(reason.contains("missing or incomplete"), "{reason}");
         assert!(saving.read(&written) == keyspace.pairs());
         keyspace.write(&[("/a", false)], 50);
         saving.save(&keyspace);
@@ -288,7 +288,7 @@ fn what_a_verification_has_found_damaged_is_written_again() {
     saving.archive.keep_verdict(&verdict(&saving.archive, now()).unwrap(), now()).unwrap();
     let written = saving.save(&keyspace);
     let Comparison::Unknown { reason } = &written.comparison else { panic!("it shares it") };
-    assert!(reason.contains("was found damaged"), "{reason}");
+    assert!(reason.contains("is corrupt"), "{reason}");
     assert!(saving.read(&written) == keyspace.pairs());
 }
 

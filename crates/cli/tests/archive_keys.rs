@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use tempfile::TempDir;
 
+/// Part of the warning about an archive with a single recipient.
+const ONE_RECIPIENT: &str = "only one recipient";
+
 /// A directory to work in.
 struct Desk(TempDir);
 
@@ -52,13 +55,13 @@ fn owners_come_from_a_file_and_are_named() {
     fs::write(desk.path("owners"), list).unwrap();
     let (told, warned) = desk.run(0, &["archive", "init", "a", "--recipients-file", "owners"], &[]);
     assert!(told.contains(&one) && told.contains(&other), "{told}");
-    assert!(!warned.contains("one owner only"), "{warned}");
+    assert!(!warned.contains(ONE_RECIPIENT), "{warned}");
     let listed = desk.run(0, &["archive", "list", "a", "-w=json"], &[]).0;
     assert!(listed.contains("\"encrypted\":true"), "{listed}");
 
     fs::write(desk.path("one-owner"), &one).unwrap();
     let (_, warned) = desk.run(0, &["archive", "init", "b", "--recipients-file", "one-owner"], &[]);
-    assert!(warned.contains("one owner only"), "{warned}");
+    assert!(warned.contains(ONE_RECIPIENT), "{warned}");
     fs::write(desk.path("bad"), "age1nonsense\n").unwrap();
     let (_, told) = desk.run(2, &["archive", "init", "c", "--recipients-file", "bad"], &[]);
     assert!(told.contains("bad"), "{told}");
@@ -90,19 +93,19 @@ fn identities_come_from_the_environment() {
     let (_, told) = desk.run(2, &add, &[]);
     assert!(told.contains("REKINDLE_IDENTITY"), "{told}");
     let (_, told) = desk.run(4, &add, &[("REKINDLE_IDENTITY", "other.txt")]);
-    assert!(told.contains("none of the identities given"), "{told}");
+    assert!(told.contains("none of the private keys"), "{told}");
     // The first of them is none of its owners'.
     let both = [("REKINDLE_IDENTITY", "other.txt:one.txt")];
     let (plan, warned) = desk.run(0, &[&add[..4], &[&other, "--dry-run"]].concat(), &both);
-    assert!(plan.contains("Plan of the new keys") && !warned.contains("one owner"), "{plan}");
+    assert!(plan.contains("Key change plan") && !warned.contains(ONE_RECIPIENT), "{plan}");
     let (_, told) = desk.run(4, &["archive", "rekey", "a", "--add", &other], &both);
     assert!(told.contains("--yes"), "{told}");
     desk.run(0, &add, &both);
     // Now the other one opens it, too.
     let remove = ["archive", "rekey", "a", "--remove", &one, "--yes", "--identity", "other.txt"];
     let (told, warned) = desk.run(0, &remove, &[]);
-    assert!(told.contains("This does not take back what was readable"), "{told}");
-    assert!(warned.contains("one owner only"), "{warned}");
+    assert!(told.contains("can still decrypt"), "{told}");
+    assert!(warned.contains(ONE_RECIPIENT), "{warned}");
     fs::set_permissions(desk.path("one.txt"), fs::Permissions::from_mode(0o644)).unwrap();
     let (_, told) = desk.run(4, &add, &[("REKINDLE_IDENTITY", "one.txt")]);
     assert!(told.contains("one.txt"), "{told}");
@@ -129,7 +132,7 @@ fn public_keys_come_back_from_a_copy() {
             assert!(told.contains("rekindle archive repair"), "{told}");
         }
         let (_, told) = desk.run(0, &["archive", "repair", "a", "--from", "b"], &identity);
-        assert!(told.contains("public keys were brought back"), "{told}");
+        assert!(told.contains("public key files"), "{told}");
         assert_eq!(fs::read(&file).unwrap(), whole);
     }
 }

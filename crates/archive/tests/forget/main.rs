@@ -253,7 +253,7 @@ fn what_is_sealed_is_forgotten_by_its_owners() {
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let request = ForgetRequest { what: &what, now: &now, progress };
     let refused = plan_forget(&saving.archive, &request).unwrap_err();
-    assert!(refused.to_string().contains("sealed"), "{refused}");
+    assert!(matches!(refused, rekindle_archive::Error::Closed { .. }), "{refused}");
     let archive = saving.archive.clone().with_identities(&[owner]).unwrap();
     forget(&archive, &what, &now).unwrap();
     check_points(&archive, &BTreeMap::from([(2, keyspace.pairs())]), "/secret/");
@@ -276,7 +276,7 @@ fn a_copy_does_not_bring_back_what_was_forgotten() {
     prune(&copied);
     let left = copy().left;
     assert_eq!(left.len(), 9, "{left:?}");
-    assert!(left.iter().all(|it| it.reason.contains("erased there")), "{left:?}");
+    assert!(left.iter().all(|it| it.reason.contains("erase them from the source")), "{left:?}");
     assert!(!is_anywhere(&copied, CANARY.as_bytes()));
     // What is new comes over, if it has none of it.
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();

@@ -62,7 +62,7 @@ fn what_another_identity_opens_is_not_damaged() {
     }
     let reopened = Archive::open(saving.archive.store().clone()).unwrap();
     let second = reopened.with_identities(&[two]).unwrap();
-    check_refused(&second, &all_of("/no/such/key"), "sealed to generation 1");
+    check_refused(&second, &all_of("/no/such/key"), "(key generation 1)");
 }
 
 #[test]
@@ -97,6 +97,6 @@ fn without_what_it_needs_to_write() {
     for key in open.store().list("keys").unwrap() {
         open.store().remove(&key.name).unwrap();
     }
-    let refused = check_refused(&open, &all_of("/secret"), "the secret of its keys is gone");
+    let refused = check_refused(&open, &all_of("/secret"), "missing encryption key");
     assert!(matches!(refused, Error::KeysGone { .. }));
 }

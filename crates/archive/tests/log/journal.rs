@@ -19,7 +19,7 @@ fn a_journal_is_kept() {
     let id = {
         let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
         let other = Journal::open(&path, 1 << 30, now_is()).unwrap_err();
-        assert!(other.to_string().contains("another capture on this host uses it"), "{other}");
+        assert!(other.to_string().contains("locked by another capture"), "{other}");
         cuts.iter().for_each(|cut| journal.add(cut).unwrap());
         journal.writer().unwrap()
     };

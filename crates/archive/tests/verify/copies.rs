@@ -90,7 +90,11 @@ fn damage_is_not_copied() {
     let done = copy(&fixture, &to, None);
     let left: Vec<_> = done.left.iter().map(|left| left.name.as_str()).collect();
     assert_eq!(left, [segment.as_str(), &fixture.base(9)]);
-    assert!(done.left[0].reason.contains("its body was changed"), "{:?}", done.left);
+    assert!(
+        done.left[0].reason.contains("checksum mismatch in the object body"),
+        "{:?}",
+        done.left
+    );
     let verdict = verify(&to, request(None)).unwrap();
     assert_eq!((verdict.points.len(), verdict.findings.len()), (1, 0));
 }

@@ -269,7 +269,7 @@ fn a_verification_can_be_stopped_and_one_point_can_be_named() {
     let [found] = &second.findings[..] else { panic!("{second:?}") };
     let (from, to) = found.revisions.unwrap();
     assert_eq!((found.word, from.get(), to.get()), (Word::Lost, 6, 9));
-    assert_eq!(found.reason, "no segment has revision 6 of the log");
+    assert!(found.reason.contains("revision 6 is missing"), "{found:?}");
     let stopped = verify(only(0), true).unwrap_err();
     assert!(matches!(stopped, Error::Stopped), "{stopped}");
 }

@@ -100,7 +100,7 @@ fn a_lost_old_key_leaves_what_newer_ones_open() {
     sealed.fixture.put(key, None);
     let verdict = sealed.verify();
     let told = &verdict.findings[0].reason;
-    assert!(told.contains("generation 1 of the archive's keys, whose secret is gone"), "{told}");
+    assert!(told.contains("key generation 1") && told.contains("is missing"), "{told}");
     assert_eq!(Outcome::of(Ok(verdict)), Outcome::Remains(vec![12]));
     sealed.fixture.put(key, Some(&whole));
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);

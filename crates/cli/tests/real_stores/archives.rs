@@ -22,12 +22,12 @@ fn check(bucket: &Bucket) {
     let told = done(&mut archive(bucket, &["init", "--unencrypted", &url]));
     assert!(told.contains(&format!("rekindle save {url}")), "{told}");
     let told = failed(4, &mut archive(bucket, &["init", "--unencrypted", &url]));
-    assert!(told.contains("holds an archive already"), "{told}");
+    assert!(told.contains("archive already exists"), "{told}");
     let above = bucket.url("clusters");
     let told = failed(4, &mut archive(bucket, &["init", "--unencrypted", &above]));
     assert!(told.contains("is not empty"), "{told}");
     let told = failed(6, &mut archive(bucket, &["list", &bucket.url("nothing/here")]));
-    assert!(told.contains("holds no archive"), "{told}");
+    assert!(told.contains("no archive found"), "{told}");
 
     for value in ["1", "2"] {
         cluster.etcdctl(["put", "a", value]);

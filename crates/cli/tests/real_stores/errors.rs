@@ -26,8 +26,8 @@ fn list(bucket: &Bucket) -> Command {
 fn of_s3() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
-    check(6, &mut list(&bucket), &["s3://bucket/x holds no archive", "archive init"]);
-    check(6, &mut list(&bucket.missing()), &["NoSuchBucket", "makes no buckets"]);
+    check(6, &mut list(&bucket), &["no archive found at s3://bucket/x", "archive init"]);
+    check(6, &mut list(&bucket.missing()), &["NoSuchBucket", "does not create buckets"]);
     let with = |name: &str, value: &str| list(&bucket.clone().with(name, value));
     let secret = "AWS_SECRET_ACCESS_KEY";
     check(1, &mut with(secret, "canary-wrong"), &["SignatureDoesNotMatch", secret]);
@@ -37,11 +37,11 @@ fn of_s3() {
 
     let mut elsewhere = bucket.clone();
     elsewhere.endpoint_url = elsewhere.endpoint_url.replace("http:", "https:");
-    check(1, &mut list(&elsewhere), &["TLS", "write http://"]);
+    check(1, &mut list(&elsewhere), &["TLS", "scheme of --endpoint-url"]);
     elsewhere.endpoint_url = "127.0.0.1".to_owned();
-    check(2, &mut list(&elsewhere), &["neither with https:// nor with http://"]);
+    check(2, &mut list(&elsewhere), &["must start with https:// or http://"]);
     elsewhere.endpoint_url = "http://canary-user:canary-password@127.0.0.1".to_owned();
-    check(2, &mut list(&elsewhere), &["belong into the environment"]);
+    check(2, &mut list(&elsewhere), &["credentials in environment variables"]);
     drop(minio);
     check(5, &mut list(&bucket), &["refused", "--endpoint-url"]);
 }
@@ -51,26 +51,34 @@ fn of_tls() {
     let ca = Ca::new("store-ca");
     let minio = Minio::start_tls(&ca.issue("minio", &Leaf::server()));
     let bucket = minio.bucket("bucket");
-    check(1, &mut list(&bucket), &["no authority that is trusted", "--store-ca"]);
+    check(1, &mut list(&bucket), &["unknown authority", "--store-cacert"]);
     let file = format!("--store-ca={}", ca.path().display());
-    check(6, list(&bucket).arg(&file), &["holds no archive"]);
+    check(6, list(&bucket).arg(&file), &["no archive found"]);
     check(6, list(&bucket).arg("--store-ca=/nonexistent/ca"), &["/nonexistent/ca"]);
     let mut plain = bucket.clone();
     plain.endpoint_url = plain.endpoint_url.replace("https:", "http:");
-    check(1, list(&plain).arg(&file), &["HTTPS", "https:// where"]);
+    check(1, list(&plain).arg(&file), &["HTTPS", "scheme of --endpoint-url"]);
 
     let expired = Minio::start_tls(&ca.issue("expired", &Leaf::server().expired()));
-    check(1, list(&expired.bucket("bucket")).arg(&file), &["it has expired", "renew"]);
+    check(
+        1,
+        list(&expired.bucket("bucket")).arg(&file),
+        &[": the certificate has expired", "renew"],
+    );
     let other = Minio::start_tls(&ca.issue("other", &Leaf::server().named("other.example")));
-    check(1, list(&other.bucket("bucket")).arg(&file), &["another name", "--endpoint-url"]);
+    check(
+        1,
+        list(&other.bucket("bucket")).arg(&file),
+        &["not valid for this host name", "--endpoint-url"],
+    );
 }
 
 #[test]
 fn of_azure() {
     let azurite = Azurite::start();
     let container = azurite.container("container");
-    check(6, &mut list(&container), &["az://container/x holds no archive"]);
-    check(6, &mut list(&container.missing()), &["ContainerNotFound", "makes no buckets"]);
+    check(6, &mut list(&container), &["no archive found at az://container/x"]);
+    check(6, &mut list(&container.missing()), &["ContainerNotFound", "does not create buckets"]);
     let wrong = container.clone().with("AZURE_STORAGE_KEY", "Y2FuYXJ5LXdyb25nLWtleQ==");
     check(1, &mut list(&wrong), &["AZURE_STORAGE_KEY"]);
     let sas = "sv=2021-12-02&ss=b&srt=sco&sp=rwdlac&se=2020-01-01T00:00:00Z&sig=canary-signature";
@@ -90,8 +98,8 @@ fn of_places() {
     check(2, &mut list("ftp://canary-user@host/x"), &["s3://"]);
     check(2, &mut list("s3://canary-key:canary-secret@bucket/x"), &["environment"]);
     check(2, &mut list("az://container/x?sig=canary-signature"), &["environment"]);
-    check(2, &mut list("s3:///x"), &["names no bucket"]);
+    check(2, &mut list("s3:///x"), &["bucket name is missing"]);
     let mut both = list("/somewhere");
     both.args(["--bandwidth=1MiB"]);
-    check(2, &mut both, &["--bandwidth is for object stores"]);
+    check(2, &mut both, &["--bandwidth applies only to"]);
 }

@@ -117,7 +117,7 @@ fn by_a_proxy() {
     assert_eq!(asked.try_iter().count(), 0);
     let nobody = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
     let told = failed(5, archive(&["stats"]).env("HTTPS_PROXY", format!("http://{nobody}")));
-    assert!(told.contains("cannot be reached") && told.contains("what to do: "), "{told}");
+    assert!(told.contains("cannot connect to") && told.contains("what to do: "), "{told}");
 }
 
 /// What a role is given for an hour, as AWS answers it.
@@ -182,7 +182,7 @@ fn with_a_web_identity() {
     };
     std::fs::write(&token, "canary-token").unwrap();
     let told = failed(6, &mut list());
-    assert!(told.contains("s3://bucket/x holds no archive"), "{told}");
+    assert!(told.contains("no archive found at s3://bucket/x"), "{told}");
     std::fs::write(&token, "canary-old").unwrap();
     let told = failed(1, &mut list());
     assert!(told.contains("ExpiredTokenException") && told.contains("what to do: "), "{told}");
@@ -194,5 +194,5 @@ fn with_the_role_of_a_machine() {
     let mut list = bare();
     list.args(["archive", "list", "s3://bucket/x", "--endpoint-url", &cloud]);
     let told = failed(6, list.env("AWS_METADATA_ENDPOINT", &cloud).env("AWS_REGION", "eu-west-1"));
-    assert!(told.contains("s3://bucket/x holds no archive"), "{told}");
+    assert!(told.contains("no archive found at s3://bucket/x"), "{told}");
 }

@@ -45,7 +45,8 @@ fn a_host_that_saves_can_neither_read_nor_remove() {
     );
     let mut capture = capture.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut said = BufReader::new(capture.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let heard: Vec<_> = said.by_ref().take_while(|line| !line.contains("following from")).collect();
+    let heard: Vec<_> =
+        said.by_ref().take_while(|line| !line.contains("continuous backup started")).collect();
     cluster.etcdctl(["put", "a", "4"]);
     let identity = format!("--identity={identity}");
     let points = || {

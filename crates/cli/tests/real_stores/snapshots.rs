@@ -94,7 +94,7 @@ fn a_folder_without_an_archive_is_refused_with_both_remedies() {
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
     let told = failed(2, &mut save(&bucket, &bucket.url("folder/"), scratch.path()));
-    assert!(told.contains("name an object in it"), "{told}");
+    assert!(told.contains("add an object name"), "{told}");
     assert!(told.contains("rekindle archive init"), "{told}");
 }
 
