@@ -3,10 +3,12 @@
 //! A schedule has slots: moments that every agent reckons in the same way, so that they can agree on who does
 //! the job of one.
 
+use crate::config::Period;
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use std::fmt;
 use std::time::Duration;
 
 /// Shortest time between two slots.
@@ -27,6 +29,17 @@ enum When {
         cron: Box<Cron>,
         zone: TimeZone,
     },
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            When::Every(every) => write!(f, "every {}", Period(*every)),
+            When::Cron { cron, zone } => {
+                write!(f, "cron \"{}\" ({})", cron.as_str(), zone.iana_name().unwrap_or("UTC"))
+            }
+        }
+    }
 }
 
 impl Schedule {

@@ -5,6 +5,9 @@ use rekindle_archive::Identity;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+/// Name of the second private key that `rekindle init` writes next to the agent's own. The user must move it off the host.
+pub const RECOVERY_KEY_FILE: &str = "recovery-key.txt";
+
 /// Something that is not as it should be, though all is done as it should.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
@@ -64,8 +67,9 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
                      etcd member. If the host is lost, no backup can be restored. If it is \
                      compromised, all backups can be read"
                 ),
-                remedy: "add a recipient whose private key is stored on another host: rekindle \
-                         archive rekey --add",
+                remedy: "move recovery-key.txt from rekindle init to another host, or add a \
+                         recipient whose private key is stored elsewhere: rekindle archive rekey \
+                         --add",
             });
         }
     }
@@ -151,7 +155,10 @@ pub fn other_owners(
     }
     let opened = open()?.with_identities(&own).ok()?;
     let own: Vec<_> = own.iter().map(Identity::public).collect();
-    Some(opened.recipients().iter().filter(|owner| !own.contains(owner)).count())
+    let others = opened.recipients().iter().filter(|owner| !own.contains(owner)).count();
+    // The agent may lack the permission to read the recovery key, so only its presence is checked.
+    let is_here = |path: &PathBuf| path.with_file_name(RECOVERY_KEY_FILE).exists();
+    Some(others.saturating_sub(usize::from(archive.identities.iter().any(is_here))))
 }
 
 #[cfg(test)]

@@ -47,6 +47,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(Box<crate::init::SetupArgs>),
     Save(Box<SaveArgs>),
     Capture(Box<CaptureArgs>),
     Status(StatusArgs),

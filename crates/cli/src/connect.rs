@@ -41,11 +41,31 @@ pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
 
 /// Checks a configured cluster's connection settings offline: the TLS files must exist and match
 /// each other.
-pub(crate) fn check(cluster: &Cluster) -> Result<(), Failure> {
+pub(crate) fn check(cluster: &Cluster) -> Result<Client, Failure> {
     let args = ConnectArgs::default();
     let manifest = manifest(&args, &environment, Some(cluster))?;
     let (config, _) = config(&args, &environment, manifest.as_ref(), Some(cluster))?;
-    Client::new(config).map(drop).map_err(explain)
+    Client::new(config).map_err(explain)
+}
+
+/// Connection settings from flags, environment and manifest, without a configuration file.
+pub(crate) struct Resolved {
+    pub config: Config,
+    /// The manifest that was used, if any.
+    pub manifest: Option<PathBuf>,
+    /// The settings that the manifest alone provides.
+    pub from_manifest: Option<Config>,
+}
+
+/// Resolves the connection settings, so that they can be written to a configuration file.
+pub(crate) fn resolve(args: &ConnectArgs) -> Result<Resolved, Failure> {
+    let manifest = manifest(args, &environment, None)?;
+    let alone = |manifest| config(&ConnectArgs::default(), &|_| None, Some(manifest), None).ok();
+    Ok(Resolved {
+        config: config(args, &environment, manifest.as_ref(), None)?.0,
+        from_manifest: manifest.as_ref().and_then(alone).map(|(config, _)| config),
+        manifest: manifest.map(|manifest| manifest.path),
+    })
 }
 
 /// Reads the requested manifest, or kubeadm's default one if nothing else identifies the cluster.

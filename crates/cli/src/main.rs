@@ -41,6 +41,7 @@ mod fetch;
 mod hashkv;
 mod host;
 mod import;
+mod init;
 mod manifest;
 mod manual;
 mod member;
@@ -138,6 +139,9 @@ fn run(args: Args) -> Result<(), Failure> {
     {
         rekindle_agent::panics::on_uncaught(exit_after_panic);
     }
+    if let Command::Init(args) = command {
+        return init::run(&args, config.as_deref(), config_cluster.as_deref());
+    }
     if let Command::Agent(args) = command {
         return agent::run(&args, config.as_deref(), config_cluster.as_deref());
     }
@@ -182,7 +186,7 @@ fn run(args: Args) -> Result<(), Failure> {
         Command::PruneSnapshots(args) => prune_snapshots::run(&args),
         Command::Completion(args) => manual::completion(&args),
         Command::Manual(args) => manual::manual(&args),
-        Command::Agent(_) | Command::Top(_) => Ok(()),
+        Command::Init(_) | Command::Agent(_) | Command::Top(_) => Ok(()),
     }
 }
 

@@ -137,6 +137,13 @@ impl StoreArgs {
         Ok(Store::open(place, &options)?)
     }
 
+    /// The settings that flags and environment give for a location, without a configuration file.
+    pub(crate) fn resolve(&self, place: &Place) -> Result<StoreOptions, Failure> {
+        let mut variables = variables();
+        credentials::keep_of(place, &mut variables);
+        self.options(variables)
+    }
+
     /// Overrides the configured `options` with the flags that were given.
     fn over(&self, options: StoreOptions) -> Result<StoreOptions, Failure> {
         let ca = self.store_ca.as_deref().map(read).transpose()?;

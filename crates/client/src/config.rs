@@ -111,7 +111,8 @@ impl Credentials {
         &self.user
     }
 
-    pub(crate) fn password(&self) -> &str {
+    /// The password. Never print it.
+    pub fn password(&self) -> &str {
         &self.password
     }
 }

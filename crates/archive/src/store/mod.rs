@@ -22,6 +22,7 @@ mod staged;
 mod typo;
 mod unverified;
 mod upload;
+mod variables;
 
 pub use fault::{StoreFault, StoreFaultKind};
 pub use lock::{Retention, RetentionMode};

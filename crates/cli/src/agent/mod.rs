@@ -2,6 +2,8 @@
 
 mod check;
 
+pub(crate) use check::check_etcd;
+
 use crate::archive::{Pin, keep_to_ourselves, open_configured};
 use crate::configured;
 use crate::failure::{Code, Failure};
@@ -28,7 +30,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// Where a configuration is, if nobody says.
-const CONFIG: &str = "/etc/rekindle/config.yaml";
+pub(crate) const CONFIG: &str = "/etc/rekindle/config.yaml";
 /// How often is looked whether a request was answered.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long somebody at a page waits for what is inside of a backup.
@@ -53,6 +55,9 @@ pub(crate) struct AgentArgs {
     /// Check the configuration, etcd and the storage, print the schedule, and exit
     #[arg(long)]
     pub check: bool,
+    /// With --check, exit with code 1 if a connection, key or write test fails
+    #[arg(long, requires = "check")]
+    pub strict: bool,
     /// Print the JSON schema of the configuration file and exit
     #[arg(long)]
     pub schema: bool,
@@ -126,7 +131,7 @@ pub(crate) fn run(
     let path = std::path::absolute(config.unwrap_or(Path::new(CONFIG)));
     let path = path.map_err(|error| Failure::io("resolving", Path::new(CONFIG), &error))?;
     match &args.command {
-        _ if args.check => print(&check::check(&path, &configured::read(&path)?)?),
+        _ if args.check => check::run(&path, &configured::read(&path)?, args.strict),
         Some(AgentCommand::Pause(args)) => pause(&of_agent(&path)?, cluster, args),
         Some(AgentCommand::Resume(_)) => resume(&of_agent(&path)?, cluster),
         Some(AgentCommand::BackupNow(args)) => backup_now(&of_agent(&path)?, cluster, args),

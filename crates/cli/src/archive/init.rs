@@ -18,7 +18,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let mut keys = NewKeys::make(&args.protect)?;
     keep_to_ourselves();
     let store = new_store(&place, &args.store)?;
-    must_be_new(&store)?;
+    ensure_empty(&store)?;
     probe::check_for_archive(&store)?;
     let archive = keys.init(store)?;
     keys.test(&archive)?;
@@ -42,7 +42,7 @@ pub(super) fn new_store(place: &Place, args: &StoreArgs) -> Result<Store, Failur
 }
 
 /// Nothing is tried out where something lies already.
-fn must_be_new(store: &Store) -> Result<(), Failure> {
+pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
     let place = store.place().to_owned();
     match Archive::open(store.clone()) {
         Ok(_) => Err(Error::IsArchive { place }.into()),
@@ -249,7 +249,7 @@ mod tests {
         let said = keys.init(store.clone()).err().map(|failure| failure.to_string());
         drop(keys);
         objects.heal();
-        let is_free = must_be_new(&store).is_ok();
+        let is_free = ensure_empty(&store).is_ok();
         let opens = || {
             let archive = Archive::open(store).ok()?;
             archive.with_identities(&read_identities(&path).ok()?).ok()

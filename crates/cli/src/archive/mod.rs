@@ -21,6 +21,7 @@ mod succession;
 mod verify;
 
 pub(crate) use forget::ForgetArgs;
+pub(crate) use init::ensure_empty;
 pub(crate) use key_args::{EncryptArgs, FollowKeys, ProtectArgs, ReadKeys, RekeyArgs, WriteKeys};
 pub(crate) use key_files::{
     identities, make_signing_key, read_recipients, read_signing_key, unlock, with_signing_key,
@@ -28,6 +29,7 @@ pub(crate) use key_files::{
 pub(crate) use pin::Pin;
 pub(crate) use place::{find, open, open_at, open_configured, parse_source};
 pub(crate) use point::{Meant, Point};
+pub(crate) use probe::check_for_archive;
 pub(crate) use prune::{PruneArgs, Rules};
 pub(crate) use remains::with_what_remains;
 pub(crate) use succession::{Life, came_after, came_before};

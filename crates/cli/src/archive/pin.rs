@@ -82,6 +82,11 @@ impl Pin {
         })
     }
 
+    /// Whether this host has not saved into the archive with these keys yet.
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
     /// Refuses `place`, which currently holds no archive, if this host has saved to an archive
     /// there before. A mount may be missing, or an attacker may want the next backups unencrypted,
     /// so neither a plain snapshot nor a new archive may be written.

@@ -21,7 +21,7 @@ fn probe(store: &Store) -> Result<Probe, Failure> {
 }
 
 /// Refuses a store that cannot hold an archive. Warns if it cannot hold plain snapshots.
-pub(super) fn check_for_archive(store: &Store) -> Result<(), Failure> {
+pub(crate) fn check_for_archive(store: &Store) -> Result<(), Failure> {
     let (for_snapshots, required): (Vec<_>, Vec<_>) =
         probe(store)?.findings.into_iter().partition(|finding| finding.wanted.is_for_snapshots());
     verdict(store, &required)?;

@@ -61,6 +61,7 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
     let args = AgentArgs {
         command: None,
         check: false,
+        strict: false,
         schema: false,
         reference: false,
         log_format: LogFormat::Text,

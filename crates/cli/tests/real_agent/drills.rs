@@ -207,13 +207,13 @@ fn an_agent_without_an_etcd_says_so() {
         rekindle(words).output().unwrap()
     };
     let named = check(&configure(&format!("etcd: {}", etcd())));
-    assert!(told(&named).contains(&format!("boots {}", etcd())), "{}", told(&named));
+    assert!(told(&named).contains(&format!("starts {}", etcd())), "{}", told(&named));
     let probed = check(&configure("probes: [/shop/]"));
     assert_eq!(probed.status.code(), Some(2), "{}", told(&probed));
     assert!(told(&probed).contains("probes need one that runs"), "{}", told(&probed));
     let config = configure("schedule: '@every 1s'");
     let checked = check(&config);
-    assert!(told(&checked).contains("without an etcd, for there is none"), "{}", told(&checked));
+    assert!(told(&checked).contains("without starting etcd"), "{}", told(&checked));
     let mut agent = Guarding::start(&config);
     let line = agent.wait_for("drill-main: done");
     assert!(line.contains("no etcd was booted"), "{line}");

@@ -1,6 +1,7 @@
 //! `rekindle agent` against real servers: what is due is done once, told, and kept, whatever was killed.
 
 mod away;
+mod check;
 mod defragment;
 mod discovery;
 mod drills;
@@ -9,6 +10,7 @@ mod fleet;
 mod harness;
 mod hour;
 mod idle;
+mod init;
 mod inside;
 mod repair;
 mod runbook;

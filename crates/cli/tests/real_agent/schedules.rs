@@ -112,7 +112,7 @@ fn a_pause_holds_and_a_request_is_served() {
     }
     let paused = agent(&["pause", "--reason", "upgrade", "--for", "1h"]);
     assert!(paused.status.success(), "{}", told(&paused));
-    assert!(told(&paused).contains("no agent works with"), "{}", told(&paused));
+    assert!(told(&paused).contains("no agent is running"), "{}", told(&paused));
     let checked = agent(&["--check"]);
     assert!(told(&checked).contains("  paused: upgrade (until "), "{}", told(&checked));
     let mut guarding = Guarding::start(&config);

@@ -3,6 +3,7 @@
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::stores::Minio;
 use serde_json::Value;
 use std::fs;
 
@@ -51,21 +52,27 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
 
 #[test]
 fn check_warns_about_plain_remote_snapshots_and_a_dropped_log_window() {
+    let (cluster, minio) = (Cluster::start(Version::LATEST, Members(1)), Minio::start());
+    let bucket = minio.bucket("backup");
     let place = Place::new();
     let recipient = encrypted_archive(&place);
     let check = |archive: &str, snapshots: &str| {
         let text = format!(
-            "clusters:\n- name: a\n  endpoints: ['127.0.0.1:1']\n  archives: [{{place: {}}}]\n  \
-             snapshots: [{{name: s, schedule: '@daily', {snapshots}}}]\n",
-            place.path(archive)
+            "stateDir: {}\nlisten: 'off'\nclusters:\n- name: a\n  endpoints: ['{}']\n  archives: [{{place: {}}}]\n  \
+             snapshots: [{{name: s, schedule: '@daily', storage: {{endpointUrl: '{}'}}, {snapshots}}}]\n",
+            place.path("state"),
+            cluster.member(0).client_url(),
+            place.path(archive),
+            bucket.endpoint_url,
         );
         fs::write(place.path("config.yaml"), text).unwrap();
-        let output =
-            rekindle(["agent", "--check", "--config", &place.path("config.yaml")]).output();
+        let output = rekindle(["agent", "--check", "--config", &place.path("config.yaml")])
+            .envs(bucket.variables.clone())
+            .output();
         let output = output.unwrap();
         (output.status.code().unwrap(), told(&output).matches("warning: ").count())
     };
-    let (remote, local) = ("to: ['s3://b/s.db']", format!("to: [{}]", place.path("s.db")));
+    let (remote, local) = ("to: ['s3://backup/s.db']", format!("to: [{}]", place.path("s.db")));
     assert_eq!(check("sealed", remote), (0, 1));
     assert_eq!(check("sealed", &local), (0, 0));
     assert_eq!(check("archive", remote), (0, 0));

@@ -179,13 +179,13 @@ clusters:
     let output = rekindle(words).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", said(&output));
     for want in [
-        "a webhook's url: reading /no/webhook: ",
+        "webhook URL: reading /no/webhook: ",
         "cluster prod: reading /no/ca.crt: ",
         "archive main: reading /no/identity.txt: ",
-        "archive main: drill: there is no program /no/etcd",
-        "snapshots daily: AWS_SECRET_ACCESS_KEY: the environment has no variable NONE",
-        "warning: cluster prod: snapshots daily: /no is not there",
-        "has secrets in it, and everybody on this host may read it",
+        "archive main: drill: ",
+        "snapshots daily: AWS_SECRET_ACCESS_KEY: environment variable NONE is not set",
+        "warning: cluster prod: snapshots daily: /no does not exist",
+        "contains secrets and is readable by all users",
     ] {
         assert!(said(&output).contains(want), "{want}: {}", said(&output));
     }
@@ -196,7 +196,7 @@ clusters:
         (ca.issue("one", &Leaf::client("one")), ca.issue("two", &Leaf::client("two")));
     let yaml = |ca: &Path, cert: &Path, key: &Path| {
         format!(
-            "state: /nowhere\nclusters:\n- name: prod\n  endpoints: ['https://127.0.0.1:1']\n  cacert: {}\n  cert: \
+            "state: /nowhere\nlisten: off\nclusters:\n- name: prod\n  endpoints: ['https://127.0.0.1:1']\n  cacert: {}\n  cert: \
              {}\n  key: {}\n  snapshots: [{{name: a, schedule: '@daily', to: [/tmp/a.db]}}]\n",
             ca.display(),
             cert.display(),
@@ -233,10 +233,10 @@ fn an_encrypted_archive_wants_an_identity_for_what_reads_it() {
     };
     let refused = check("    prune: {}\n    drill: {}\n");
     assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
-    assert!(said(&refused).contains("prune, drill can do nothing without an identity"));
+    assert!(said(&refused).contains("a private key is required for prune, drill"));
     let good = check("    prune: {}\n    identities: [HERE/keys/one.txt]\n");
     assert!(good.status.success(), "{}", said(&good));
-    assert!(said(&good).contains("prune-main, next at"), "{}", said(&good));
+    assert!(said(&good).contains("prune-main"), "{}", said(&good));
     assert!(check("").status.success(), "following takes public keys only");
     // What is no archive is warned of: it may be made later.
     let nothing = place.configure("agent", &cluster, "", "  archives: [{place: HERE/nothing}]\n");

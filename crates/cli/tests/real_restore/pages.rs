@@ -63,24 +63,32 @@ fn type_page(page: &str, directory: &Path, words: &[(&str, &str)], variables: &[
         if line.starts_with("rekindle restore ") {
             line += " --yes --allow-live-peers";
         }
+        if line.ends_with(" --check") {
+            // A converted configuration names servers that the test does not own, so the check gets no network.
+            line = format!("unshare --map-root-user --net {line}");
+        }
         let output = shell(&line, directory).envs(variables.iter().cloned()).output().unwrap();
         // A converted configuration names the certificates of another host.
-        if !String::from_utf8_lossy(&output.stderr).contains("is good, but not for this host") {
+        if !String::from_utf8_lossy(&output.stderr).contains("cannot be used on this host") {
             assert_exit(0, &line, &output);
         }
     }
 }
 
-/// A page's `rekindle capture`, running as if in a second terminal. It is killed when dropped.
-struct Capture {
+/// A page's `rekindle agent`, running as if in a second terminal. It is killed when dropped.
+struct Agent {
     process: Child,
     log: PathBuf,
 }
 
-impl Capture {
+impl Agent {
     fn start(line: &str, directory: &Path) -> Self {
-        let log = directory.join("capture.log");
-        let mut shell = shell(&format!("{line} --flush-interval 1s"), directory);
+        let (log, config) = (directory.join("agent.log"), directory.join("config.yaml"));
+        // The default flush interval would make the test wait.
+        let text = fs::read_to_string(&config).unwrap();
+        let faster = text.replace("  archives:\n", "  capture: {flushInterval: 1s}\n  archives:\n");
+        fs::write(config, faster).unwrap();
+        let mut shell = shell(line, directory);
         Self { process: shell.stderr(fs::File::create(&log).unwrap()).spawn().unwrap(), log }
     }
 
@@ -113,7 +121,7 @@ impl Capture {
     }
 }
 
-impl Drop for Capture {
+impl Drop for Agent {
     fn drop(&mut self) {
         // Both fail only if the process has exited already.
         let _ = self.process.kill();
@@ -238,6 +246,10 @@ fn the_pages_for_users_of_openshift_alauda_and_talos() {
     assert!(path("restored.snapshot").exists());
 }
 
+/// Replaces the defaults of `rekindle init`, which belong to the real host.
+const INIT: &str =
+    "rekindle init --yes --write-config=config.yaml --state-dir=state --listen=127.0.0.1:0";
+
 #[test]
 fn the_page_to_start_with() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -245,25 +257,24 @@ fn the_page_to_start_with() {
     let directory = tempfile::tempdir().unwrap();
     let (here, member) = (directory.path(), data_dir_and_identity(&cluster));
     let words = [
+        ("rekindle init", INIT),
         ("/backup", here.to_str().unwrap()),
         ("/etc/rekindle", here.to_str().unwrap()),
         ("/var/lib/etcd", &member),
         ("https://10.0.0.1:2379", cluster.member(0).client_url()),
     ];
-    let page = read_page("docs/start.md");
-    fs::write(here.join("config.yaml"), code_lines(&page, "yaml", &words).join("\n")).unwrap();
-    let (mut capture, mut a_minute_ago) = (None, String::new());
-    for line in code_lines(&page, "sh", &words) {
-        if line.starts_with("rekindle capture ") {
-            let capture = capture.insert(Capture::start(&line, here));
-            a_minute_ago = capture.back_up(&cluster, &here.join("etcd"), "second");
+    let (mut agent, mut a_minute_ago) = (None, String::new());
+    for line in code_lines(&read_page("docs/start.md"), "sh", &words) {
+        if line.starts_with("rekindle agent ") && !line.contains("--check") {
+            let agent = agent.insert(Agent::start(&line, here));
+            a_minute_ago = agent.back_up(&cluster, &here.join("etcd"), "second");
         } else {
             // The page says that a dry run exits with 4 while etcd is running.
             let code = if line.contains("--dry-run") { 4 } else { 0 };
             run(code, &line.replace("@1m", &a_minute_ago), here);
         }
     }
-    capture.expect("the page starts a continuous backup").stop();
+    agent.expect("the page starts the agent").stop();
     assert_eq!(cluster.etcdctl(["get", KEY, "--print-value-only"]).trim(), "second");
 }
 
@@ -273,20 +284,23 @@ fn the_readme_restores_a_deleted_key() {
     let directory = tempfile::tempdir().unwrap();
     let (here, member) = (directory.path(), data_dir_and_identity(&cluster));
     let words = [
+        ("rekindle init", INIT),
+        ("rekindle agent", "rekindle agent --config=config.yaml"),
         ("/backup", here.to_str().unwrap()),
+        ("/etc/rekindle", here.to_str().unwrap()),
         ("/var/lib/etcd", &member),
         ("http://127.0.0.1:2379", cluster.member(0).client_url()),
     ];
-    let readme = read_page("README.md");
-    let example = readme.split("\n## ").find(|section| section.starts_with("Point-in-time"));
-    let [init, capture, restore] = code_lines(example.unwrap(), "sh", &words).try_into().unwrap();
+    let mut lines = code_lines(&read_page("README.md"), "sh", &words);
+    lines.retain(|line| !line.starts_with("cargo "));
+    let [init, agent, restore] = lines.try_into().expect("every command of the README is run");
 
     run(0, &init, here);
-    let mut capture = Capture::start(&capture, here);
-    capture.back_up(&cluster, &here.join("etcd"), "outdated");
-    let before_the_mistake = capture.back_up(&cluster, &here.join("etcd"), "wanted");
+    let mut agent = Agent::start(&agent, here);
+    agent.back_up(&cluster, &here.join("etcd"), "outdated");
+    let before_the_mistake = agent.back_up(&cluster, &here.join("etcd"), "wanted");
     cluster.etcdctl(["del", KEY]);
-    capture.stop();
+    agent.stop();
     cluster.member(0).stop();
     run(0, &(restore.replace("@1m", &before_the_mistake) + " --yes"), here);
 

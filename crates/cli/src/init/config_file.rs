@@ -1,0 +1,123 @@
+//! Renders the agent's configuration file, with comments.
+
+use super::paths::Paths;
+use rekindle_archive::Place;
+use std::path::Path;
+
+/// Keys of one YAML mapping, with values that are already quoted.
+pub(super) type Entries = Vec<(String, String)>;
+
+/// Everything that varies between configuration files.
+pub(super) struct Settings<'a> {
+    pub name: &'a str,
+    pub listen: &'a str,
+    pub paths: &'a Paths,
+    pub archive: &'a Place,
+    pub etcd: &'a Entries,
+    pub storage: &'a Entries,
+    pub storage_env: &'a Entries,
+    /// Whether the host's certificates and manifests are backed up too.
+    pub host_files: bool,
+}
+
+pub(super) fn render(settings: &Settings<'_>) -> String {
+    let Settings { paths, storage, storage_env, .. } = settings;
+    let mut text = format!(
+        "# Configuration of rekindle agent, created by rekindle init. `rekindle agent --reference` lists all keys.
+# After a change, run `rekindle agent --check --strict` with this file, and reload the agent.
+stateDir: {}
+# Dashboard, API and Prometheus metrics.
+listen: {}
+clusters:
+- name: {}
+{}  archives:
+  - url: {}
+",
+        quote_path(&paths.state),
+        quote(settings.listen),
+        quote(settings.name),
+        indented(2, settings.etcd),
+        quote(&settings.archive.to_string()),
+    );
+    if !storage.is_empty() || !storage_env.is_empty() {
+        text += &format!("    storage:\n{}", indented(6, storage));
+    }
+    if !storage_env.is_empty() {
+        text += &format!("      env:\n{}", indented(8, storage_env));
+    }
+    text += &format!("    identityFiles: [{}]\n", quote_path(&paths.identity()));
+    text += "    # Daily: keep every revision for 7 days, and older base backups as listed.
+    prune:
+      retention: {pitrWindow: 7d, daily: 7, weekly: 4, monthly: 6}
+    # Weekly: read all backups and compare them with etcd's hashes.
+    verify: {}
+    # Daily: restore into a temporary directory, and start the etcd in PATH on the result.
+    drill: {}
+";
+    if settings.host_files {
+        text += "    # Back up this node's certificates, manifests and keys for encryption at rest.
+    hostFiles: {}
+";
+    }
+    text + "# To receive alerts, add a webhook:
+# webhooks: [{url: 'https://alertmanager.example/api/v2/alerts', format: alertmanager}]
+"
+}
+
+fn indented(spaces: usize, entries: &Entries) -> String {
+    entries.iter().map(|(key, value)| format!("{:spaces$}{key}: {value}\n", "")).collect()
+}
+
+/// Formats a string as a YAML scalar. Only a simple path or URL is left unquoted: it cannot be read as another type.
+pub(super) fn quote(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:".contains(c);
+    let starts_well = text.starts_with(|c: char| c == '/' || c.is_ascii_alphabetic());
+    if starts_well && text.contains('/') && text.chars().all(is_plain) && !text.ends_with(':') {
+        return text.to_owned();
+    }
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_control() || "\u{2028}\u{2029}\u{feff}".contains(c) => {
+            format!("\\u{:04x}", u32::from(c))
+        }
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
+pub(super) fn quote_path(path: &Path) -> String {
+    quote(&path.to_string_lossy())
+}
+
+/// The value that makes the agent read a secret from a file.
+pub(super) fn file_reference(path: &Path) -> String {
+    quote(&format!("file:{}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_values_are_read_back_unchanged() {
+        for text in [
+            "/a/b",
+            "s3://b/c",
+            "off",
+            "null",
+            "007",
+            "",
+            "/a:",
+            "/a: b #c",
+            "/a, [b]",
+            "/it's \"x\"\\",
+            "/ü\u{2028}\u{7f}\n",
+            "*/a",
+            "/${HOME}",
+            "http://[::1]:2379",
+        ] {
+            let list = format!("[{}]", quote(text));
+            assert_eq!(serde_saphyr::from_str::<Vec<String>>(&list).unwrap(), [text]);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Carries out a [`Plan`].
+
+use super::files::{PlannedFile, create_directory};
+use super::plan::{Plan, directory_of, read_key};
+use super::storage::NETWORK_VARIABLES;
+use crate::archive::{check_for_archive, keep_to_ourselves, now};
+use crate::args::StoreArgs;
+use crate::failure::{Code, Failure};
+use rekindle_archive::format::Fingerprint;
+use rekindle_archive::{Archive, Protection, Sealing};
+use serde::Deserialize;
+use std::process::{Command, Stdio};
+
+/// The result of a successful setup.
+pub(super) struct Outcome {
+    pub fingerprint: Fingerprint,
+    /// The backup that this run took, if any.
+    pub backup: Option<Backup>,
+}
+
+/// Part of the JSON output of `rekindle save`.
+#[derive(Deserialize)]
+pub(super) struct Backup {
+    pub revision: i64,
+}
+
+pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure> {
+    keep_to_ourselves();
+    create_directory(&plan.paths.state, 0o700)?;
+    create_directory(&plan.paths.state.join("clusters"), 0o700)?;
+    let archive = match &plan.existing {
+        Some(archive) => archive.clone(),
+        None => create_archive(plan, store)?,
+    };
+    plan.files.iter().try_for_each(PlannedFile::write)?;
+
+    let place = plan.place.to_string();
+    let mut backup = None;
+    if plan.takes_backup {
+        let printed = run_step(plan, "the first backup", &["save", &place, "--write-out=json"])?;
+        backup = Some(serde_json::from_slice(&printed).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
+        })?);
+    }
+    let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
+    run_step(plan, "verification of the backup", &verify)?;
+    run_step(plan, "the configuration check", &["agent", "--check", "--strict"])?;
+    Ok(Outcome { fingerprint: archive.fingerprint(), backup })
+}
+
+/// Key files are never removed after a failure: the archive may exist even if the storage reported an error.
+fn create_archive(plan: &Plan, store: &StoreArgs) -> Result<Archive, Failure> {
+    if let Some(path) = directory_of(&plan.place) {
+        create_directory(path, 0o700)?;
+    }
+    let store = store.open(&plan.place)?;
+    check_for_archive(&store)?;
+    plan.keys.iter().try_for_each(PlannedFile::write)?;
+    let protection =
+        Protection { sealing: Sealing::To(plan.recipients.clone()), signers: Vec::new() };
+    let archive = Archive::init(store, now(), &protection)?;
+    for file in &plan.keys {
+        archive.clone().with_identities(&read_key(&file.path)?)?;
+    }
+    Ok(archive)
+}
+
+/// Runs a command as the agent will: with the written configuration, and without credentials in the environment. Returns
+/// its standard output.
+fn run_step(plan: &Plan, step: &str, words: &[&str]) -> Result<Vec<u8>, Failure> {
+    let kept = NETWORK_VARIABLES.into_iter().chain(["PATH", "NO_COLOR"]);
+    let output = Command::new(&plan.program)
+        .args(words)
+        .arg("--config")
+        .arg(&plan.paths.config)
+        .env_clear()
+        .envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .stdin(Stdio::null())
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|error| Failure::io("running", &plan.program, &error))?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    eprint!("{}", String::from_utf8_lossy(&output.stdout));
+    let code = match output.status.code() {
+        Some(code) if code == Code::Interrupted as i32 => Code::Interrupted,
+        code => Code::of_exit(code),
+    };
+    let what =
+        format!("setup is incomplete: {step} failed. The archive, keys and configuration are kept");
+    Err(Failure::new(code, what)
+        .remedy("fix the problem shown above, and run the same rekindle init command again"))
+}

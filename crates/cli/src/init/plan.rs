@@ -1,0 +1,244 @@
+//! Decides what `init` will do. Reads from etcd, the storage and this host, and changes nothing.
+
+use super::config_file::{self, Settings};
+use super::files::{PRIVATE, PUBLIC, PlannedFile, read_existing};
+use super::paths::{Paths, absolute};
+use super::systemd::{self, Access, Installed, Service};
+use super::{SetupArgs, etcd, storage};
+use crate::agent::check_etcd;
+use crate::archive::{Pin, ReadKeys, ensure_empty, identities};
+use crate::args::StoreArgs;
+use crate::connect::environment;
+use crate::failure::{Code, Failure};
+use crate::manifest::KUBEADM;
+use crate::recover::quoted;
+use rekindle_agent::config::{Cluster, Config, EffectiveRetention};
+use rekindle_archive::{Archive, Error, Identity, Place, Recipient};
+use std::path::{Path, PathBuf};
+
+/// Everything that `init` will do.
+pub(super) struct Plan {
+    pub paths: Paths,
+    /// This executable.
+    pub program: PathBuf,
+    pub place: Place,
+    /// The archive, if it already exists.
+    pub existing: Option<Archive>,
+    /// The recipients of a new archive.
+    pub recipients: Vec<Recipient>,
+    /// Private keys, which must be on disk before the archive is created.
+    pub keys: Vec<PlannedFile>,
+    /// All other files. The configuration follows the files that it refers to.
+    pub files: Vec<PlannedFile>,
+    /// False if this host has already saved into the archive. The agent may own the archive by then, and could not read
+    /// files that root adds.
+    pub takes_backup: bool,
+    /// Description of the cluster.
+    pub etcd: String,
+    pub retention: Vec<EffectiveRetention>,
+    pub host_files: bool,
+    /// Commands that start the agent under systemd. Empty unless `init` runs as root.
+    pub service_commands: Vec<String>,
+}
+
+impl Plan {
+    pub(super) fn new(
+        args: &SetupArgs,
+        config: Option<&Path>,
+        name: &str,
+    ) -> Result<Self, Failure> {
+        let is_root = rustix::process::geteuid().is_root();
+        let paths = Paths::new(args, config, is_root, &environment)?;
+        let place = match Place::parse(&args.store.place(args.archive.as_deref())?)? {
+            Place::Directory(path) => Place::Directory(absolute(&path)?),
+            bucket => bucket,
+        };
+        paths.check(directory_of(&place))?;
+        let etcd = etcd::resolve(&args.connect, &paths)?;
+        let storage = storage::resolve(&args.store, &place, &paths)?;
+        let host_files = etcd.manifest.as_deref() == Some(Path::new(KUBEADM));
+        let (config_file, config) = plan_config(&Settings {
+            name,
+            listen: &args.listen,
+            paths: &paths,
+            archive: &place,
+            etcd: &etcd.entries,
+            storage: &storage.entries,
+            storage_env: &storage.env,
+            host_files,
+        })?;
+        let program = std::env::current_exe();
+        let mut plan = Self {
+            program: program
+                .map_err(|error| Failure::io("locating", Path::new("rekindle"), &error))?,
+            etcd: check_etcd(&etcd.client)?,
+            existing: find_archive(&args.store, &place)?,
+            recipients: args.recipients.clone(),
+            keys: Vec::new(),
+            files: etcd.password.into_iter().chain(storage.files).chain([config_file]).collect(),
+            takes_backup: true,
+            retention: config.clusters.iter().flat_map(Cluster::retention).collect(),
+            service_commands: Vec::new(),
+            paths,
+            place,
+            host_files,
+        };
+        let spool = config.clusters.first().map(|it| config.spool_of(it)).unwrap_or_default();
+        match plan.existing.clone() {
+            Some(archive) => plan.adopt(&archive, &spool)?,
+            None => plan.plan_keys(&spool)?,
+        }
+        if is_root {
+            plan.plan_service(&[etcd.inputs, storage.inputs].concat())?;
+        }
+        for warning in &storage.warnings {
+            eprintln!("warning: {warning}");
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn all_files(&self) -> impl Iterator<Item = &PlannedFile> {
+        self.keys.iter().chain(&self.files)
+    }
+
+    pub(super) fn changes_anything(&self) -> bool {
+        self.takes_backup || self.all_files().any(|file| file.content.is_some())
+    }
+
+    /// Plans the keys of a new archive. Key files of an earlier run are used again.
+    fn plan_keys(&mut self, spool: &Path) -> Result<(), Failure> {
+        Pin::refuse_lost(spool, &self.place.to_string())?;
+        let mut wanted = vec![(self.paths.identity(), AGENT_KEY)];
+        if self.recipients.is_empty() {
+            wanted.push((self.paths.recovery_key(), "private key for disaster recovery"));
+        }
+        for (path, purpose) in wanted {
+            let new = Identity::generate();
+            let mut file = PlannedFile::new(path, purpose, PRIVATE, new.file_text().as_bytes());
+            let mut keys = vec![new];
+            if file.path.exists() {
+                keys = read_key(&file.path)?;
+                file = file.kept();
+            }
+            self.recipients.extend(keys.iter().map(Identity::public));
+            self.keys.push(file);
+        }
+        self.recipients.sort_by_key(ToString::to_string);
+        self.recipients.dedup();
+        Ok(())
+    }
+
+    /// Accepts an existing archive only if this host's private key decrypts it.
+    fn adopt(&mut self, archive: &Archive, spool: &Path) -> Result<(), Failure> {
+        let (place, path) = (&self.place, self.paths.identity());
+        if !archive.is_sealed() || !archive.signers().is_empty() {
+            let kind =
+                if archive.is_sealed() { "requires signed backups" } else { "is not encrypted" };
+            return Err(Failure::refused(format!("archive {place} already exists and {kind}"))
+                .remedy(
+                    "choose an empty location, or write the configuration for this archive by hand",
+                ));
+        }
+        let foreign = || {
+            let path = path.display();
+            Failure::refused(format!(
+                "archive {place} already exists, and {path} does not contain its private key"
+            ))
+            .remedy(
+                "choose an empty location, or pass --keys-dir with a directory that has the archive's \
+                 private key in a file named identity.txt (mode 0600)",
+            )
+        };
+        if !path.exists() {
+            return Err(foreign());
+        }
+        let opened = match archive.clone().with_identities(&read_key(&path)?) {
+            Err(Error::WrongIdentity { .. }) => return Err(foreign()),
+            opened => opened?,
+        };
+        if let Some(key) = self.recipients.iter().find(|key| !opened.recipients().contains(key)) {
+            return Err(Failure::refused(format!(
+                "archive {place} already exists without recipient {key}"
+            ))
+            .remedy(format!(
+                "add the recipient: rekindle archive rekey {} --add {key} --identity {}",
+                quoted(&place.to_string()),
+                quoted(&path.to_string_lossy())
+            )));
+        }
+        self.takes_backup = Pin::check(spool, archive, None)?.is_new();
+        self.keys.push(PlannedFile::new(path, AGENT_KEY, PRIVATE, &[]).kept());
+        Ok(())
+    }
+
+    fn plan_service(&mut self, inputs: &[PathBuf]) -> Result<(), Failure> {
+        let private = self.keys.iter().take(1).chain(&self.files).filter(|it| it.mode == PRIVATE);
+        let access = Access {
+            paths: &self.paths,
+            archive: directory_of(&self.place),
+            secrets: private.map(|file| file.path.as_path()).collect(),
+            inputs: inputs.iter().map(PathBuf::as_path).collect(),
+        };
+        let Service { files, commands } =
+            systemd::service(&access, &Installed::detect(&self.program));
+        self.service_commands = commands;
+        for file in files {
+            let found = read_existing(&file.path)?;
+            if found.is_some() && found != file.content {
+                let (path, purpose) = (file.path.display(), &file.purpose);
+                eprintln!(
+                    "warning: keeping {path}, which differs from the {purpose} for these settings. Remove the file to have it regenerated"
+                );
+            }
+            self.files.push(if found.is_some() { file.kept() } else { file });
+        }
+        Ok(())
+    }
+}
+
+const AGENT_KEY: &str = "private key for the agent";
+
+pub(super) fn directory_of(place: &Place) -> Option<&Path> {
+    match place {
+        Place::Directory(path) => Some(path),
+        Place::Bucket { .. } => None,
+    }
+}
+
+pub(super) fn read_key(path: &Path) -> Result<Vec<Identity>, Failure> {
+    identities("", &ReadKeys::default(), vec![path.to_owned()])
+}
+
+/// Renders and validates the configuration. An existing file is kept if it has the same settings, and refused otherwise.
+fn plan_config(settings: &Settings<'_>) -> Result<(PlannedFile, Config), Failure> {
+    let (path, text) = (&settings.paths.config, config_file::render(settings));
+    let config = Config::parse(&text).map_err(|faults| {
+        let faults: String =
+            faults.iter().map(|it| format!("\n  {}: {}", it.path, it.what)).collect();
+        Failure::usage(format!("the given flags produce an invalid configuration:{faults}"))
+    })?;
+    let file = PlannedFile::new(path.clone(), "agent configuration", PUBLIC, text.as_bytes());
+    let Some(found) = read_existing(path)? else { return Ok((file, config)) };
+    if Config::parse(&String::from_utf8_lossy(&found)).is_ok_and(|found| found == config) {
+        return Ok((file.kept(), config));
+    }
+    let path = quoted(&path.to_string_lossy());
+    Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(format!(
+        "move the file away or pass another --write-config. To keep the existing settings, test \
+         them with rekindle agent --config {path} --check --strict"
+    )))
+}
+
+/// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
+fn find_archive(args: &StoreArgs, place: &Place) -> Result<Option<Archive>, Failure> {
+    let store = match args.open(place) {
+        Err(failure) if failure.code == Code::NotFound && directory_of(place).is_some() => {
+            return Ok(None);
+        }
+        store => store?,
+    };
+    match Archive::open(store.clone()) {
+        Err(Error::NoArchive { .. }) => ensure_empty(&store).map(|()| None),
+        opened => Ok(Some(opened?)),
+    }
+}

@@ -1,0 +1,81 @@
+//! `rekindle agent --check` finds each setting that would stop backups.
+
+use crate::harness::{rekindle, told};
+use crate::init::Servers;
+use rekindle_testkit::HeldPort;
+use rekindle_testkit::certs::Ca;
+use rekindle_testkit::etcd::{ROOT_PASSWORD, ROOT_USER};
+use std::fs;
+use std::net::TcpListener;
+
+#[test]
+fn wrong_settings_fail_only_the_strict_check() {
+    let servers = Servers::start();
+    let host = servers.host();
+    host.expect(0, servers.init(&host).arg("--yes"));
+    host.expect(0, &mut host.command(["archive", "init", "other", "--generate-keys=other.txt"]));
+    servers.cluster.etcdctl(["user", "add", &format!("reader:{ROOT_PASSWORD}")]);
+    fs::write(host.path("wrong"), "canary-secret").unwrap();
+    let valid = fs::read_to_string(host.config()).unwrap();
+    let snapshots = |to: &str| {
+        let storage =
+            valid.split_once("    storage:").unwrap().1.split_once("    identityFiles").unwrap().0;
+        format!(
+            "  snapshots:\n  - name: s\n    schedule: '@daily'\n    unencrypted: true\n    \
+             destinations: ['{to}']\n    storage:{storage}  archives:"
+        )
+    };
+    let check = |from: &str, to: &str, strict: &[&str]| {
+        assert!(valid.contains(from), "{from}\n{valid}");
+        fs::write(host.path("changed.yaml"), valid.replacen(from, to, 1)).unwrap();
+        let mut command = rekindle(["agent", "--check", "--config"]);
+        command.arg(host.path("changed.yaml")).args(strict).output().unwrap()
+    };
+    let passed = check("  archives:", &snapshots("s3://backup/snapshots/%F.db"), &["--strict"]);
+    assert!(passed.status.success(), "{}", told(&passed));
+    for expected in ["prune-main", "next run 2", "window: 7d", "snapshots s"] {
+        assert!(told(&passed).contains(expected), "{expected}: {}", told(&passed));
+    }
+
+    let (closed, other_ca) = (HeldPort::new(), Ca::new("other"));
+    let closed = format!("https://127.0.0.1:{}", closed.number());
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let other_ca = other_ca.path().display().to_string();
+    let rows: [(&str, &str, &str); 12] = [
+        (servers.cluster.member(0).client_url(), &closed, "etcd"),
+        (&servers.etcd_ca.path().display().to_string(), &other_ca, "etcd"),
+        ("keys #1/etcd-password", "wrong", "etcd"),
+        (&format!("user: \"{ROOT_USER}\""), "user: reader", "etcd"),
+        ("s3://backup/", "s3://missing/", "archive main"),
+        ("keys #1/aws-secret-access-key", "wrong", "archive main"),
+        (&servers.bucket.endpoint_url, &closed, "archive main"),
+        (&servers.store_ca.path().display().to_string(), &other_ca, "archive main"),
+        ("keys #1/identity.txt", "other.txt", "archive main"),
+        ("  archives:", &snapshots("s3://missing/%F.db"), "snapshots s"),
+        ("state: 1", "wrong/state", "state directory"),
+        ("127.0.0.1:0", &taken.local_addr().unwrap().to_string(), "dashboard"),
+    ];
+    for (from, to, subject) in rows {
+        let (strict, lenient) = (check(from, to, &["--strict"]), check(from, to, &[]));
+        assert_eq!(
+            (strict.status.code(), lenient.status.code()),
+            (Some(1), Some(0)),
+            "{}",
+            told(&strict)
+        );
+        for report in [told(&strict), told(&lenient)] {
+            assert!(report.contains(&format!("FAILED  {subject}")), "{from}: {report}");
+            assert!(!report.contains("canary") && !report.contains("timed out"), "{report}");
+        }
+    }
+
+    let read_only = r#"{"Version": "2012-10-17", "Statement": [
+        {"Effect": "Allow", "Action": ["s3:GetObject", "s3:ListBucket"], "Resource": "arn:aws:s3:::*"}]}"#;
+    let read_only = servers.minio.limited(&servers.bucket, read_only);
+    let (head, rest) = valid.split_once("      env:").unwrap();
+    let without_env = format!("{head}{}", &rest[rest.find("    identityFiles").unwrap()..]);
+    fs::write(host.path("changed.yaml"), without_env).unwrap();
+    let mut strict = host.command(["agent", "--check", "--strict", "--config=changed.yaml"]);
+    host.expect(0, strict.envs(servers.bucket.variables.clone()));
+    host.expect(1, strict.envs(read_only.variables));
+}
