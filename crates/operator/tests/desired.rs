@@ -158,7 +158,7 @@ fn two_that_would_write_the_same_names_are_not_both_taken() {
     let then = wanted(&world);
     assert_eq!(then.objects, first.objects);
     let why = then.verdicts["a"].faults[0].to_string();
-    assert!(why.contains("b writes its snapshots there"), "{why}");
+    assert!(why.contains("configuration b already writes snapshots"), "{why}");
 }
 
 /// What was told of a Secret holds when it is gone.
@@ -170,7 +170,7 @@ fn a_secret_that_goes_ends_no_copies() {
     world.secrets.remove("s3");
     let then = wanted(&world);
     assert_eq!(then.objects, first.objects);
-    assert!(then.verdicts["etcd"].lacks[0].to_string().contains("there is no Secret s3"));
+    assert!(then.verdicts["etcd"].lacks[0].to_string().contains("Secret s3 not found"));
 }
 
 /// Somebody mistypes, and backups go on.
@@ -185,7 +185,7 @@ fn what_is_not_good_any_more_changes_nothing() {
     let then = wanted(&world);
     assert_eq!(then.objects, good.objects);
     let faults: Vec<_> = then.verdicts["a"].faults.iter().map(ToString::to_string).collect();
-    assert!(faults[0].starts_with("spec.schedule: \"61 * * * *\""), "{faults:?}");
+    assert!(faults[0].starts_with("spec.schedule: invalid schedule \"61 * * * *\""), "{faults:?}");
     assert!(then.verdicts["b"].faults.is_empty());
     // One that never was good is told to nobody.
     let fresh = wanted(&a_world([bad, another("b")]));
@@ -208,12 +208,19 @@ fn check_lacks(secret: Option<&[&str]>, want: &str) {
 #[test]
 fn a_store_without_its_secret_keeps_no_local_copy_from_being_made() {
     let field = "spec.remoteStorage.s3.secretRef";
-    check_lacks(None, &format!("{field}: there is no Secret s3 in this namespace: make it"));
-    let want = format!("{field}: the Secret s3 has no SECRET_KEY, but ACCESS_KEY, key: add it");
+    check_lacks(
+        None,
+        &format!("{field}: Secret s3 not found in this namespace; create the Secret"),
+    );
+    let want = format!(
+        "{field}: Secret s3 has no value for the key SECRET_KEY (keys found: ACCESS_KEY, key); add the key"
+    );
     check_lacks(Some(&["ACCESS_KEY", "key"]), &want);
     check_lacks(
         Some(&[]),
-        &format!("{field}: the Secret s3 has no ACCESS_KEY, but nothing: add it"),
+        &format!(
+            "{field}: Secret s3 has no value for the key ACCESS_KEY (keys found: none); add the key"
+        ),
     );
 }
 
@@ -232,7 +239,7 @@ fn check_refused(change: impl FnOnce(&mut EtcdBackupConfiguration), want: &str) 
 /// What a schema cannot see.
 #[test]
 fn hostile_values_are_refused_with_the_field_that_has_them() {
-    let metadata = "a link-local address, where a cloud tells machines their secrets";
+    let metadata = "link-local and cloud metadata addresses are not allowed";
     check_refused(
         |it| it.spec.etcd.as_mut().unwrap().endpoints = vec!["http://2852039166:80".into()],
         metadata,

@@ -86,7 +86,7 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
     ensure!(touched.is_empty(), "something else was written: {touched:?}");
     println!("  nothing else was written, of {} keys", after.len());
     ensure!(
-        scene.put_back(&[])?.contains("nothing is to be done"),
+        scene.put_back(&[])?.contains("nothing to restore"),
         "a third run finds something to do"
     );
     ensure!(
@@ -231,7 +231,7 @@ impl Scene {
             "the plan does not say what differs:\n{said}"
         );
         ensure!(
-            !status.success() && said.contains("changed since the plan"),
+            !status.success() && said.contains("after the plan was created"),
             "a newer change was not seen:\n{said}"
         );
         let now = self.server.kubectl(&[

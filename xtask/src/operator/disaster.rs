@@ -134,9 +134,9 @@ impl Trial {
     pub fn the_node_has_what_recovers_it(&self) -> Result<String> {
         let point = format!("{}@{}", self.archive(), self.saved.borrow());
         let began = Instant::now();
-        let words = ["recover", &point, "--yes", "--although-it-serves"];
+        let words = ["recover", &point, "--yes", "--allow-healthy-cluster"];
         let printed = said(&mut self.on_node(&words))?;
-        ensure!(printed.contains("members answer with this HashKV"), "{printed}");
+        ensure!(printed.contains("members report this HashKV"), "{printed}");
         let took = began.elapsed();
         self.interrupt.until("kube-apiserver is ready", WITHIN, || {
             Ok(self.node.kubectl(&["get", "--raw", "/readyz"]).ok())

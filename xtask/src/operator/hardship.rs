@@ -260,7 +260,7 @@ impl Trial {
         let is_new =
             |status: &Value| status["records"][0]["backupTimestamp"].as_str() > before.as_str();
         self.until_status("backups go on", is_new)?;
-        self.until_condition("Ready", "True", "It can be restored")?;
+        self.until_condition("Ready", "True", "Restorable")?;
         self.until_condition("Capturing", "True", "")?;
         let archive = format!("{BACKUPS}/archive-etcd");
         said(&mut self.rekindle(&["archive", "verify", &archive, "--level", "read"]))?;

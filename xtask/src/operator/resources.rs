@@ -10,12 +10,12 @@ use crate::node::machine::said;
 
 /// The fields of a configuration that nobody should write, and what is said of each. What the schema cannot see a condition tells.
 const REFUSED: &[(&str, &str)] = &[
-    ("schedule: '@daily', localStorage: {path: /var/backups/../../etc}", "without . and .."),
-    ("schedule: '@daily', localStorage: {path: /etc/kubernetes}", "that directory is the system's"),
+    ("schedule: '@daily', localStorage: {path: /var/backups/../../etc}", "no . or .. components"),
+    ("schedule: '@daily', localStorage: {path: /etc/kubernetes}", "system directory"),
     ("schedule: '@daily', localStorage: {path: /var/backups/etcd, ttl: -1}", "ttl"),
-    ("schedule: 'Ёжедневно', localStorage: {path: /var/backups/etcd}", "no schedule such as"),
-    ("localStorage: {path: /var/backups/etcd}", "nothing says when"),
-    ("schedule: '@daily'", "nothing says where to"),
+    ("schedule: 'Ёжедневно', localStorage: {path: /var/backups/etcd}", "invalid schedule"),
+    ("localStorage: {path: /var/backups/etcd}", "no backup is configured"),
+    ("schedule: '@daily'", "no storage is configured"),
     ("schedule: '@daily', localStorage: {path: /var/backups/etcd}, command: [sh]", "command"),
     (
         "schedule: '@daily', remoteStorage: {s3: {bucket: backups, secretRef: {name: s3, namespace: kube-system}}}",
@@ -23,7 +23,7 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "schedule: '@daily', remoteStorage: {s3: {bucket: backups, endpoint: 'http://169.254.169.254', secretRef: {name: s3}}}",
-        "where a cloud tells machines their secrets",
+        "cloud metadata address",
     ),
 ];
 
@@ -46,7 +46,7 @@ impl Trial {
         let absurd = "{schedule: '61 * * * *', localStorage: {path: /var/backups/etcd}}";
         self.configure(absurd)?;
         let message = self.until_condition("Ready", "False", "spec.schedule")?;
-        ensure!(message.contains("goes on"), "{message}");
+        ensure!(message.contains("stays in effect"), "{message}");
         ensure!(self.agents_are_told()? == before, "agents were told something else");
         let hidden = "{schedule: '@daily', localStorage: {path: /var/backups/etcd}, \
                       remoteStorage: {s3: {bucket: backups, endpoint: 'http://2852039166', secretRef: {name: s3}}}}";
@@ -75,7 +75,7 @@ impl Trial {
             // Who can read archives a person has to say, and where backups of another etcd go.
             let made = made.replace("recipients: []", "unencrypted: true");
             let completed = made.split("---\n").map(|resource| {
-                let lacks = resource.contains("name a bucket in remoteStorage")
+                let lacks = resource.contains("Set a bucket in remoteStorage")
                     && !resource.contains("  remoteStorage:");
                 let bucket = "  remoteStorage: {s3: {bucket: backups, secretRef: {name: s3}}}\n";
                 format!("{resource}{}", if lacks { bucket } else { "" })

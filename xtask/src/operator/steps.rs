@@ -179,7 +179,7 @@ impl Trial {
             file.starts_with("snapshot-etcd-") && file.ends_with("-192.168.77.10.db"),
             "{file}"
         );
-        self.until_condition("Ready", "True", "It can be restored")?;
+        self.until_condition("Ready", "True", "Restorable")?;
         said(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
         Ok(format!("after {:.1} s: {file}, which is good", took.as_secs_f64()))
     }
@@ -187,7 +187,7 @@ impl Trial {
     fn is_explained(&self) -> Result<String> {
         let told = self.node.kubectl(&["explain", "ebc.spec.localStorage"])?;
         ensure!(
-            told.contains("A directory of each control-plane node") && told.contains("ttl"),
+            told.contains("directory on each control-plane node") && told.contains("ttl"),
             "{told}"
         );
         let table = self.kubectl(&["get", "ebc"])?;
@@ -207,7 +207,7 @@ impl Trial {
 
     fn backs_up_by_hand(&self) -> Result<String> {
         let printed = self.by_hand("backup")?;
-        ensure!(printed.contains("1 of 1 done"), "{printed}");
+        ensure!(printed.contains("1 of 1 jobs done"), "{printed}");
         self.kubectl(&["annotate", "ebc", "etcd", "rekindle.dev/backup=now"])?;
         self.interrupt.until("the annotation is heeded", WITHIN, || {
             let found = self.json(&["get", "eb"])?;
@@ -243,7 +243,7 @@ impl Trial {
             "-p",
             "{\"spec\": {\"paused\": false}}",
         ])?;
-        self.until_condition("Ready", "True", "It can be restored")?;
+        self.until_condition("Ready", "True", "Restorable")?;
         Ok(message)
     }
 }

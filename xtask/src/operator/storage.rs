@@ -92,9 +92,9 @@ impl Trial {
     pub fn names_a_secret_that_is_missing(&self) -> Result<String> {
         self.start_minio()?;
         self.with_bucket("")?;
-        let message = self.until_condition("RemoteReachable", "False", "there is no Secret s3")?;
+        let message = self.until_condition("RemoteReachable", "False", "Secret s3 not found")?;
         let events = self.kubectl(&["get", "events"])?;
-        ensure!(events.contains("there is no Secret s3"), "{events}");
+        ensure!(events.contains("Secret s3 not found"), "{events}");
         Ok(message)
     }
 
@@ -127,7 +127,7 @@ impl Trial {
 
     /// A command of an administrator who knows the bucket's password.
     pub fn of_bucket(&self, words: &[&str]) -> std::process::Command {
-        let words = [words, &["--endpoint-url", ENDPOINT, "--store-ca", AUTHORITY]].concat();
+        let words = [words, &["--endpoint-url", ENDPOINT, "--store-cacert", AUTHORITY]].concat();
         let mut command = self.rekindle(&words);
         command.envs(VARIABLES);
         command
@@ -135,7 +135,7 @@ impl Trial {
 
     pub fn is_followed(&self) -> Result<String> {
         self.with_bucket(", capture: {flushInterval: 1s}, encryption: {unencrypted: true}, drill: {}, verify: {}")?;
-        let message = self.until_condition("Capturing", "True", "Every second")?;
+        let message = self.until_condition("Capturing", "True", "Continuous backup is running")?;
         let local = format!("{BACKUPS}/archive-etcd");
         let remote = archive();
         self.interrupt.until("both archives have a restore point", WITHIN, || {

@@ -16,7 +16,7 @@ fn a_member_that_falls_silent_is_left() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let before = put(&cluster, "a", "1");
     // It is the first that is asked.
     let silent = cluster.member(0);
@@ -27,7 +27,7 @@ fn a_member_that_falls_silent_is_left() {
     let last = put(&cluster, "a", "3");
     capturing.prove();
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("no restore points")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("cannot be restored")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -38,7 +38,7 @@ fn a_full_database_is_followed_on() {
     let cluster = Cluster::with(Version::LATEST).members(Members(3)).flag(quota).start();
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let value = "x".repeat(100_000);
     let takes_more = || {
         let output = cluster.etcdctl_command().args(["put", "large", &value]).output().unwrap();
@@ -59,7 +59,7 @@ fn a_full_database_is_followed_on() {
     let last = put(&cluster, "small", "1");
     capturing.prove();
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("no restore points")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("cannot be restored")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(full)), at_full);
     let verdict = done(["archive", "verify", "--level=proven", place.archive().to_str().unwrap()]);
     assert!(verdict.contains("OK"), "{verdict}");
@@ -79,7 +79,7 @@ fn certificates_are_renewed() {
     let flags = [flag("cacert", &ca.path()), flag("cert", &client.cert), flag("key", &client.key)];
     let flags: Vec<_> = flags.iter().map(String::as_str).collect();
     let mut capturing = place.capture(&cluster, "host", &flags);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     put(&cluster, "a", "1");
     cluster.members().iter().for_each(Member::kill);
     let copy = |from: &Path| fs::copy(from, ca.path().with_file_name(from.file_name().unwrap()));
@@ -110,7 +110,7 @@ fn what_was_compacted_meanwhile_is_a_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let before = put(&cluster, "a", "before");
     let at_before = hash(&cluster, before);
     place.wait_until_it_has(before);
@@ -120,7 +120,7 @@ fn what_was_compacted_meanwhile_is_a_gap() {
     let kept = put(&cluster, "a", "kept");
     cluster.etcdctl(["compact", "--physical", &kept.to_string()]);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    let told = capturing.wait_for("are no restore points of");
+    let told = capturing.wait_for("cannot be restored from");
     let range = format!("revisions {gone} to {}", kept - 1);
     assert!(told.contains(&range), "{told}, and not {range}");
     let last = put(&cluster, "a", "last");
@@ -149,7 +149,7 @@ fn a_plan_names_what_is_not_brought_back() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     put(&cluster, "/registry/secrets/shop/password", "1");
     let then = put(&cluster, "/registry/configmaps/shop/colours", "1");
     cluster.etcdctl(["del", "/registry/secrets/shop/password"]);
@@ -169,16 +169,17 @@ fn a_plan_names_what_is_not_brought_back() {
     };
     let plan = restore(then);
     for want in [
-        "leaves out".to_owned(),
-        format!("{} revisions", last - then),
-        format!("up to revision {last} of its log:"),
-        "1 keys came later, and will not be there: /registry/pods/shop/later".to_owned(),
-        "1 keys were deleted later, and come back: /registry/secrets/shop/password".to_owned(),
-        "1 keys were written later, and go back".to_owned(),
+        "not restored".to_owned(),
+        format!("{} later revisions", last - then),
+        format!("change log, up to revision {last}:"),
+        "1 keys were created later and will be missing: /registry/pods/shop/later".to_owned(),
+        "1 keys were deleted later and will be restored: /registry/secrets/shop/password"
+            .to_owned(),
+        "1 keys were modified later".to_owned(),
     ] {
         assert!(plan.contains(&want), "{want}: {plan}");
     }
-    assert!(!restore(last).contains("leaves out"));
+    assert!(!restore(last).contains("not restored"));
 }
 
 /// What is saved of a cluster that was restored while it was followed is of the new one. Under the id of the old one whoever
@@ -192,7 +193,7 @@ fn a_cluster_that_is_restored_meanwhile_is_saved_as_what_it_is() {
     capture.arg("--spool").arg(place.path().join("host")).arg("--archive").arg(place.archive());
     hosts.put("/a", "1");
     let mut capturing = Capturing::start(capture);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let id = || hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].as_u64().unwrap();
     let before = id();
     host.lose();
@@ -203,8 +204,8 @@ fn a_cluster_that_is_restored_meanwhile_is_saved_as_what_it_is() {
     ]);
     hosts.wait_until_they_serve();
     hosts.put("/b", "1");
-    capturing.wait_for("base of revision");
-    capturing.wait_for("writing into");
+    capturing.wait_for("saved base backup");
+    capturing.wait_for("writing to archive");
     capturing.stop();
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
@@ -229,11 +230,11 @@ fn what_an_archive_lacks_outlives_the_cluster_that_is_followed() {
         };
         hosts.put("/a", "1");
         let mut capturing = capture();
-        capturing.wait_for("writing into");
+        capturing.wait_for("writing to archive");
         let away = place.path().join("away");
         fs::rename(place.archive(), &away).unwrap();
         (2..=9).for_each(|number| hosts.put("/a", &number.to_string()));
-        capturing.wait_for("cannot be written into");
+        capturing.wait_for("cannot write to archive");
         let told = hosts.etcdctl_json(&["get", "/a"]);
         let last = told["header"]["revision"].as_i64().unwrap();
         host.lose();
@@ -244,7 +245,7 @@ fn what_an_archive_lacks_outlives_the_cluster_that_is_followed() {
         ]);
         hosts.wait_until_they_serve();
         hosts.put("/b", "1");
-        capturing.wait_for("the cluster has not what it had");
+        capturing.wait_for("differs from what was recorded");
         let mut capturing = match is_killed {
             true => {
                 capturing.kill();
@@ -256,7 +257,7 @@ fn what_an_archive_lacks_outlives_the_cluster_that_is_followed() {
         place.wait_until_it_has(last);
         if !is_killed {
             let got = format!("up to revision {last}");
-            capturing.wait_for_all(&["got what it lacked of cluster", &got, "base of revision"]);
+            capturing.wait_for_all(&["wrote the missing changes", &got, "saved base backup"]);
         }
         capturing.stop();
     }
@@ -278,10 +279,10 @@ fn an_archive_that_lacks_nothing_goes_on_beside_one_that_is_away() {
     };
     hosts.put("/a", "1");
     let mut capturing = capture();
-    archives.iter().for_each(|_| _ = capturing.wait_for("writing into"));
+    archives.iter().for_each(|_| _ = capturing.wait_for("writing to archive"));
     fs::rename(&archives[1], place.path().join("away")).unwrap();
     (2..=9).for_each(|number| hosts.put("/a", &number.to_string()));
-    capturing.wait_for("cannot be written into");
+    capturing.wait_for("cannot write to archive");
     host.lose();
     host.begin_with(&[
         ("ETCD_INITIAL_CLUSTER", &host.initial()),
@@ -289,15 +290,16 @@ fn an_archive_that_lacks_nothing_goes_on_beside_one_that_is_away() {
     ]);
     hosts.wait_until_they_serve();
     hosts.put("/b", "1");
-    capturing.wait_for("the cluster has not what it had");
-    capturing.wait_for_all(&["base of revision", "writing into"]);
+    capturing.wait_for("differs from what was recorded");
+    capturing.wait_for_all(&["saved base backup", "writing to archive"]);
     capturing.stop_with(5);
     let mut capturing = capture();
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     hosts.put("/b", "2");
     let said = capturing.stop_with(5);
-    let is_needless =
-        |line: &&String| line.contains("base of revision") || line.contains("got what");
+    let is_needless = |line: &&String| {
+        line.contains("saved base backup") || line.contains("wrote the missing changes")
+    };
     assert_eq!(said.iter().find(is_needless), None, "{said:#?}");
 }
 
@@ -317,11 +319,11 @@ fn endpoints_of_two_clusters_are_told_apart() {
     let refused = capture(&format!("{strange},{}", own[0])).output().unwrap();
     let told = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(2), "{told}");
-    assert!(told.contains("of two clusters"), "{told}");
+    assert!(told.contains("belong to different clusters"), "{told}");
     // Most are of one: that is the one that is meant.
     let mut capturing = Capturing::start(capture(&format!("{strange},{}", own.join(","))));
-    capturing.wait_for("left out, for the others are of another cluster");
-    capturing.wait_for("writing into");
+    capturing.wait_for("ignoring endpoints");
+    capturing.wait_for("writing to archive");
     let last = put(&cluster, "a", "1");
     capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
@@ -337,17 +339,17 @@ fn another_cluster_does_not_take_over_from_one_that_is_down() {
     let mut capture = rekindle(["capture", "--flush-interval=1s", "--endpoints", &endpoints]);
     capture.arg("--spool").arg(place.path().join("host")).arg("--archive").arg(place.archive());
     let mut capturing = Capturing::start(capture);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
     cluster.member(0).kill();
     other.member(0).start();
-    let told = capturing.wait_for("left out");
+    let told = capturing.wait_for("ignoring endpoints");
     assert!(told.contains(&other.client_urls().join(",")), "{told}");
     cluster.member(0).start();
     let last = put(&cluster, "a", "2");
     place.wait_until_it_has(last);
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("has not what it had")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("differs from what was recorded")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -366,12 +368,12 @@ fn flood(cluster: &Cluster, count: usize, bytes: usize) -> i64 {
 fn who_is_far_behind_catches_up_by_a_snapshot() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let before = put(&cluster, "a", "1");
     capturing.stop();
     let last = flood(&cluster, 2100, 1);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for_all(&["the watch was ended to spare etcd", "equal to what was there"]);
+    capturing.wait_for_all(&["reduce the load on etcd", "consistent with the archive"]);
     capturing.stop();
     for revision in [before, before + 1, before + 1000, last] {
         assert_eq!(archived_hash(&place.at(revision)), hash(&cluster, revision));
@@ -383,13 +385,13 @@ fn who_is_far_behind_catches_up_by_a_snapshot() {
 fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(3)));
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
     capturing.freeze();
     let compact = flood(&cluster, 500, 10_000);
     cluster.etcdctl(["compact", "--physical", &compact.to_string()]);
     capturing.thaw();
-    capturing.wait_for_all(&["are no restore points of", "equal to what was there"]);
+    capturing.wait_for_all(&["cannot be restored from", "consistent with the archive"]);
     let last = put(&cluster, "a", "2");
     capturing.stop();
     assert_eq!(place.listed()["gaps"][0]["last"], compact - 1);
@@ -402,7 +404,7 @@ fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
 fn a_restore_under_the_same_ids_begins_a_history() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let kept = put(&cluster, "a", "kept");
     put(&cluster, "b", "undone");
     capturing.stop();
@@ -430,7 +432,7 @@ fn a_restore_under_the_same_ids_begins_a_history() {
     // Its raft index gets beyond what it was.
     let last = flood(&cluster, 30, 1);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     capturing.stop();
     let listed = place.listed();
     let [before, after] = [0, 1].map(|base| &listed["restorePoints"][base]);

@@ -97,7 +97,7 @@ fn check_history_is_the_clusters(version: Version) {
     let cluster = Cluster::with(version).flag(QUOTA).start();
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let middle = write(&cluster, "/app/", 0..2, true);
     wait_for_recorded_compaction(&place, middle);
     let (keys_in_middle, hash_in_middle) = (keys(&cluster, middle - 5), hash(&cluster, middle));
@@ -140,7 +140,7 @@ fn a_restore_of_kubernetes_writes_only_live_records() {
     let cluster = Cluster::start(Version::V3_5_16, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     write(&cluster, "/registry/pods/default/", 0..6, false);
     cluster.etcdctl(["del", "/registry/pods/default/0"]);
     capturing.stop();

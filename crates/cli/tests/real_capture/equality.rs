@@ -48,7 +48,7 @@ fn check_every_revision(version: Version) {
     work.go_on_until(BEFORE);
     let user = format!("--user={ROOT_USER}:{ROOT_PASSWORD}");
     let mut capturing = place.capture(&cluster, "host", &[&user]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     work.go_on_until(revisions / 2);
     cluster.enable_auth();
     work.go_on_until(revisions);

@@ -17,7 +17,7 @@ fn a_member_that_dies_is_left() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     for member in 0..3 {
         put(&cluster, "before", &member.to_string());
         cluster.member(member).kill();
@@ -38,14 +38,14 @@ fn a_second_capture_takes_over() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut first = place.capture(&cluster, "one", &[]);
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     // What came before the second one is nowhere but in the archive.
     place.wait_until_it_has(put(&cluster, "a", "1"));
     let mut second = place.capture(&cluster, "two", &[]);
     second.wait_for("standing by");
     put(&cluster, "a", "2");
     first.kill();
-    second.wait_for("writing into");
+    second.wait_for("writing to archive");
     let last = put(&cluster, "a", "3");
     second.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
@@ -61,7 +61,7 @@ fn who_takes_over_a_sealed_log_goes_on_in_it() {
     let (one, other) = (key("one"), key("other"));
     let place = Place::with(&["--generate-keys", &one, "--generate-keys", &other]);
     let mut first = place.capture(&cluster, "one", &[]);
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     let mut second = place.capture(&cluster, "two", &[]);
     second.wait_for("standing by");
     let began = Instant::now();
@@ -72,7 +72,7 @@ fn who_takes_over_a_sealed_log_goes_on_in_it() {
         revisions.push(revision);
     }
     first.kill();
-    second.wait_for("writing into");
+    second.wait_for("writing to archive");
     revisions.push(put(&cluster, "a", "last"));
     second.stop();
     let told = place.listed();
@@ -90,10 +90,10 @@ fn a_capture_that_was_frozen_stands_by() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut first = place.capture(&cluster, "one", &[]);
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     first.freeze();
     let mut second = place.capture(&cluster, "two", &[]);
-    second.wait_for("writing into");
+    second.wait_for("writing to archive");
     put(&cluster, "a", "1");
     first.thaw();
     first.wait_for("standing by");
@@ -111,10 +111,10 @@ fn an_archive_that_fails_catches_up() {
     let away = place.path().join("away");
     std::fs::rename(&other, &away).unwrap();
     let middle = put(&cluster, "a", "1");
-    capturing.wait_for("cannot be written into now");
+    capturing.wait_for("cannot write to archive");
     assert!(!other.exists(), "nothing is made where a disk is not mounted");
     std::fs::rename(&away, &other).unwrap();
-    capturing.wait_for(&format!("writing into {}", other.display()));
+    capturing.wait_for(&format!("writing to archive {}", other.display()));
     let last = put(&cluster, "a", "2");
     capturing.stop();
     for archive in [&archive, &other] {
@@ -138,11 +138,12 @@ fn an_archive_that_is_away_at_the_beginning_comes_later() {
     let away = place.path().join("away");
     std::fs::rename(&other, &away).unwrap();
     let mut capturing = place.capture_into(&cluster, "host", &archives, &[]);
-    let lost = "other was an archive when this host last saved into it";
-    capturing.wait_for_all(&["other cannot be written into now", lost, "writing into"]);
+    let failed = format!("cannot write to archive {}", other.display());
+    let lost = "other, although this host has saved backups";
+    capturing.wait_for_all(&[&failed, lost, "writing to archive"]);
     let middle = put(&cluster, "a", "1");
     std::fs::rename(&away, &other).unwrap();
-    capturing.wait_for(&format!("writing into {}", other.display()));
+    capturing.wait_for(&format!("writing to archive {}", other.display()));
     let last = put(&cluster, "a", "2");
     capturing.stop();
     for archive in archives {
@@ -169,13 +170,13 @@ fn an_archive_that_was_away_knows_when_revisions_came() {
     let away = place.path().join("away");
     std::fs::rename(&other, &away).unwrap();
     let mut capturing = place.capture_into(&cluster, "host", &archives, &[]);
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     let middle = put(&cluster, "a", "3");
     place.wait_until_it_has(middle);
     let time = jiff::Timestamp::now();
     put(&cluster, "a", "4");
     std::fs::rename(&away, &other).unwrap();
-    capturing.wait_for(&format!("written into {}: ", other.display()));
+    capturing.wait_for(&format!("written) to {}: ", other.display()));
     put(&cluster, "a", "5");
     capturing.stop();
     for archive in archives {
@@ -195,7 +196,7 @@ fn what_the_journal_has_comes_before_a_gap() {
     cluster.etcdctl(["compact", "--physical", &compact.to_string()]);
     std::fs::rename(&away, place.archive()).unwrap();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     capturing.stop();
     for (revision, hash) in followed {
         assert_eq!(archived_hash(&place.at(revision)), hash, "revision {revision}");
@@ -208,21 +209,21 @@ fn nobody_saw_what_came_while_capture_was_dead() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let seen = put(&cluster, "a", "1");
     place.wait_until_it_has(seen);
     capturing.kill();
     let unseen = put(&cluster, "a", "2");
     let time = jiff::Timestamp::now();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let last = put(&cluster, "a", "3");
     place.wait_until_it_has(last);
     capturing.stop();
     let output = rekindle(["hashkv", &place.at(time)]).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains(&format!("the archive has revision {seen}, ")), "{told}");
-    let unseen = format!("it is not certain when revisions {unseen} to {unseen} came");
+    assert!(told.contains(&format!("selected revision {seen}, ")), "{told}");
+    let unseen = format!("revisions {unseen} to {unseen} are uncertain");
     assert!(told.contains(&unseen), "{told}");
 }
 
@@ -248,7 +249,7 @@ fn members_are_replaced() {
     let cluster = Cluster::with(Version::LATEST).members(Members(3)).flag(hasty).start();
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     put(&cluster, "a", "1");
     let sites = Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
@@ -286,8 +287,8 @@ fn members_are_replaced() {
 fn what_one_member_alone_says_becomes_no_base() {
     let cluster = Cluster::start(Version::V3_6, Members(3));
     let place = Place::new();
-    let mut capturing = place.capture(&cluster, "host", &["--witness-interval=0s"]);
-    capturing.wait_for("writing into");
+    let mut capturing = place.capture(&cluster, "host", &["--hash-check-interval=0s"]);
+    capturing.wait_for("writing to archive");
     let last = put(&cluster, "a", "canary-good");
     place.wait_until_it_has(last);
     let agreed = hash(&cluster, last);
@@ -311,8 +312,8 @@ fn what_one_member_alone_says_becomes_no_base() {
     std::fs::write(&database, bytes).unwrap();
     bad.start();
     capturing.make_base();
-    capturing.wait_for("contradicts what was followed");
-    capturing.wait_for("equal to what was there");
+    capturing.wait_for("conflicts with the changes");
+    capturing.wait_for("consistent with the archive");
     let said = capturing.stop();
     // Nor does it where nothing shows that the cluster was followed all the time; and the others name it.
     for entry in std::fs::read_dir(place.path().join("host")).unwrap().map(Result::unwrap) {
@@ -329,20 +330,20 @@ fn what_one_member_alone_says_becomes_no_base() {
         Capturing::start(command)
     };
     let leader = cluster.members().iter().find(|it| !is_follower(it)).unwrap();
-    let mut capturing = watching(leader, "--witness-interval=1s");
-    capturing.wait_for_all(&["contradicts what was followed", "equal to what was there"]);
-    let alarm = capturing.wait_for("members differ");
-    assert!(alarm.contains("replace it"), "{alarm}");
+    let mut capturing = watching(leader, "--hash-check-interval=1s");
+    capturing.wait_for_all(&["conflicts with the changes", "consistent with the archive"]);
+    let alarm = capturing.wait_for("members have inconsistent data");
+    assert!(alarm.contains("replace member"), "{alarm}");
     capturing.stop();
     assert_eq!(archived_hash(&place.at("latest")), agreed, "{said:#?}");
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     assert!(points.iter().all(|it| it["timeline"] == points[0]["timeline"]), "{listed:#}");
     // Nor does its watch make the cluster look restored.
-    let capturing = watching(bad, "--witness-interval=0s");
+    let capturing = watching(bad, "--hash-check-interval=0s");
     place.wait_until_it_has(put(&cluster, "b", "later"));
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("has not what it had")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("differs from what was recorded")), "{said:#?}");
 }
 
 /// Into a sealed archive, by a host that cannot read it.
@@ -355,7 +356,7 @@ fn a_sealed_archive_is_written_without_its_identity() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::with(&[&generate, &elsewhere]);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let middle = put(&cluster, "canary-of-a-key", "canary-of-a-value");
     let last = put(&cluster, "a", "2");
     capturing.stop();
@@ -382,31 +383,31 @@ fn what_is_not_written_at_the_end_is_said() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let away = place.path().join("away");
     std::fs::rename(place.archive(), &away).unwrap();
     let last = put(&cluster, "a", "1");
-    capturing.wait_for("cannot be written into now");
+    capturing.wait_for("cannot write to archive");
     let said = capturing.stop_with(5);
-    assert!(said.iter().any(|line| line.contains("not everything that came is in")), "{said:#?}");
+    assert!(said.iter().any(|line| line.contains("changes were not written to")), "{said:#?}");
     std::fs::remove_dir_all(place.archive()).unwrap_or_default();
     std::fs::rename(&away, place.archive()).unwrap();
-    place.capture(&cluster, "host", &[]).wait_for("writing into");
+    place.capture(&cluster, "host", &[]).wait_for("writing to archive");
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("base of revision")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("saved base backup")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
 /// Follows a new cluster up to a revision that only the journal has, for the archive was away.
 fn follow_while_away(place: &Place, cluster: &Cluster, last: i64) {
     let mut capturing = place.capture(cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let away = place.path().join("away");
     std::fs::rename(place.archive(), &away).unwrap();
     while put(cluster, "key", "value") < last {}
-    capturing.wait_for("cannot be written into");
+    capturing.wait_for("cannot write to archive");
     capturing.stop_with(5);
     std::fs::rename(&away, place.archive()).unwrap();
 }
@@ -426,14 +427,14 @@ fn what_lies_in_the_journal_is_not_lost_with_the_cluster() {
         String::from_utf8(output.unwrap().stderr).unwrap()
     };
     let told = restore(archive.to_str().unwrap());
-    assert!(told.contains(&format!("followed the cluster up to revision {last}")), "{told}");
+    assert!(told.contains(&format!("journal has changes up to revision {last}")), "{told}");
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("the cluster is waited for");
+    capturing.wait_for("waiting for the cluster");
     place.wait_until_it_has(last);
     capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), was);
     let told = restore(archive.to_str().unwrap());
-    assert!(!told.contains("followed the cluster"), "{told}");
+    assert!(!told.contains("journal has changes"), "{told}");
 }
 
 fn cluster_id(cluster: &Cluster) -> u64 {
@@ -450,7 +451,7 @@ fn what_lies_in_the_journal_of_a_lost_cluster_comes_beside_the_next_one() {
 
     let next = Cluster::start(Version::LATEST, Members(1));
     let mut capturing = place.capture(&next, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(last);
     assert_eq!(archived_hash(&place.at(format!("{id:016x}:{last}"))), was);
     place.wait_until_it_has(put(&next, "key", "3"));
@@ -472,7 +473,7 @@ fn a_full_spool_ends_nothing() {
     command.arg(format!("--endpoints={}", cluster.client_urls().join(",")));
     command.arg("--spool").arg(&spool);
     let mut capturing = Capturing::start(command);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     // Nothing of it can be compressed.
     let mut last = 0;
     for number in 0..100 {
@@ -499,16 +500,16 @@ fn users_that_changed_while_nobody_followed_are_in_a_base_at_once() {
     let place = Place::new();
     cluster.etcdctl(["user", "add", "eve:secret"]);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "key", "1"));
     capturing.stop();
     // Nothing has changed.
     let capturing = place.capture(&cluster, "host", &["--base-interval=1h"]);
     place.wait_until_it_has(put(&cluster, "key", "2"));
-    assert!(!capturing.stop().iter().any(|line| line.contains("base of revision")));
+    assert!(!capturing.stop().iter().any(|line| line.contains("saved base backup")));
     cluster.etcdctl(["user", "delete", "eve"]);
     let mut capturing = place.capture(&cluster, "host", &["--base-interval=1h"]);
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     capturing.stop();
 }
 
@@ -529,11 +530,11 @@ fn a_spool_without_any_room_ends_nothing() {
     command.arg(format!("--endpoints={}", cluster.client_urls().join(",")));
     command.arg("--spool").arg(&spool);
     let mut capturing = Capturing::start(command);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     std::fs::write(&fill, "\n").unwrap();
     std::fs::read(&filled).unwrap();
     let last = (0..5).fold(0, |_, _| put(&cluster, "key", &"value".repeat(20_000)));
-    capturing.wait_for("the disk of the spool is full");
+    capturing.wait_for("(--spool) is full");
     place.wait_until_it_has(last);
     capturing.stop();
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
@@ -555,7 +556,7 @@ fn goes_back(is_followed: bool) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     put(&cluster, "a", "1");
     let member = cluster.member(0);
     let saved = place.path().join("saved");
@@ -579,8 +580,8 @@ fn goes_back(is_followed: bool) {
     member.start();
     put(&cluster, "b", "other");
     let mut capturing = capturing.take().unwrap_or_else(|| place.capture(&cluster, "host", &[]));
-    capturing.wait_for("the cluster has not what it had");
-    capturing.wait_for("written into");
+    capturing.wait_for("differs from what was recorded");
+    capturing.wait_for("saved base backup");
     let last = (0..5).fold(0, |_, number: i64| put(&cluster, "c", &number.to_string()));
     let said = capturing.stop();
     let archive = place.archive();
@@ -599,7 +600,7 @@ fn goes_back(is_followed: bool) {
     let target = format!("--data-dir={}", place.path().join("restored").display());
     let point = place.at(format!("{then}:{before}"));
     let plan = done(["restore", &point, &target, "--dry-run"]);
-    assert!(plan.contains("another history of it") && plan.contains(now), "{plan}");
+    assert!(plan.contains("newer timeline") && plan.contains(now), "{plan}");
     let output = rekindle(["hashkv", &place.at(before)]).output().unwrap();
     assert_eq!(output.status.code(), Some(4));
     assert!(String::from_utf8(output.stderr).unwrap().contains("--timeline"));
@@ -629,7 +630,7 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
 fn the_newest_that_is_left_is_not_taken_for_the_newest() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let mut last = 0;
     for number in 0..4 {
         last = put(&cluster, "key", &number.to_string());
@@ -651,13 +652,13 @@ fn the_newest_that_is_left_is_not_taken_for_the_newest() {
     let refused = newest();
     let told = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(3), "{told}");
-    assert!(told.contains(&format!(":{} is the newest that is left", last - 2)), "{told}");
+    assert!(told.contains(&format!(":{}, the newest remaining", last - 2)), "{told}");
     done(["hashkv", &place.at(last - 2)]);
     let verified = rekindle(["archive", "verify", archive.to_str().unwrap()]).output().unwrap();
     let table = String::from_utf8(verified.stdout).unwrap();
     assert_eq!(verified.status.code(), Some(3), "{table}");
     let lost = table.lines().find(|row| row.contains(&format!("{0}-{0}", last - 1)));
-    assert!(lost.is_some_and(|row| row.contains("the log from there on")), "{table}");
+    assert!(lost.is_some_and(|row| row.contains("the rest of the change log")), "{table}");
     std::fs::rename(place.path().join("lost"), &segment).unwrap();
 
     // Where it is damaged, that shows when it is read, and what is still there is said.
@@ -670,7 +671,7 @@ fn the_newest_that_is_left_is_not_taken_for_the_newest() {
     let refused = rekindle(restore).output().unwrap();
     let told = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(3), "{told}");
-    assert!(told.contains(&format!(":{} is the newest before that", last - 2)), "{told}");
+    assert!(told.contains(&format!(":{}, the newest restore point before", last - 2)), "{told}");
     std::fs::write(&segment, whole).unwrap();
 
     let spool = place.path().join("save").display().to_string();

@@ -32,19 +32,19 @@ fn a_capture_that_was_killed_goes_on() {
     let place = Place::new();
     let mut known = BTreeMap::new();
     let mut first = place.capture(&cluster, "host", &[]);
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     work(&cluster, 0, &mut known);
     first.stop();
     for round in 1..5 {
         let mut capturing = place.capture(&cluster, "host", &[]);
-        capturing.wait_for("writing into");
+        capturing.wait_for("writing to archive");
         work(&cluster, round, &mut known);
         capturing.kill();
     }
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("base of revision")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("saved base backup")), "{said:#?}");
     for (revision, hash) in &known {
         assert_eq!(archived_hash(&place.at(revision)), *hash, "{revision}");
     }
@@ -73,16 +73,16 @@ fn members_are_heard_as_witnesses() {
 fn hear_witnesses(version: Version) {
     let cluster = Cluster::start(version, Members(3));
     let place = Place::new();
-    let mut capturing = place.capture(&cluster, "host", &["--witness-interval=1s"]);
-    capturing.wait_for("writing into");
+    let mut capturing = place.capture(&cluster, "host", &["--hash-check-interval=1s"]);
+    capturing.wait_for("writing to archive");
     let mut known = BTreeMap::new();
     work(&cluster, 0, &mut known);
-    capturing.wait_for("members have said");
+    capturing.wait_for("members reported the same HashKV");
     let last = *known.last_key_value().unwrap().0;
     cluster.etcdctl(["compact", "--physical", &last.to_string()]);
     work(&cluster, 1, &mut known);
     for _ in 0..2 {
-        capturing.wait_for("3 members have said");
+        capturing.wait_for("3 members reported the same HashKV");
     }
     capturing.stop();
     let archive = place.archive();
@@ -99,7 +99,7 @@ fn half_a_transaction_does_not_come_into_the_log() {
     let cluster = Cluster::start(Version::V3_4, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     let half = put(&cluster, "secret", "1") + 1;
     capturing.stop();
     transaction(&cluster, "del secret\nput other 1\n");
@@ -109,10 +109,10 @@ fn half_a_transaction_does_not_come_into_the_log() {
     let taken = place.path().join(format!("host/capture-{}.db.part", ClusterId(id)));
     std::fs::create_dir(&taken).unwrap();
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("there is no snapshot");
+    capturing.wait_for("cannot take a snapshot");
     let revisions = ["a", "b"].map(|key| put(&cluster, key, ""));
     std::fs::remove_dir(taken).unwrap();
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     capturing.stop();
     for revision in revisions {
         assert_eq!(archived_hash(&place.at(revision)), hash(&cluster, revision), "{revision}");
@@ -128,9 +128,9 @@ fn a_terminal_shows_how_far_it_is() {
     let endpoint = &cluster.client_urls()[0];
     let words = ["capture", "--archive", &archive, "--spool", &spool, "--endpoints", endpoint];
     let mut terminal = Terminal::run(&[&words[..], &["--flush-interval=1s"]].concat());
-    terminal.wait_for("writing into");
+    terminal.wait_for("writing to archive");
     let revision = put(&cluster, "a", "1");
-    terminal.wait_for(&format!("at revision {revision}; {archive} has {revision} ("));
+    terminal.wait_for(&format!("revision: {revision}; {archive} is at revision {revision} ("));
     let (code, screen) = terminal.answer("\x03");
-    assert!(code == Some(0) && screen.contains("ended: at revision 2"), "{screen}");
+    assert!(code == Some(0) && screen.contains("stopped: last received revision: 2"), "{screen}");
 }

@@ -120,11 +120,11 @@ impl Place {
     pub fn follow_while_away(&self, cluster: &Cluster) -> (Vec<(i64, KvHash)>, PathBuf) {
         let away = self.path().join("away");
         let mut capturing = self.capture(cluster, "host", &[]);
-        capturing.wait_for("writing into");
+        capturing.wait_for("writing to archive");
         self.wait_until_it_has(put(cluster, "a", "0"));
         std::fs::rename(self.archive(), &away).unwrap();
         let mut followed: Vec<_> = (0..3).map(|_| put(cluster, "a", "followed")).collect();
-        capturing.wait_for("cannot be written into now");
+        capturing.wait_for("cannot write to archive");
         followed.push(put(cluster, "a", "followed"));
         let hashed = followed.into_iter().map(|revision| (revision, hash(cluster, revision)));
         let hashed = hashed.collect();
@@ -139,7 +139,7 @@ impl Place {
         done(["archive", "init", "--unencrypted", other.to_str().unwrap()]);
         let mut capturing = self.capture_into(cluster, "host", &[archive, other], &[]);
         for _ in &archives {
-            capturing.wait_for("writing into");
+            capturing.wait_for("writing to archive");
         }
         (archives, capturing)
     }
@@ -198,8 +198,11 @@ impl Capturing {
     /// Has a base made, which must be what the log said, record by record.
     pub fn prove(&mut self) {
         self.make_base();
-        let told = self.wait_for("base of revision");
-        assert!(told.contains("equal to what was there") && !told.contains("but for"), "{told}");
+        let told = self.wait_for("saved base backup");
+        assert!(
+            told.contains("consistent with the archive") && !told.contains("except for"),
+            "{told}"
+        );
     }
 
     /// Stops it amid whatever it does, until it is thawed.

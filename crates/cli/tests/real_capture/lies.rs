@@ -138,12 +138,15 @@ fn what_is_missing_within_a_revision_is_found_by_the_next_base() {
     let last = cluster.etcdctl_json(["get", "a"])["header"]["revision"].as_i64().unwrap();
     assert_eq!(archived_hash(&latest), hash(&cluster, last));
     let verdict = done(["archive", "verify", "--level=proven", place.archive().to_str().unwrap()]);
-    assert!(verdict.contains("OK") && verdict.contains("from revision 2 on the log"), "{verdict}");
+    assert!(
+        verdict.contains("OK") && verdict.contains("may be wrong from revision 2 "),
+        "{verdict}"
+    );
     // What the watch had said came back for that time, without a word.
     let (code, told) = place.plan(then, &[]);
-    assert!(code == Some(4) && told.contains("what the cluster never had"), "{told}");
+    assert!(code == Some(4) && told.contains("may be wrong"), "{told}");
     let dispute = &place.listed()["disputed"][0];
     let named = |which: &str| place.plan(format!("{}:2", dispute[which].as_str().unwrap()), &[]);
-    let warns = |(code, told): (_, String)| (code, told.contains("never had"));
+    let warns = |(code, told): (_, String)| (code, told.contains("may be wrong"));
     assert_eq!(["timeline", "by"].map(named).map(warns), [(Some(0), true), (Some(0), false)]);
 }

@@ -66,7 +66,7 @@ impl Followed {
         put(&self.cluster, HOSTILE, "\x1b[2J");
         put(&self.cluster, "/registry/secrets/shop/s", SECRET);
         let mut capturing = self.place.capture(&self.cluster, "host", &[]);
-        capturing.wait_for("writing into");
+        capturing.wait_for("writing to archive");
         self.set(Some(r#"{"size": 2, "name": "a"}"#));
         transaction(&self.cluster, &many(30, "second"));
         self.remember();

@@ -36,7 +36,7 @@ fn what_came_before_a_save_is_not_passed_over() {
     let mut save = rekindle(["save", archive.to_str().unwrap(), "--endpoints", &endpoints]);
     assert!(save.arg("--spool").arg(place.path().join("other")).status().unwrap().success());
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "last"));
     capturing.stop();
     for (revision, hash) in followed {
@@ -58,9 +58,9 @@ fn who_takes_over_after_a_restore_goes_on_in_its_history() {
     };
     hosts.put("/a", "1");
     let mut first = capture("one");
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     let mut second = capture("two");
-    second.wait_for_all(&["standing by", "following from"]);
+    second.wait_for_all(&["standing by", "continuous backup started"]);
     hosts.put("/a", "2");
     wait_until_it_keeps(&place.path().join("two"));
     host.lose();
@@ -71,14 +71,14 @@ fn who_takes_over_after_a_restore_goes_on_in_its_history() {
     ]);
     hosts.wait_until_they_serve();
     hosts.put("/b", "1");
-    second.wait_for("the cluster has not what it had");
-    first.wait_for_all(&["base of revision", "writing into"]);
+    second.wait_for("differs from what was recorded");
+    first.wait_for_all(&["saved base backup", "writing to archive"]);
     second.wait_for("standing by");
     first.kill();
-    second.wait_for("writing into");
+    second.wait_for("writing to archive");
     hosts.put("/b", "2");
     second.make_base();
-    second.wait_for("base of revision");
+    second.wait_for("saved base backup");
     second.stop();
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
@@ -93,7 +93,7 @@ fn what_only_a_stand_by_has_outlives_cluster_and_writer() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut first = place.capture(&cluster, "one", &[]);
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     let mut second = place.capture(&cluster, "two", &[]);
     second.wait_for("standing by");
     let began = Instant::now();
@@ -104,7 +104,7 @@ fn what_only_a_stand_by_has_outlives_cluster_and_writer() {
     fs::rename(place.archive(), &away).unwrap();
     let last = put(&cluster, "a", "last");
     let want = hash(&cluster, last);
-    first.wait_for("cannot be written into now");
+    first.wait_for("cannot write to archive");
     first.kill();
     second.stop();
     cluster.member(0).kill();
@@ -115,7 +115,7 @@ fn what_only_a_stand_by_has_outlives_cluster_and_writer() {
         restore.arg("--spool").arg(place.path().join("two")).arg("--data-dir").arg(target);
         String::from_utf8(restore.output().unwrap().stderr).unwrap()
     };
-    let warning = format!("this host has followed the cluster up to revision {last}");
+    let warning = format!("journal has changes up to revision {last}");
     let told = restore();
     assert!(told.contains(&warning), "{told}");
     let capturing = place.capture(&cluster, "two", &[]);
@@ -146,10 +146,10 @@ fn what_an_archive_lacks_outlives_a_save_of_the_restored_cluster() {
     };
     hosts.put("/a", "1");
     let mut capturing = capture();
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     fs::rename(&archive, &away).unwrap();
     (2..=9).for_each(|number| hosts.put("/a", &number.to_string()));
-    capturing.wait_for("cannot be written into");
+    capturing.wait_for("cannot write to archive");
     let last = hosts.etcdctl_json(&["get", "/a"])["header"]["revision"].as_i64().unwrap();
     capturing.stop_with(5);
     host.lose();
@@ -163,7 +163,7 @@ fn what_an_archive_lacks_outlives_a_save_of_the_restored_cluster() {
     assert!(save.status.success(), "{save:?}");
     let mut capturing = capture();
     place.wait_until_it_has(last);
-    capturing.wait_for("base of revision");
+    capturing.wait_for("saved base backup");
     hosts.put("/b", "2");
     capturing.stop();
 }

@@ -97,23 +97,23 @@ fn keys_and_objects_come_back_and_nothing_else_is_written() {
 
     let prefix = ["app/", "--prefix"];
     let (code, said) = scene.put_back(&[&prefix[..], &["--dry-run"]].concat());
-    let into = format!("into {}:\n", cluster.member(0).client_url());
-    assert_eq!((code, said), (Some(0), format!("{into}  make    app/1\n  change  app/2\n")));
+    let into = format!("Plan for {}:\n", cluster.member(0).client_url());
+    assert_eq!((code, said), (Some(0), format!("{into}  create  app/1\n  update  app/2\n")));
     let (code, said) = scene.put_back(&prefix);
     assert!(code == Some(4) && said.contains("--yes"), "{said}");
     assert_eq!(scene.records(), damaged);
     let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
-    assert!(code == Some(0) && said.contains("2 of 2 are back"), "{said}");
+    assert!(code == Some(0) && said.contains("restored 2 of 2"), "{said}");
     scene.assert_back(&["app/"], &damaged);
     let after = scene.records();
     let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
-    assert_eq!((code, said), (Some(0), format!("{into}nothing is to be done\n")));
+    assert_eq!((code, said), (Some(0), format!("{into}nothing to restore\n")));
     assert_eq!(scene.records(), after);
     assert_eq!(scene.put_back(&["app/9", "--yes"]).0, Some(6));
 
     // Objects by what they are called, also where only who runs the cluster can read them.
     let (code, said) = scene.put_back(&["secret/s", "cm/sealed", "-n=shop", "--yes"]);
-    assert!(code == Some(0) && said.contains("past the Kubernetes API"), "{said}");
+    assert!(code == Some(0) && said.contains("bypasses the Kubernetes API"), "{said}");
     let objects = ["/registry/secrets/shop/s", "/registry/configmaps/shop/sealed"];
     scene.assert_back(&objects, &after);
     let after = scene.records();
@@ -129,11 +129,11 @@ fn what_somebody_changes_after_the_plan_is_left_alone() {
     transaction(cluster, "put a 2\nput b 2\ndel c\ndel d\n");
     let snapshot = scene.snapshot();
     let mut terminal = Terminal::run(&scene.words(&snapshot, &["a", "b", "c", "d"]));
-    terminal.wait_for("Type yes to go on: ");
+    terminal.wait_for("Type yes to continue: ");
     transaction(cluster, "put a 3\nput c 3\n");
     let (code, seen) = terminal.answer("yes");
     assert_eq!(code, Some(1), "{seen}");
-    assert!(seen.contains("2 of 4 are back") && seen.contains("changed since the plan"), "{seen}");
+    assert!(seen.contains("restored 2 of 4") && seen.contains("modified after the plan"), "{seen}");
     let values = || cluster.etcdctl(["get", "--prefix", "", "--print-value-only"]);
     assert_eq!(values(), "3\n1\n3\n1\n");
     assert_eq!(scene.put_back(&["a", "b", "c", "d", "--yes"]).0, Some(0));
@@ -181,7 +181,7 @@ fn whoever_is_interrupted_runs_it_again() {
     let said = std::fs::read_to_string(scene.place.path().join("said")).unwrap();
     assert_eq!(code, Some(130), "{said:.2000}");
     let done = after_the_first - missing();
-    let so_far = format!("interrupted: {done} of {after_the_first} are back; run this again");
+    let so_far = format!("interrupted: restored {done} of {after_the_first} keys; run");
     assert!(said.contains(&so_far), "{so_far}");
 
     let (code, _) = scene.put_back(&["many/", "--prefix", "--yes"]);
@@ -244,7 +244,7 @@ fn objects_come_back_through_the_api() {
         assert_eq!(uid, &objects[&secret]["metadata"]["uid"], "the owner of now");
     }
     let (code, said) = put_back();
-    assert!(code == Some(0) && said.contains("nothing is to be done"), "{said}");
+    assert!(code == Some(0) && said.contains("nothing to restore"), "{said}");
 
     let change = |path: &str, value: &str| {
         let mut kept = kept.lock().unwrap();
@@ -255,11 +255,14 @@ fn objects_come_back_through_the_api() {
     change(&owned, "wrong");
     change(&secret, "wrong");
     let mut terminal = Terminal::run(&words);
-    terminal.wait_for("Type yes to go on: ");
+    terminal.wait_for("Type yes to continue: ");
     change(&owned, "newer");
     let (code, seen) = terminal.answer("yes");
     assert!(code == Some(1) && seen.contains("a: wrong -> owned"), "{seen}");
-    assert!(seen.contains("configmaps/owned -n shop: changed since the plan was made"), "{seen}");
+    assert!(
+        seen.contains("configmaps/owned -n shop: modified in the cluster after the plan"),
+        "{seen}"
+    );
     let value = |path: &str| kept.lock().unwrap().objects[path]["data"]["a"].clone();
     assert_eq!((value(&secret), value(&owned)), ("owner".into(), "newer".into()));
 }

@@ -31,7 +31,7 @@ fn a_save_starts_a_timeline_only_after_a_rollback() {
     let write = |value: &str, count| (0..count).map(|_| put(&cluster, "key", value)).max().unwrap();
     let capture_some = |value: &str| {
         let mut capturing = place.capture(&cluster, "host", &[]);
-        capturing.wait_for("writing into");
+        capturing.wait_for("writing to archive");
         place.wait_until_it_has(write(value, 3));
         capturing
     };
@@ -119,7 +119,7 @@ fn a_time_that_two_timelines_cover_is_refused() {
     let identity = keys.path().join("identity").display().to_string();
     let place = Place::with(&["--generate-keys", &identity]);
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "key", "captured"));
     // After an election, and without a running capture, another host cannot confirm the timeline.
     capturing.freeze();

@@ -23,12 +23,12 @@ fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
 fn a_cluster_that_has_shut_capture_out_is_not_opened_unasked() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
     assert_eq!(place.plan("latest", &[]).0, Some(0));
     cluster.enable_auth();
-    capturing.wait_for("the archive does not get users and passwords");
-    assert_eq!(plan_that_says(&place, "began to ask for passwords"), Some(4));
+    capturing.wait_for("cannot take base backups");
+    assert_eq!(plan_that_says(&place, "authentication was enabled after"), Some(4));
     capturing.stop();
     assert_eq!(place.plan("latest", &["--accept-auth-from=latest"]).0, Some(4));
     assert_eq!(place.plan("latest", &["--accept-auth-from=point"]).0, Some(0));
@@ -40,12 +40,12 @@ fn a_password_that_no_base_has_is_told_of() {
     cluster.etcdctl(["user", "add", "backup:secret"]);
     cluster.etcdctl(["user", "grant-role", "backup", "root"]);
     let mut capturing = place.capture(&cluster, "host", &["--user=backup:secret"]);
-    capturing.wait_for("writing into");
+    capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
-    let (warning, (_, told)) = ("no base has that change", place.plan("latest", &[]));
+    let (warning, (_, told)) = ("users or roles were changed", place.plan("latest", &[]));
     assert!(!told.contains(warning), "{told}");
     cluster.etcdctl(["user", "delete", "backup"]);
-    capturing.wait_for("the archive does not get users and passwords");
+    capturing.wait_for("cannot take base backups");
     assert_eq!(plan_that_says(&place, warning), Some(0));
 }
 
@@ -72,5 +72,5 @@ fn an_emptied_etcd_does_not_say_whose_rights_are_whose() {
     save();
     assert_eq!(place.plan(open, &[]).0, Some(4));
     let (_, told) = place.plan(open, &["--accept-auth-from=latest"]);
-    assert!(told.contains("authentication is on"), "{told}");
+    assert!(told.contains("authentication is enabled"), "{told}");
 }
