@@ -16,11 +16,11 @@ const KEYS: usize = 20;
 pub fn a_capture_follows(scene: &Scene) {
     let mut capture = scene.capture().stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut said = BufReader::new(capture.stderr.take().unwrap()).lines().map_while(Result::ok);
-    assert!(said.by_ref().any(|line| line.contains("writing into")), "it ended");
+    assert!(said.by_ref().any(|line| line.contains("writing to archive")), "it ended");
     // Whoever says more and is not heard would wait for that.
     let (base, bases) = std::sync::mpsc::channel();
     let said = said.inspect(move |line| {
-        if line.contains("base of revision") {
+        if line.contains("saved base backup of revision") {
             let _ = base.send(line.clone());
         }
     });
@@ -45,7 +45,7 @@ pub fn a_capture_follows(scene: &Scene) {
     let last = scene.revision();
     kill_process(Pid::from_child(&capture), Signal::USR1).unwrap();
     let base = bases.recv_timeout(Duration::from_secs(120)).unwrap();
-    assert!(base.contains("equal to what was there") && !base.contains("but for"), "{base}");
+    assert!(base.contains("consistent with the archive") && !base.contains("except for"), "{base}");
     let said = ended(capture, said);
     assert_eq!(scene.has_log(first, last), Ok(()), "{said:#?}");
     for revision in (first..=last).step_by(KEYS / 4).chain([last]) {

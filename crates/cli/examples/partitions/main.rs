@@ -73,10 +73,10 @@ fn one_is_cut_off(scene: &Scene) {
     scene.network.cut(2);
     scene.put_on(&[0, 1], 5);
     let seen = told(&scene.here(&["check"]));
-    assert!(seen.contains("2 of 3 voting members serve"), "{seen}");
+    assert!(seen.contains("2 of 3 voting members are available (quorum"), "{seen}");
     let began = Instant::now();
     let alone = told(&scene.on(2, &["check"]));
-    assert!(alone.contains("0 of 3 voting members serve"), "{alone}");
+    assert!(alone.contains("0 of 3 voting members are available (quorum"), "{alone}");
     assert!(began.elapsed().as_secs_f64() < 6.0, "{:?}", began.elapsed());
     println!(
         "check of one that is cut off: it does not serve, from its side; two of three serve, from the other"
@@ -84,7 +84,11 @@ fn one_is_cut_off(scene: &Scene) {
     for words in [&["recover", &scene.archive(), "--yes"][..], &["recover", "--yes"]] {
         let refused = scene.on(2, words);
         assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-        assert!(told(&refused).contains("--without m0 --without m1"), "{}", told(&refused));
+        assert!(
+            told(&refused).contains("--exclude-member m0 --exclude-member m1"),
+            "{}",
+            told(&refused)
+        );
     }
     println!("recover on a host that is cut off: refused; it names the two that may go on writing");
     let failed = scene.on(2, &["replace", "--yes"]);
@@ -118,10 +122,10 @@ fn nobody_hears_anybody(scene: &Scene) {
         scene.network.part(one, other);
     }
     scene.wait_until_nobody_serves();
-    let words = ["--id=apart", "--serves-within=5s", &scene.archive()];
+    let words = ["--id=apart", "--ready-timeout=5s", &scene.archive()];
     let failed = scene.recover(&words).output().unwrap();
     let said = told(&failed);
-    assert!(!failed.status.success() && said.contains("nothing is lost"), "{said}");
+    assert!(!failed.status.success() && said.contains("no data will be lost"), "{said}");
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         scene.network.join(one, other);
     }
@@ -163,7 +167,7 @@ fn a_host_is_cut_off_from_recover(scene: &Scene) {
     for lines in 1..LINES_MAX {
         scene.hosts.iter().for_each(Host::lose);
         let id = format!("--id=c{lines}");
-        let words = [&*id, "--serves-within=10s", &scene.archive()];
+        let words = [&*id, "--ready-timeout=10s", &scene.archive()];
         let was_cut = scene.after(scene.recover(&words), lines, |_| scene.network.cut(1));
         scene.network.mend(1);
         // It may have brought it back before it missed anybody.
@@ -223,7 +227,7 @@ fn two_are_parted_from_three(scene: &Scene) {
     scene.put_on(&[0, 1, 2], 5);
     // Whoever sees both sides.
     let seen = told(&scene.here(&["check"]));
-    assert!(seen.contains("3 of 5 voting members serve"), "{seen}");
+    assert!(seen.contains("3 of 5 voting members are available (quorum"), "{seen}");
     let refused = scene.recover(&[&scene.archive()]).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     // Whoever sees the two.
@@ -233,7 +237,7 @@ fn two_are_parted_from_three(scene: &Scene) {
     let refused = minority.output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(
-        told(&refused).contains("--without m0 --without m1 --without m2"),
+        told(&refused).contains("--exclude-member m0 --exclude-member m1 --exclude-member m2"),
         "{}",
         told(&refused)
     );

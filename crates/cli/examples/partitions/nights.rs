@@ -74,7 +74,7 @@ impl<'a> Agents<'a> {
             .iter()
             .enumerate()
             .map(|(number, host)| {
-                let made = scene.here_alone(&["unattended", "--make-key", &key(scene, number)]);
+                let made = scene.here_alone(&["unattended", "--generate-key", &key(scene, number)]);
                 let key = String::from_utf8_lossy(&made.stdout).trim().to_owned();
                 json!({"name": host.name, "peerUrls": [host.peer_url], "key": key})
             })

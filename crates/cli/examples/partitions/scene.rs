@@ -249,7 +249,7 @@ impl Scene {
     pub fn done_or_served(&self, mut command: Command) {
         let output = command.output().unwrap();
         let said = told(&output);
-        let serves = ["the cluster serves", "serves: there is nothing to replace"];
+        let serves = ["the cluster is serving requests", "does not need to be replaced"];
         let serves = serves.iter().any(|it| said.contains(it));
         assert!(output.status.success() || serves, "{said}");
     }
@@ -356,7 +356,7 @@ impl Scene {
     pub fn wait_until_nobody_serves(&self) {
         self.eventually("nobody serves", || {
             let seen = told(&self.here(&["check"]));
-            let nobody = format!("0 of {} voting members serve", self.members);
+            let nobody = format!("0 of {} voting members are available (quorum", self.members);
             if seen.contains(&nobody) { Ok(()) } else { Err(seen) }
         });
     }
@@ -364,7 +364,7 @@ impl Scene {
     /// Whether all serve, and are one cluster with one history; else what check says.
     pub fn is_one(&self) -> Result<(), String> {
         let deep = told(&self.here(&["check", "--deep"]));
-        let all = format!("{0} of {0} voting members serve", self.members);
+        let all = format!("{0} of {0} voting members are available (quorum", self.members);
         if deep.contains(&all) && !deep.contains("different") { Ok(()) } else { Err(deep) }
     }
 

@@ -131,7 +131,7 @@ fn members_that_hang_are_waited_for_together() {
     cluster.members().iter().for_each(rekindle_testkit::etcd::Member::thaw);
     // Who has never answered may be no cluster at all.
     assert_eq!(output.status.code(), Some(12), "{}", told(&output));
-    assert!(told(&output).contains("no endpoint answers"), "{}", told(&output));
+    assert!(told(&output).contains("no endpoint is reachable"), "{}", told(&output));
     let mistyped = rekindle(&["check", "--endpoints=http://127.0.0.1:1"]);
     assert_eq!(mistyped.status.code(), Some(12), "{}", told(&mistyped));
     // One after the other, three would take six seconds and more.
@@ -157,7 +157,8 @@ fn a_state_file_counts_what_goes_on() {
     until(first, 0);
     let directory = tempfile::tempdir().unwrap();
     let state = directory.path().join("state.json").display().to_string();
-    let look = || check(first, &["--state", &state, "--fails-after=2", "--well-after=2"]).0;
+    let look =
+        || check(first, &["--state", &state, "--failure-threshold=2", "--success-threshold=2"]).0;
     assert_eq!(look(), 0);
     cluster.member(2).kill();
     until(first, 10);

@@ -265,7 +265,7 @@ fn members_that_have_said_different_hashes_are_named() {
         let output = rekindle(["check", "-w=json"]).args(&own).args(words).output().unwrap();
         serde_json::from_slice::<Value>(&output.stdout).unwrap()["members"][0]["witness"].clone()
     };
-    assert_eq!(check(&["--witnesses"]), Value::Null);
+    assert_eq!(check(&["--show-recorded-hashes"]), Value::Null);
     let said = |hash| MemberHash {
         cluster: facts.cluster,
         member: MemberId(id),
@@ -277,7 +277,7 @@ fn members_that_have_said_different_hashes_are_named() {
         said: Testimony { hash, took_ms: 1 },
     };
     opened.add_witness(facts.timeline, &said(5), facts.state).unwrap();
-    let witness = check(&["--witnesses"]);
+    let witness = check(&["--show-recorded-hashes"]);
     assert_eq!((&witness["revision"], &witness["equal"]), (&2.into(), &false.into()), "{witness}");
 }
 

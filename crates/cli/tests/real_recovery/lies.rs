@@ -15,22 +15,22 @@ fn hosts_that_have_not_restored_the_same_are_found_out() {
     scene.save();
     scene.fill(6, 7);
     let archive = scene.path("archive");
-    let words = ["--id=r1", "--from=backup", "--although-it-serves", &archive];
+    let words = ["--id=r1", "--from=backup", "--allow-healthy-cluster", &archive];
     scene.lie("m1", "stage", "s/\"hash\":[0-9]*/\"hash\":7/");
     let failed = scene.run(&words);
     assert_eq!(failed.status.code(), Some(3), "{}", told(&failed));
-    assert!(told(&failed).contains("the hosts have not restored the same"), "{}", told(&failed));
+    assert!(told(&failed).contains("the restored data differs"), "{}", told(&failed));
     scene.has(7);
     // All say the same, and their members say something else.
     scene.lie("", "stage", "s/\"hash\":[0-9]*/\"hash\":7/");
     let failed = scene.run(&words);
     assert_eq!(failed.status.code(), Some(3), "{}", told(&failed));
-    assert!(told(&failed).contains("and what was restored has 7"), "{}", told(&failed));
+    assert!(told(&failed).contains("but the restored data has 7"), "{}", told(&failed));
     fs::remove_file(scene.path("lie")).unwrap();
     // It was begun from one point: another one would be a second history.
-    let failed = scene.run(&["--id=r1", "--although-it-serves", &format!("{archive}@6")]);
+    let failed = scene.run(&["--id=r1", "--allow-healthy-cluster", &format!("{archive}@6")]);
     assert_eq!(failed.status.code(), Some(4), "{}", told(&failed));
-    assert!(told(&failed).contains("it was begun from"), "{}", told(&failed));
+    assert!(told(&failed).contains("cannot resume with a different source"), "{}", told(&failed));
 }
 
 /// A healthy cluster that has users: who does not know the password does not stop it.
@@ -44,7 +44,7 @@ fn a_cluster_that_wants_a_password_is_left_alone() {
     for words in [&[&*archive][..], &[&archive, "--user=root:wrong"]] {
         let refused = scene.run(words);
         assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-        assert!(told(&refused).contains("the right password: --user"), "{}", told(&refused));
+        assert!(told(&refused).contains("add --user"), "{}", told(&refused));
         assert!(scene.hosts.iter().all(Host::runs));
     }
 }
@@ -61,7 +61,7 @@ fn what_does_not_fit_the_quota_is_not_put_in_place() {
     fs::write(&manifest, text).unwrap();
     let host = scene.hosts.host(0);
     scene.configure(host, &host.stop, &format!("  manifest: {manifest}\n"));
-    let words = ["--from=backup", "--although-it-serves", &scene.path("archive")];
+    let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let refused = scene.run(&words);
     // What a host ends with, and says is to be done, reaches who typed it.
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
@@ -80,15 +80,14 @@ fn one_that_is_told_to_be_another_is_left_alone() {
     let (host, manifest) = (scene.hosts.host(0), scene.path("etcd.yaml"));
     scene.configure(host, &host.stop, &format!("  manifest: {manifest}\n"));
     let data_dir = host.data_dir.display().to_string();
-    let words = ["--from=backup", "--although-it-serves", &scene.path("archive")];
+    let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     for (flag, own) in [("data-dir", &data_dir), ("name", &host.name)] {
         let told_so =
             format!("kind: Pod\nspec: {{containers: [{{command: [etcd, --{flag}=/else]}}]}}");
         fs::write(&manifest, told_so).unwrap();
         let refused = scene.run(&words);
         assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-        let why =
-            format!("--{flag} is /else by its manifest, and {own} by what this command was told");
+        let why = format!("--{flag} mismatch: /else in the static pod manifest, but {own} in");
         assert!(told(&refused).contains(&why), "{}", told(&refused));
         assert!(host.runs());
     }
@@ -102,10 +101,10 @@ fn who_cannot_prove_it_is_named() {
     scene.save();
     let other = "s/\"hash\":[0-9]*/\"hash\":7/;s/\"compactRevision\":-1/\"compactRevision\":3/";
     scene.lie("", "stage", other);
-    let words = ["--from=backup", "--although-it-serves", &scene.path("archive")];
+    let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let text = done(scene.recover(&words));
-    assert!(text.contains("0 of 1 members answer with this HashKV"), "{text}");
-    assert!(text.contains("m0: it was compacted at -1 meanwhile"), "{text}");
+    assert!(text.contains("0 of 1 members report this HashKV"), "{text}");
+    assert!(text.contains("m0: the member was compacted to revision -1"), "{text}");
     scene.has(5);
 }
 
@@ -125,7 +124,7 @@ fn one_that_is_started_again_is_stopped_again() {
         host.stop
     );
     scene.configure(host, &scene.script("stop", &stop), "");
-    done(scene.recover(&["--from=backup", "--although-it-serves", &scene.path("archive")]));
+    done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
     scene.has(5);
     assert!(fs::read_to_string(&count).unwrap().lines().count() > 2);
 }
@@ -147,6 +146,6 @@ fn damaged_data_are_not_what_a_cluster_comes_back_from() {
         file.write_all_at(&[0xff; 64], number * page).unwrap();
     }
     let text = done(scene.recover(&[&scene.path("archive")]));
-    assert!(text.contains("All are restored from the backup"), "{text}");
+    assert!(text.contains("will be restored from the backup"), "{text}");
     scene.has(50);
 }

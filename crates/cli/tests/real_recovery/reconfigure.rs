@@ -44,10 +44,10 @@ impl Scene {
 
     fn reconfigure_by(&self, words: &[&str], host: &Host, more: &[&str]) -> Output {
         let mut command = rekindle(words);
-        command.arg("--answer-within=1s");
+        command.arg("--peer-timeout=1s");
         command.args(member(&self.hosts, host));
         command.arg(format!("--initial-cluster={}", self.initial_cluster()));
-        command.arg(format!("--environment={}", self.environment()));
+        command.arg(format!("--env-file={}", self.environment()));
         command.args(more).output().unwrap()
     }
 
@@ -128,11 +128,11 @@ fn stop_all_start_all_brings_the_cluster_back() {
     hosts.wait_until_they_serve();
     // One has lost its data, and the others serve.
     hosts.host(1).lose();
-    scene.is_refused(hosts.host(1), 4, "its data are gone, and the others count on them");
+    scene.is_refused(hosts.host(1), 4, "the member's data is lost");
     // Nobody serves: it waits, for the others' data may be good.
     hosts.host(0).end();
     until(|| check(hosts) == Some(11));
-    scene.is_refused(hosts.host(1), 5, "1 of 3 hosts say that of theirs");
+    scene.is_refused(hosts.host(1), 5, "1 of 3 hosts");
     hosts.host(0).lose();
     hosts.host(2).lose();
     scene.is_refused(hosts.host(0), 5, "2 of 3 hosts");
@@ -168,7 +168,7 @@ fn what_is_new_begins_or_joins_and_nothing_else_does() {
     };
     host.lose();
     hosts.etcdctl(&["member", "remove", &id]);
-    scene.is_refused(host, 4, "does not know it");
+    scene.is_refused(host, 4, "does not list this member");
     // It takes that only once its members know for some seconds that they are connected.
     let urls = format!("--peer-urls={}", host.peer_url);
     until(|| hosts.try_etcdctl(&["member", "add", "m2", &urls]).is_ok());
@@ -178,7 +178,7 @@ fn what_is_new_begins_or_joins_and_nothing_else_does() {
     host.end();
     let log = host.data_dir.join("member/wal");
     fs::rename(&log, host.data_dir.join("gone")).unwrap();
-    scene.is_refused(host, 4, "cannot be read");
+    scene.is_refused(host, 4, "the data directory is unreadable");
     // The archive knows of no cluster, and nobody answers: it begins one.
     hosts.iter().for_each(Host::lose);
     scene.start(hosts.host(0), "fresh");
@@ -189,7 +189,7 @@ fn what_is_new_begins_or_joins_and_nothing_else_does() {
     let hidden = format!("{}-hidden", scene.archive());
     hosts.iter().for_each(Host::lose);
     fs::rename(scene.archive(), hidden).unwrap();
-    scene.is_refused(hosts.host(0), 5, "cannot be asked");
+    scene.is_refused(hosts.host(0), 5, "cannot read an archive");
 }
 
 /// Two of three were emptied and have begun anew: what the third one has nobody else has any more.
@@ -208,7 +208,7 @@ fn the_last_good_copy_does_not_join_an_emptied_cluster() {
         scene.start(hosts.host(number), "fresh");
     }
     until(|| hosts.try_etcdctl(&["put", "/other", "value"]).is_ok());
-    scene.is_refused(hosts.host(0), 4, "do not replace it");
+    scene.is_refused(hosts.host(0), 4, "do not replace or start");
 }
 
 /// They do serve: to wait for that would be to wait for ever.
@@ -280,7 +280,11 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     let refused =
         scene.reconfigure(hosts.host(0), &[&format!("--cacert={}", other.path().display())]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("cannot be asked"), "{}", told(&refused));
+    assert!(
+        told(&refused).contains("cannot determine whether the cluster is available"),
+        "{}",
+        told(&refused)
+    );
     let mut save = rekindle(["save", &scene.archive(), "--endpoints", &hosts.host(1).client_url]);
     save.args(Certificates { ca: ca.path(), own }.flags());
     done(save);
@@ -304,7 +308,7 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     fs::rename(&new, &away).unwrap();
     let waits = scene.reconfigure_by(&words, hosts.host(0), &[]);
     assert_eq!(waits.status.code(), Some(5), "{}", told(&waits));
-    assert!(told(&waits).contains("cannot be asked"), "{}", told(&waits));
+    assert!(told(&waits).contains("cannot read an archive"), "{}", told(&waits));
     fs::rename(&away, &new).unwrap();
     // Its bases are damaged.
     let listed =
@@ -312,5 +316,5 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     let bases = String::from_utf8(listed.stdout).unwrap();
     assert!(!bases.is_empty());
     bases.lines().for_each(|base| fs::write(base, "damaged").unwrap());
-    scene.is_refused(hosts.host(0), 5, "cannot be read");
+    scene.is_refused(hosts.host(0), 5, "cannot read the base backups");
 }

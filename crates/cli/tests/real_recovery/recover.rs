@@ -10,6 +10,13 @@ use rekindle_testkit::etcd::{Certificates, Host};
 use rustix::process::Signal;
 use std::fs;
 use std::path::Path;
+use std::process::Output;
+
+/// Whether the command started a rollback, or completed one on any host.
+fn began_rollback(output: &Output) -> bool {
+    let text = told(output);
+    text.contains("rolling back all hosts") || text.contains(": rolled back\n")
+}
 
 #[test]
 fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
@@ -18,11 +25,15 @@ fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
     scene.save();
     let serves = scene.run(&[&scene.path("archive")]);
     assert_eq!(serves.status.code(), Some(4), "{}", told(&serves));
-    assert!(told(&serves).contains("the cluster serves"), "{}", told(&serves));
+    assert!(
+        told(&serves).contains("the cluster is serving requests (revision"),
+        "{}",
+        told(&serves)
+    );
     let typed = on_paper(&scene, "m0", ["rekindle recover", "--host"]);
     scene.hosts.iter().for_each(Host::lose);
     let planned = scene.run(&["--dry-run", &scene.path("archive")]);
-    assert!(told(&planned).contains("All are restored from the backup"), "{}", told(&planned));
+    assert!(told(&planned).contains("will be restored from the backup"), "{}", told(&planned));
     // As it is typed from paper, but for what reaches hosts here, and the yes.
     let mut names = scene.hosts.iter().map(|host| format!("--host={}", host.name));
     let typed = typed.into_iter().map(|word| match &*word {
@@ -33,7 +44,7 @@ fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
     command.args(scene.hosts_reached_by()).arg("--yes");
     let text = done(command);
     assert!(text.contains("3 of 3 members"), "{text}");
-    assert!(text.contains("proven    3 of 3 members answer with this HashKV"), "{text}");
+    assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     scene.has(10);
 }
 
@@ -59,7 +70,8 @@ fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
     scene.hosts.host(1).lose();
     let text = done(scene.recover(&[&scene.path("archive")]));
     assert!(
-        text.contains("nothing is lost") && text.contains("host of m1: rekindle replace"),
+        text.contains("no data will be lost")
+            && text.contains("`rekindle replace` on the host of m1"),
         "{text}"
     );
     let mut replace = rekindle(on_paper(&scene, "m1", ["rekindle replace", "--name=m1 "]));
@@ -80,18 +92,18 @@ fn what_one_disk_has_left_beats_an_older_backup() {
     }
     // It runs, without a quorum: it is stopped to look at what it has, and who only plans sees the same.
     let planned = done(scene.recover(&["--dry-run", &scene.path("archive")]));
-    assert!(planned.contains("stopped first, and looked at again then"), "{planned}");
-    assert!(planned.contains("the backup would lose 4 revisions more"), "{planned}");
+    assert!(planned.contains("It will be stopped first"), "{planned}");
+    assert!(planned.contains("would lose 4 more revisions"), "{planned}");
     assert!(scene.hosts.host(1).runs());
     let text = done(scene.recover(&[&scene.path("archive")]));
     assert!(text.contains("restored from the data of m1"), "{text}");
-    assert!(text.contains("the backup would lose 4 revisions more"), "{text}");
+    assert!(text.contains("would lose 4 more revisions"), "{text}");
     scene.has(9);
     // The backup, because somebody says so: back to what it has.
     let text =
-        done(scene.recover(&["--from=backup", "--although-it-serves", &scene.path("archive")]));
+        done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
     // The number depends on whether the running members have flushed the writes of `has` yet.
-    assert!(text.contains(" revisions are lost that m"), "{text}");
+    assert!(text.contains(" revisions on m"), "{text}");
     scene.has(5);
 }
 
@@ -110,18 +122,18 @@ fn a_later_run_that_fails_takes_nothing_back_that_serves() {
     );
     scene.instead("m2", "open", &serves);
     let first = scene.run(&words);
-    assert!(!first.status.success() && !told(&first).contains("taken back"), "{}", told(&first));
+    assert!(!first.status.success() && !began_rollback(&first), "{}", told(&first));
     scene.hosts.etcdctl(&["put", "/new", "1"]);
     scene.instead("m2", "fence", "exit 1");
     let second = scene.run(&words);
-    assert!(!second.status.success() && !told(&second).contains("taken back"), "{}", told(&second));
+    assert!(!second.status.success() && !began_rollback(&second), "{}", told(&second));
     scene.instead("nobody", "fence", "exit 1");
     done(scene.recover(&words));
     scene.has(6);
     // Agents save the cluster that came: the archive has two then, and what was restored needs neither.
     scene.save();
     let again = done(scene.recover(&words));
-    assert!(again.contains("what was restored is in place on every host"), "{again}");
+    assert!(again.contains("already in place on every host"), "{again}");
     scene.has(6);
 }
 
@@ -137,14 +149,14 @@ fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
     let moved = format!("mv {identity} {identity}.moved; exec /bin/sh -c \"$1\"");
     scene.instead("m0", "read", &moved);
     let with_identity = format!("--identity={identity}");
-    let words = [&*with_identity, "--from=backup", "--although-it-serves", &sealed];
+    let words = [&*with_identity, "--from=backup", "--allow-healthy-cluster", &sealed];
     let refused = scene.run(&words);
     assert!(!refused.status.success(), "{}", told(&refused));
     assert!(!told(&refused).contains("fenced"), "{}", told(&refused));
     assert!(scene.hosts.host(0).runs());
-    let theirs = scene.run(&["--id=unattended-x-1", "--undo"]);
+    let theirs = scene.run(&["--resume=unattended-x-1", "--rollback"]);
     assert_eq!(theirs.status.code(), Some(4), "{}", told(&theirs));
-    assert!(told(&theirs).contains("leave it alone"), "{}", told(&theirs));
+    assert!(told(&theirs).contains("do not intervene"), "{}", told(&theirs));
 }
 
 /// Killed right after it was written to: its log has what its database has not, and of the last one no word that it is committed.
@@ -159,13 +171,13 @@ fn what_only_a_log_has_is_applied_to_a_copy() {
     scene.hosts.host(2).lose();
     cut_off_the_last_write(&scene.hosts.host(1).data_dir.join("member/wal"));
     let planned = scene.run(&["--dry-run"]);
-    assert!(told(&planned).contains("they are lost, for want of an etcd"), "{}", told(&planned));
+    assert!(told(&planned).contains("they will be lost"), "{}", told(&planned));
     let refused = scene.run(&[]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("--allow-lost-log"), "{}", told(&refused));
+    assert!(told(&refused).contains("--allow-wal-loss"), "{}", told(&refused));
     let etcd = format!("--etcd={}", Version::LATEST.binary("etcd").display());
     let text = done(scene.recover(&[&etcd]));
-    assert!(text.contains("applies them to a copy"), "{text}");
+    assert!(text.contains("will apply them to a copy"), "{text}");
     scene.hosts.wait_until_they_serve();
     let found = scene.hosts.etcdctl_json(&["get", "--prefix", "/"]);
     assert_eq!(found["count"], 20);
@@ -196,13 +208,13 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
     scene.hosts.iter().for_each(|host| host.begin_as(&all.join(","), "new"));
     scene.hosts.wait_until_they_serve();
     let refused = told(&scene.run(&[&archive]));
-    assert!(refused.contains("it was started empty, or from something older"), "{refused}");
+    assert!(refused.contains("The cluster was started empty"), "{refused}");
     // Whoever guards it saves what it is now: that is the newest history, and not what is meant either.
     scene.save();
-    let refused = scene.run(&[&archive, "--although-it-serves"]);
+    let refused = scene.run(&[&archive, "--allow-healthy-cluster"]);
     assert_eq!(refused.status.code(), Some(4));
     let refused = told(&refused);
-    assert!(refused.contains("etcd was started empty then"), "{refused}");
+    assert!(refused.contains("etcd was started empty"), "{refused}");
     let further = refused.split_once('@').and_then(|(_, rest)| rest.split_once(' ')).unwrap().0;
     let restore = rekindle(["restore", &archive, "--data-dir", &scene.path("data"), "--dry-run"])
         .args(["--name=m0", "--initial-cluster=m0=http://127.0.0.1:1"])
@@ -212,9 +224,9 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
     // A time may mean it, and once did without a word.
     let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
     let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
-    assert!(warned.contains("warning: the newest history"), "{warned}");
-    let text = done(scene.recover(&[&format!("{archive}@{further}"), "--although-it-serves"]));
-    assert!(text.contains("All are restored from the backup"), "{text}");
+    assert!(warned.contains("warning: the cluster's newest timeline"), "{warned}");
+    let text = done(scene.recover(&[&format!("{archive}@{further}"), "--allow-healthy-cluster"]));
+    assert!(text.contains("will be restored from the backup"), "{text}");
     scene.has(10);
 }
 
@@ -229,10 +241,10 @@ fn a_point_that_is_named_is_gone_back_to() {
     scene.hosts.etcdctl(&["del", "/0"]);
     scene.save();
     let point = format!("{archive}@6");
-    let plan = told(&scene.run(&[&point, "--although-it-serves", "--dry-run"]));
-    assert!(plan.contains("All are restored from the backup"), "{plan}");
-    let text = done(scene.recover(&[&point, "--although-it-serves"]));
-    assert!(text.contains("proven    1 of 1 members"), "{text}");
+    let plan = told(&scene.run(&[&point, "--allow-healthy-cluster", "--dry-run"]));
+    assert!(plan.contains("will be restored from the backup"), "{plan}");
+    let text = done(scene.recover(&[&point, "--allow-healthy-cluster"]));
+    assert!(text.contains("1 of 1 members report this HashKV"), "{text}");
     scene.has(5);
 }
 
@@ -252,9 +264,14 @@ fn what_does_not_come_up_is_taken_back() {
     let failing =
         format!("#!/bin/sh\nrm {wrong} 2>/dev/null && {{ echo wrong flag >&2; exit 1; }}\n");
     fs::write(start, good.replacen("#!/bin/sh\n", &failing, 1)).unwrap();
-    let words = ["--from=backup", "--although-it-serves", &scene.path("archive")];
-    let failed = told(&scene.run(&words));
-    assert!(failed.contains("wrong flag") && failed.contains("all was taken back"), "{failed}");
+    let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
+    let failed = scene.run(&words);
+    assert!(began_rollback(&failed), "{}", told(&failed));
+    let failed = told(&failed);
+    assert!(
+        failed.contains("wrong flag") && failed.contains("all hosts were rolled back"),
+        "{failed}"
+    );
     scene.has(7);
     done(scene.recover(&words));
     scene.has(5);
@@ -275,10 +292,10 @@ fn what_fails_before_anything_is_in_place_is_taken_back() {
     let staged = scene.hosts.host(2).data_dir.parent().unwrap().to_owned();
     let in_the_way = staged.join("data.staged-r1");
     fs::write(&in_the_way, "in the way").unwrap();
-    let words = ["--id=r1", "--from=backup", "--although-it-serves", &scene.path("archive")];
+    let words = ["--id=r1", "--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let failed = scene.run(&words);
     assert!(!failed.status.success(), "{}", told(&failed));
-    assert!(told(&failed).contains("all was taken back"), "{}", told(&failed));
+    assert!(told(&failed).contains("all hosts were rolled back"), "{}", told(&failed));
     scene.has(7);
     let left: Vec<_> =
         fs::read_dir(scene.hosts.host(0).data_dir.parent().unwrap()).unwrap().collect();
@@ -293,7 +310,7 @@ fn what_fails_before_anything_is_in_place_is_taken_back() {
     done(scene.recover(&words));
     scene.has(5);
     // And afterwards, because it was the wrong thing to do.
-    done(scene.recover(&["--id=r1", "--undo", "--although-it-serves"]));
+    done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     scene.has(7);
 }
 
@@ -313,7 +330,7 @@ fn what_is_left_of_five_with_certificates_becomes_five() {
     let barred = scene.recover_reaching(&unknown, &[&scene.path("archive")]).output().unwrap();
     assert_eq!(barred.status.code(), Some(4), "{}", told(&barred));
     assert!(
-        told(&barred).contains("whether the cluster serves cannot be asked"),
+        told(&barred).contains("cannot determine whether the cluster is serving"),
         "{}",
         told(&barred)
     );
@@ -323,7 +340,7 @@ fn what_is_left_of_five_with_certificates_becomes_five() {
     }
     let text = done(scene.recover(&[&scene.path("archive")]));
     assert!(text.contains("restored from the data of m"), "{text}");
-    assert!(text.contains("proven    5 of 5 members"), "{text}");
+    assert!(text.contains("5 of 5 members report this HashKV"), "{text}");
     scene.has(12);
 }
 
@@ -343,13 +360,17 @@ fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
     for lost in [false, true] {
         let refused = recover(&[]);
         assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-        assert!(told(&refused).contains("--without m1 --without m2"), "{}", told(&refused));
+        assert!(
+            told(&refused).contains("--exclude-member m1 --exclude-member m2"),
+            "{}",
+            told(&refused)
+        );
         if lost {
             break;
         }
         one.lose();
     }
-    let refused = recover(&["--without=m1", "--without=m3"]);
+    let refused = recover(&["--exclude-member=m1", "--exclude-member=m3"]);
     assert_eq!(refused.status.code(), Some(0), "one of three is no quorum: {}", told(&refused));
     scene.hosts.iter().skip(1).for_each(|host| {
         host.signal(Signal::CONT);
@@ -370,8 +391,13 @@ fn whoever_is_killed_while_it_recovers_goes_on() {
         if lines == 9 {
             let (code, said) = interrupted_after(scene.recover(&words), lines);
             assert_eq!(code, Some(130), "{said}");
-            assert!(said.contains("interrupted\ndone last, on every host: in place"), "{said}");
-            assert!(said.contains("--id r9 goes on with it"), "{said}");
+            assert!(
+                said.contains(
+                    "interrupted\nlast step completed on all hosts: moved the restored data"
+                ),
+                "{said}"
+            );
+            assert!(said.contains("--resume r9"), "{said}");
         } else {
             assert!(killed_after(scene.recover(&words), lines), "it has ended before line {lines}");
         }
@@ -433,7 +459,7 @@ fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
     let (cut, bytes) = (scene.path("cut.db"), fs::read(&snapshot).unwrap());
     fs::write(&cut, &bytes[..bytes.len() - 32]).unwrap();
     for (flags, code) in [(&[][..], 3), (&["--skip-hash-check"], 0)] {
-        let mut command = rekindle(["recover", &cut, "--dry-run", "--although-it-serves"]);
+        let mut command = rekindle(["recover", &cut, "--dry-run", "--allow-healthy-cluster"]);
         let output = command.args(member(&scene.hosts, host)).args(flags).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{}", told(&output));
     }
@@ -472,8 +498,8 @@ fn who_began_anew_is_no_quorum_with_who_did_not() {
     scene.hosts.host(0).begin_as(&all.join(","), "new");
     scene.hosts.host(0).wait_until_it_has_data();
     let text = done(scene.recover(&[]));
-    assert!(text.contains("nothing is lost"), "{text}");
-    assert!(text.contains("m0 has data of another history"), "{text}");
+    assert!(text.contains("no data will be lost"), "{text}");
+    assert!(text.contains("m0 will not be started"), "{text}");
     let host = scene.hosts.host(0);
     assert!(!host.runs());
     // An agent that repairs would start it again, for its data look good.
@@ -497,13 +523,17 @@ fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
     let archive = scene.path("archive");
     let refused = scene.recover_reaching(&nowhere, &[&archive]).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("the cluster serves, at revision 8"), "{}", told(&refused));
+    assert!(
+        told(&refused).contains("the cluster is serving requests (revision 8)"),
+        "{}",
+        told(&refused)
+    );
     scene.has(7);
     // It is brought back, and serves; whoever does not see that must not take it back.
-    let words = ["--from=backup", "--although-it-serves", "--serves-within=2s", &archive];
+    let words = ["--from=backup", "--allow-healthy-cluster", "--ready-timeout=2s", &archive];
     let failed = scene.recover_reaching(&nowhere, &words).output().unwrap();
     assert!(!failed.status.success(), "{}", told(&failed));
-    assert!(!told(&failed).contains("taken back\n"), "{}", told(&failed));
+    assert!(!began_rollback(&failed), "{}", told(&failed));
     scene.has(5);
 }
 
@@ -521,7 +551,7 @@ fn a_no_starts_nothing_that_did_not_run() {
     let command =
         format!("{} {}", env!("CARGO_BIN_EXE_rekindle"), words.collect::<Vec<_>>().join(" "));
     let said = at_a_terminal(&command, "yes\nno\n");
-    assert!(said.contains("nothing is lost") && said.contains("not confirmed"), "{said}");
+    assert!(said.contains("no data will be lost") && said.contains("not confirmed"), "{said}");
     running.wait_until_it_has_data();
     assert_eq!([stopped, lost].map(Host::runs), [false, false], "{said}");
     // And after a yes the fence of one that has nothing is in nobody's way.
@@ -539,22 +569,23 @@ fn taking_back_is_planned_and_only_what_was_begun_is() {
     scene.save();
     scene.fill(5, 7);
     let archive = scene.path("archive");
-    done(scene.recover(&["--id=r1", "--from=backup", "--although-it-serves", &archive]));
+    done(scene.recover(&["--id=r1", "--from=backup", "--allow-healthy-cluster", &archive]));
     let config = scene.path("m0.yaml");
     let good = fs::read_to_string(&config).unwrap();
     fs::write(&config, good.replace("m0/data", "m0/date")).unwrap();
-    let wrong = scene.run(&["--from=backup", "--although-it-serves", &archive]);
+    let wrong = scene.run(&["--from=backup", "--allow-healthy-cluster", &archive]);
     assert_eq!(wrong.status.code(), Some(4), "{}", told(&wrong));
-    assert!(told(&wrong).contains("this command was told"), "{}", told(&wrong));
+    assert!(told(&wrong).contains("data directory mismatch"), "{}", told(&wrong));
     assert!(scene.hosts.host(0).runs(), "it was stopped");
     fs::write(&config, good).unwrap();
-    let unknown = scene.run(&["--id=r2", "--undo"]);
+    let unknown = scene.run(&["--resume=r2", "--rollback"]);
     assert_eq!(unknown.status.code(), Some(6), "{}", told(&unknown));
-    let refused = scene.run(&["--id=r1", "--undo"]);
+    let refused = scene.run(&["--resume=r1", "--rollback"]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    let planned = done(scene.recover(&["--id=r1", "--undo", "--although-it-serves", "--dry-run"]));
+    let planned =
+        done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster", "--dry-run"]));
     assert!(
-        planned.contains("what came is set aside; what was set aside is put back"),
+        planned.contains("move the restored data aside, then will move the old data back"),
         "{planned}"
     );
     scene.has(5);
@@ -562,7 +593,7 @@ fn taking_back_is_planned_and_only_what_was_begun_is() {
     let host = scene.hosts.host(0);
     let slow = format!("(sleep 0.5; exec {}) >/dev/null 2>&1 &", host.stop);
     scene.configure(host, &scene.script("slow", &slow), "");
-    done(scene.recover(&["--id=r1", "--undo", "--although-it-serves"]));
+    done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     scene.has(7);
 }
 
@@ -579,7 +610,7 @@ fn what_came_where_nothing_was_is_taken_back() {
     let archive = scene.path("archive");
     done(scene.recover(&["--id=r1", "--from=backup", &archive]));
     scene.has(5);
-    done(scene.recover(&["--id=r1", "--undo", "--although-it-serves"]));
+    done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     assert_eq!([gone, other].map(Host::runs), [false, false]);
     assert!(!gone.data_dir.join("member").exists() && !other.data_dir.join("member").exists());
     // What was interrupted is gone on with, and is not taken for a cluster without data.
@@ -592,8 +623,8 @@ fn what_came_where_nothing_was_is_taken_back() {
         "This file keeps etcd from starting: rekindle has fenced its data directory.\nFence: r2\n",
     )
     .unwrap();
-    let refused = scene.run(&["--although-it-serves", &archive]);
-    assert!(told(&refused).contains("--id r2"), "{}", told(&refused));
+    let refused = scene.run(&["--allow-healthy-cluster", &archive]);
+    assert!(told(&refused).contains("--resume r2"), "{}", told(&refused));
 }
 
 /// Whoever runs etcd as its own user could not read what root has restored.
@@ -611,7 +642,7 @@ fn what_comes_belongs_to_whom_it_belonged() {
             chown(host.data_dir.join(path), Some(owner), None).unwrap();
         }
     }
-    done(scene.recover(&["--from=backup", "--although-it-serves", &scene.path("archive")]));
+    done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
     for host in scene.hosts.iter() {
         for path in ["", "member", "member/snap/db", "member/wal"] {
             assert_eq!(owner_of(&host.data_dir.join(path)), owner, "{path}");
@@ -629,6 +660,6 @@ fn what_comes_belongs_to_whom_it_belonged() {
     let beside = fs::read_dir(host.data_dir.parent().unwrap()).unwrap();
     let mut beside = beside.map(|it| it.unwrap().path().display().to_string());
     let aside = beside.find(|path| path.contains(".fenced-replace-")).unwrap();
-    done(scene.recover(&[&aside, "--although-it-serves"]));
+    done(scene.recover(&[&aside, "--allow-healthy-cluster"]));
     scene.has(5);
 }

@@ -45,18 +45,18 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     // It serves: nothing to replace.
     let refused = run(&hosts, host, &[]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("m1 serves"), "{}", told(&refused));
+    assert!(told(&refused).contains("m1 is healthy"), "{}", told(&refused));
     host.lose();
     let planned = run(&hosts, host, &["--dry-run"]);
     assert!(
-        planned.status.success() && told(&planned).contains("5. wait until"),
+        planned.status.success() && told(&planned).contains("5. wait for the learner"),
         "{}",
         told(&planned)
     );
     assert!(!host.data_dir.exists());
     a_manifest_is_changed_as_the_plan_says(&hosts, host);
     let text = done(replace(&hosts, host, &[]));
-    assert!(text.contains("m1 is replaced, votes and serves"), "{text}");
+    assert!(text.contains("Replaced m1"), "{text}");
     fill(&hosts, 5, 8);
     check_whole(&hosts, 8);
 }
@@ -120,18 +120,21 @@ fn whoever_is_killed_while_it_replaces_goes_on() {
     host.end();
     let (code, said) = interrupted_after(replace(&hosts, host, &[]), 1);
     assert_eq!(code, Some(130), "{said}");
-    assert!(said.contains("interrupted\nbegun last: stop it") && said.contains("--undo"), "{said}");
+    assert!(
+        said.contains("interrupted\nlast step started: stop etcd") && said.contains("--rollback"),
+        "{said}"
+    );
     let fence = std::fs::read_to_string(&host.data_dir).unwrap();
-    assert!(fence.contains("replace --undo") && fence.contains("recover /"), "{fence}");
-    done(replace(&hosts, host, &["--undo"]));
+    assert!(fence.contains("replace --rollback") && fence.contains("recover /"), "{fence}");
+    done(replace(&hosts, host, &["--rollback"]));
     check_whole(&hosts, 5);
-    assert_eq!(run(&hosts, host, &["--undo"]).status.code(), Some(6));
+    assert_eq!(run(&hosts, host, &["--rollback"]).status.code(), Some(6));
     for step in 1..=5 {
         host.lose();
         assert!(killed_after(replace(&hosts, host, &[]), step), "it has ended before step {step}");
         let again = run(&hosts, host, &[]);
         // It may have been killed when all was done.
-        let is_done = again.status.success() || told(&again).contains("m1 serves");
+        let is_done = again.status.success() || told(&again).contains("m1 is healthy");
         assert!(is_done, "{step}: {}", told(&again));
         check_whole(&hosts, 5);
     }

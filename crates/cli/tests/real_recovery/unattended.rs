@@ -59,7 +59,7 @@ impl<'a> Guards<'a> {
     /// Its file, and its public part.
     fn new_key(&self, name: &str) -> (String, String) {
         let file = self.scene.path(name);
-        let made = rekindle(["unattended", "--make-key", &file]).output().unwrap();
+        let made = rekindle(["unattended", "--generate-key", &file]).output().unwrap();
         assert!(made.status.success(), "{}", told(&made));
         (file, String::from_utf8(made.stdout).unwrap().trim().to_owned())
     }
@@ -218,7 +218,7 @@ fn a_backup_that_cannot_be_restored_keeps_nobody_fenced() {
     let until = Instant::now() + DEADLINE;
     loop {
         let said = guards.running.iter().flatten().flat_map(|guard| guard.said.try_iter());
-        if said.into_iter().any(|line| line.contains("it was not to be brought back in time")) {
+        if said.into_iter().any(|line| line.contains("the recovery timed out")) {
             break;
         }
         assert!(Instant::now() < until, "{}", guards.all());
@@ -242,7 +242,7 @@ fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
     for number in [0, 1] {
         scene.hosts.host(number).lose();
     }
-    let asked = guards.wait(0, "nothing is heard of m2");
+    let asked = guards.wait(0, "have not reported: m2");
     assert!(asked.contains("--declare-dead m2 --reason"), "{asked}");
     let words = ["recover", "--declare-dead", "m2", "--reason", "its mainboard burnt", "--yes"];
     done(guards.command(0, &words));
@@ -251,7 +251,7 @@ fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
     let start =
         guards.command(2, &["reconfigure", "--initial-cluster", &off.initial()]).output().unwrap();
     assert!(!start.status.success(), "{}", told(&start));
-    assert!(told(&start).contains("its cluster was brought back without it"), "{}", told(&start));
+    assert!(told(&start).contains("must not start: the cluster was recovered"), "{}", told(&start));
     off.begin();
     guards.begin(2);
     let told = guards.wait(2, "without this host's member");
