@@ -1,5 +1,6 @@
-//! How long it takes to look at a cluster, to replace a member and to bring all back: real etcds on this machine, 1 GB in
-//! them. `cargo xtask recovery-times` builds and runs it, and prints the table of docs/recovery-times.md.
+//! Measures a health check, a member replacement and a cluster recovery, with local etcd members
+//! that hold 1 GB. `cargo xtask recovery-times` builds and runs it, and prints the table for
+//! docs/recovery-times.md.
 
 use bytes::Bytes;
 use rekindle_client::{Client, Config, Op, Put, Txn};
@@ -9,13 +10,13 @@ use rustix::process::Signal;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Bytes of a value, values in a transaction, and transactions: a gigabyte.
+/// Bytes per value. With `OPS` values per transaction and `TXNS` transactions, the total is 1 GB.
 const VALUE: usize = 64 << 10;
 const OPS: usize = 16;
 const TXNS: usize = 1000;
-/// Runs of what is short.
+/// Number of runs of each short measurement.
 const RUNS: usize = 5;
-/// Replacements each way: the same copy by etcd takes twice as long from one time to the next.
+/// Number of replacements per method. etcd's copy time varies by a factor of two between runs.
 const REPLACED: usize = 9;
 
 fn main() {
@@ -77,7 +78,7 @@ fn fill(hosts: &Hosts) {
             let put = |at: usize| {
                 let mut value = Vec::with_capacity(VALUE);
                 while value.len() < VALUE {
-                    // Nothing that a compressor could make use of.
+                    // Incompressible data.
                     state ^= state << 13;
                     state ^= state >> 7;
                     state ^= state << 17;
@@ -103,7 +104,7 @@ fn member(hosts: &Hosts, host: &Host) -> Vec<String> {
     ]
 }
 
-/// Ours, and what etcd's own tools take for the same, in turn.
+/// Times `rekindle replace` and the manual etcdctl procedure alternately.
 fn replace(program: &str, hosts: &Hosts) {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..REPLACED {
@@ -139,7 +140,7 @@ fn by_hand(hosts: &Hosts, host: &Host) -> Duration {
     let id =
         list["members"].as_array().unwrap().iter().find(learns).unwrap()["ID"].as_u64().unwrap();
     until(&["member", "promote", &format!("{id:x}")]);
-    // As ours: it may vote before it has opened what it got.
+    // Wait as `replace` does: the member may be promoted before it has opened its database.
     hosts.wait_until_serving(&[&host.name]);
     began.elapsed()
 }
@@ -157,7 +158,7 @@ fn recover(program: &str, hosts: &Hosts, archive: &str) {
         );
         std::fs::write(directory.path().join(format!("{}.yaml", host.name)), text).unwrap();
     }
-    // In the place of ssh: the target is the name of a configuration.
+    // A stand-in for ssh, whose target selects a configuration file.
     let remote = format!("{program} --config {}/$HOST.yaml", directory.path().display());
     let ssh = directory.path().join("ssh");
     std::fs::write(&ssh, "export HOST=$1\nexec /bin/sh -c \"$2\"\n").unwrap();

@@ -1,4 +1,4 @@
-//! A capture, while the cables of members are pulled and the disk of their leader is slow.
+//! Continuous backup during network partitions and with a slow leader disk.
 
 use crate::scene::{Scene, told};
 use rustix::process::{Pid, Signal, kill_process};
@@ -7,17 +7,17 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-/// What a disk takes for a write that is to last; a good one takes less than one.
+/// Latency of a durable write on the slow disk. A healthy disk takes less than a millisecond.
 const SLOW: Duration = Duration::from_millis(250);
 const KEYS: usize = 20;
 
-/// Whoever is cut off is left for another, and a leader that waits for its disk is waited for: every revision comes, once,
-/// and is what the cluster had.
+/// Capture switches away from a member that is cut off, and waits for a slow leader. Every revision
+/// is archived once and matches the cluster.
 pub fn a_capture_follows(scene: &Scene) {
     let mut capture = scene.capture().stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut said = BufReader::new(capture.stderr.take().unwrap()).lines().map_while(Result::ok);
     assert!(said.by_ref().any(|line| line.contains("writing to archive")), "it ended");
-    // Whoever says more and is not heard would wait for that.
+    // Keep reading standard error, or capture would block on a full pipe.
     let (base, bases) = std::sync::mpsc::channel();
     let said = said.inspect(move |line| {
         if line.contains("saved base backup of revision") {
@@ -25,7 +25,7 @@ pub fn a_capture_follows(scene: &Scene) {
         }
     });
     let said = std::thread::spawn(move || said.collect::<Vec<_>>());
-    // A watch that has told nothing yet is nothing to go on from.
+    // A watch can resume only after it has delivered an event.
     scene.put_on(&[0, 1, 2], 1);
     let first = scene.revision();
     scene.eventually("the archive has it", || scene.has_log(first, first));
@@ -61,7 +61,7 @@ pub fn a_capture_follows(scene: &Scene) {
     );
 }
 
-/// Interrupts it, and waits until it has written everything; what it said.
+/// Interrupts capture, waits for it to flush and exit, and returns its log.
 fn ended(mut capture: Child, said: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
     kill_process(Pid::from_child(&capture), Signal::INT).unwrap();
     let status = capture.wait().unwrap();

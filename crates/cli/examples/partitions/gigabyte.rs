@@ -1,4 +1,4 @@
-//! Three members with a gigabyte lose their disks, and their agents are told nothing but what they must be.
+//! Automatic recovery of three members with 1 GB of data, with a minimal agent configuration.
 
 use crate::nights::Agents;
 use crate::scene::Scene;
@@ -9,15 +9,17 @@ use std::time::{Duration, Instant};
 
 const VALUES: usize = 1000;
 const VALUE_BYTES: usize = 1_000_000;
-/// So long after they have begun they rest while their requests are counted: nothing else that they do falls into that time.
+/// Startup time to skip before storage requests are counted for `RESTS`, so that only idle requests
+/// are measured.
 const BEGINS: Duration = Duration::from_secs(60);
 const RESTS: Duration = Duration::from_secs(180);
-/// What agents may ask of the store in a minute.
+/// Maximum storage requests per minute of an idle agent.
 const REQUESTS_MAX: f64 = 2.0;
-/// From the fences on until it serves, and in all.
+/// Time limit from the start of the recovery until the cluster is available. `WHOLE_MAX` counts
+/// from the disk loss until all members are healthy.
 const SERVES_MAX: Duration = Duration::from_secs(30);
 const WHOLE_MAX: Duration = Duration::from_secs(120);
-/// And until a member is replaced: a minute, and as long as etcd may take to copy a gigabyte.
+/// Time limit for replacing a member: one minute, plus the time for etcd to copy 1 GB.
 const REPLACED_MAX: Duration = Duration::from_secs(60 + 30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const WITHIN: Duration = Duration::from_secs(300);
@@ -30,7 +32,7 @@ pub fn gigabyte(program: &str) {
         chance.read_exact(&mut value).unwrap();
         scene.put_bytes(&format!("/value/{number}"), &value);
     }
-    // This machine may have been started just now.
+    // This machine may have booted recently.
     let soon = json!({"afterBoot": "0s"});
     let alone =
         json!({"capture": {"enabled": false}, "check": {"enabled": false}, "unattended": soon});
@@ -73,7 +75,7 @@ pub fn gigabyte(program: &str) {
     assert!(whole - lost <= REPLACED_MAX, "that is too long");
 }
 
-/// When it came, if it did.
+/// Polls `came`, and returns the time at which it became true.
 fn until(within: Duration, came: impl Fn() -> bool) -> Option<Instant> {
     let deadline = Instant::now() + within;
     while Instant::now() < deadline {

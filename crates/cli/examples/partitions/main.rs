@@ -1,5 +1,6 @@
-//! Real clusters whose members are on hosts with a network of their own, reached over a real sshd, while cables are pulled
-//! and commands are killed. `cargo xtask partitions` builds and runs it; a line is printed of what was seen to hold.
+//! Tests real clusters on hosts with separate networks and a real sshd, while links are cut and
+//! commands are killed. `cargo xtask partitions` builds and runs it. Each scenario prints what it
+//! verified.
 
 mod following;
 mod gigabyte;
@@ -12,10 +13,10 @@ use std::time::Instant;
 
 type Play = fn(&Scene);
 
-/// Nobody counts more lines of a command.
+/// Upper bound for the number of lines that a command prints.
 const LINES_MAX: usize = 60;
 
-/// The one scene of five members.
+/// Name of the only scenario with five members.
 const OF_FIVE: &str = "two of five are parted from three";
 
 fn main() {
@@ -48,7 +49,7 @@ fn main() {
         return two_are_parted_from_three(&Scene::new(&program, 5));
     }
     let scene = Scene::new(&program, 3);
-    // One that is named is played alone, where it needs none of those before it.
+    // A named scenario runs alone, if it does not depend on earlier ones.
     if let Some(wanted) = std::env::args().nth(2) {
         let (name, play) = scenes.into_iter().find(|(name, _)| *name == wanted).expect("a scene");
         if name.contains("after each line") {
@@ -66,7 +67,7 @@ fn main() {
     two_are_parted_from_three(&Scene::new(&program, 5));
 }
 
-/// From both sides: who is alone does nothing, and nothing that is typed there makes a second cluster.
+/// Checks both sides of a partition. No command on the isolated host creates a second cluster.
 fn one_is_cut_off(scene: &Scene) {
     scene.fill(10);
     scene.save();
@@ -116,7 +117,8 @@ fn the_leader_is_cut_off(scene: &Scene) {
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
 }
 
-/// All run, all disks are good, and there is no quorum: nothing that recover could do, and nothing that it breaks.
+/// All members run with intact data, but cannot form a quorum. `recover` cannot help, and must do
+/// no harm.
 fn nobody_hears_anybody(scene: &Scene) {
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         scene.network.part(one, other);
@@ -143,7 +145,7 @@ fn all_disks_are_gone(scene: &Scene) {
     println!("all disks gone: brought back from the archive, on three hosts over ssh");
 }
 
-/// ssh may leave what it has started running on a host: the next run meets it.
+/// ssh may leave a step running on a host, which the next run must cope with.
 fn recover_is_killed(scene: &Scene) {
     let mut killed = 0;
     for lines in 1..LINES_MAX {
@@ -170,7 +172,7 @@ fn a_host_is_cut_off_from_recover(scene: &Scene) {
         let words = [&*id, "--ready-timeout=10s", &scene.archive()];
         let was_cut = scene.after(scene.recover(&words), lines, |_| scene.network.cut(1));
         scene.network.mend(1);
-        // It may have brought it back before it missed anybody.
+        // The first run may have finished before the cut affected it.
         scene.done_or_served(scene.recover(&words));
         scene.is_whole(20);
         if !was_cut {
@@ -189,7 +191,7 @@ fn a_host_is_cut_off_from_replace(scene: &Scene) {
         let replace = || scene.command_on(1, &["replace", "--yes"]);
         let was_cut =
             scene.after_for(replace(), lines, |_| scene.network.cut(1), |_| scene.network.mend(1));
-        // It may have ended all the same.
+        // The first run may have finished anyway.
         scene.done_or_served(replace());
         scene.is_whole(20);
         if !was_cut {
@@ -207,7 +209,7 @@ fn replace_is_killed(scene: &Scene) {
         scene.hosts.host(1).lose();
         let replace = || scene.command_on(1, &["replace", "--yes"]);
         let was_killed = scene.after(replace(), lines, |child| child.kill().unwrap());
-        // It may have ended all the same.
+        // The first run may have finished anyway.
         scene.done_or_served(replace());
         scene.is_whole(20);
         if !was_killed {
@@ -225,12 +227,12 @@ fn two_are_parted_from_three(scene: &Scene) {
     let pairs: Vec<_> = [0, 1, 2].into_iter().flat_map(|one| [(one, 3), (one, 4)]).collect();
     pairs.iter().for_each(|(one, other)| scene.network.part(*one, *other));
     scene.put_on(&[0, 1, 2], 5);
-    // Whoever sees both sides.
+    // From a host that reaches both sides.
     let seen = told(&scene.here(&["check"]));
     assert!(seen.contains("3 of 5 voting members are available (quorum"), "{seen}");
     let refused = scene.recover(&[&scene.archive()]).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    // Whoever sees the two.
+    // From a host on the minority side.
     let address = |host| format!("--host={}", scene.network.address(host));
     let two = [address(3), address(4), scene.archive()];
     let mut minority = scene.recover_on(3, &two.each_ref().map(String::as_str));

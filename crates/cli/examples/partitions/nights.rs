@@ -1,5 +1,6 @@
-//! Nights in which nobody is awake: disks are lost, cables pulled, agents killed and the store frozen, while somebody writes. In
-//! the morning there is one cluster with one history, and nothing is missing that could have been saved.
+//! Tests automatic recovery under random faults: lost disks, cut links, killed agents and frozen
+//! storage, while a client writes. After each night there must be one cluster with one history, and
+//! no avoidable data loss.
 
 use crate::scene::Scene;
 use rekindle_testkit::Version;
@@ -12,17 +13,19 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// What has come so shortly before a disaster may not be in the archive yet: it is written every second, by busy machines.
+/// Writes this close to a disaster may be lost. The archive is flushed every second, and the
+/// machine may be busy.
 const MAY_BE_LOST: Duration = Duration::from_secs(5);
-/// So long somebody writes before anything happens.
+/// Duration of writes before the faults begin.
 const WRITES_FOR: Duration = Duration::from_secs(8);
-/// And so long after the morning.
+/// Duration of writes after the cluster has recovered.
 const WRITES_AFTER: Duration = Duration::from_secs(2);
-/// So long cables stay pulled, and the store frozen, once all else has happened, in seconds.
+/// Possible durations, in seconds, for which links stay cut and the storage stays frozen after the
+/// other faults.
 const OUTAGES: [u64; 6] = [1, 4, 10, 20, 40, 120];
 const MORNING: Duration = Duration::from_secs(150);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// So long whoever writes waits for a member.
+/// Timeout of each write.
 const WRITE_WITHIN: &str = "--command-timeout=2s";
 
 /// A write that a cluster has acknowledged.
@@ -33,7 +36,7 @@ struct Write {
     ended: Instant,
 }
 
-/// Numbers that look like chance, the same ones for a seed.
+/// A pseudo-random generator that is deterministic for a seed.
 struct Chance(u64);
 
 impl Chance {
@@ -43,17 +46,17 @@ impl Chance {
         (self.0 >> 33) as usize % count
     }
 
-    /// Some of them.
+    /// A random subset of `0..of`.
     fn some(&mut self, of: usize) -> BTreeSet<usize> {
         (0..of).filter(|_| self.below(2) == 0).collect()
     }
 }
 
-/// Whose disks are lost, and whose cables are pulled. Nights that follow each other have all that can be: 56 of three members,
-/// 992 of five; and few of them much of that already.
+/// The hosts that lose their disks, and the hosts that are cut off. Consecutive nights cover all
+/// combinations (56 for three members, 992 for five), in an order that varies quickly.
 fn shape(night: u64, members: usize) -> [BTreeSet<usize>; 2] {
     let (night, disks) = (night * 13, 1 << members);
-    // With all cables pulled it is the same as with all but one.
+    // Cutting off all hosts is equivalent to cutting off all but one.
     [night % disks, night / disks % (disks - 1)]
         .map(|set| (0..members).filter(|host| set >> host & 1 == 1).collect())
 }
@@ -62,12 +65,12 @@ fn shape(night: u64, members: usize) -> [BTreeSet<usize>; 2] {
 pub struct Agents<'a> {
     scene: &'a Scene,
     running: Vec<Option<Child>>,
-    /// What they are told of each other.
+    /// The host list in the agents' configuration.
     hosts: Vec<Value>,
 }
 
 impl<'a> Agents<'a> {
-    /// `told` is what they are told beside what must be said.
+    /// Starts the agents. `told` holds cluster settings in addition to the required ones.
     pub fn new(scene: &'a Scene, members: usize, told: &Value) -> Self {
         let hosts: Vec<Value> = scene
             .hosts
@@ -84,7 +87,7 @@ impl<'a> Agents<'a> {
         this
     }
 
-    /// With another configuration.
+    /// Restarts all agents with another configuration.
     pub fn begin_anew(&mut self, told: &Value) {
         for (number, host) in self.scene.hosts.iter().enumerate() {
             let mut told = told.clone();
@@ -113,7 +116,7 @@ impl<'a> Agents<'a> {
         self.running[host] = Some(agent.spawn().unwrap());
     }
 
-    /// All of its processes at once, as systemd does it.
+    /// Kills all of the agent's processes at once, as systemd does.
     fn kill(&mut self, host: usize) {
         let Some(mut agent) = self.running[host].take() else { return };
         let mut all = vec![agent.id()];
@@ -131,7 +134,7 @@ impl<'a> Agents<'a> {
             let _ = kill_process(pid, Signal::KILL);
         }
         let _ = agent.wait();
-        // What it has said is no word of its next one.
+        // Its last status must not be mistaken for that of the next agent.
         let _ = fs::remove_file(self.standing_of(host));
     }
 
@@ -139,7 +142,7 @@ impl<'a> Agents<'a> {
         self.scene.path(&format!("state-m{host}/clusters/prod/unattended.standing.json"))
     }
 
-    /// How each says that it stands with bringing the cluster back.
+    /// Each agent's automatic recovery status.
     pub fn standing(&self) -> Vec<String> {
         let of = |host| fs::read_to_string(self.standing_of(host)).unwrap_or_default();
         (0..self.running.len()).map(of).collect()
@@ -163,7 +166,7 @@ impl<'a> Agents<'a> {
         });
     }
 
-    /// And what is written now would be brought back.
+    /// Waits until the agents are ready and a new write has reached the archive.
     pub fn follow(&self) {
         self.are_ready();
         let all: Vec<_> = (0..self.running.len()).collect();
@@ -184,12 +187,12 @@ impl Drop for Agents<'_> {
     }
 }
 
-/// With which a host signs.
+/// Path of a host's signing key.
 fn key(scene: &Scene, host: usize) -> String {
     scene.path(&format!("m{host}.key"))
 }
 
-/// `RUNS` nights of a cluster, which differ by `seed`.
+/// Runs `runs` nights on one cluster. `seed` selects the faults.
 pub fn nights(program: &str, members: usize, runs: usize, seed: u64) {
     let scene = Scene::with_store(program, members);
     let told = json!({
@@ -232,12 +235,12 @@ struct Night {
     what: String,
     writes: usize,
     lost: usize,
-    /// How long before it all began the first of these was acknowledged.
+    /// Time between the first lost write and the start of the faults.
     lost_for: Duration,
-    /// The number of the last one.
+    /// Number of the last acknowledged write.
     last: usize,
     is_new: bool,
-    /// All writes that there are in the morning.
+    /// Numbers of all writes that exist after the recovery.
     kept: BTreeSet<usize>,
 }
 
@@ -246,14 +249,14 @@ fn night(scene: &Scene, agents: &mut Agents<'_>, number: u64, first: usize) -> N
     let ends = AtomicBool::new(false);
     let (what, broke, good, writes) = std::thread::scope(|threads| {
         let writing = threads.spawn(|| write(scene, members, first, &ends));
-        // There is something to lose.
+        // Write some data that could be lost.
         pass(WRITES_FOR);
         let broke = Instant::now();
         let (what, good) = trouble(scene, agents, number);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             morning(scene, agents, Instant::now());
         }));
-        // The first write in the morning says which cluster there is.
+        // The first write after the recovery shows which cluster is serving.
         pass(WRITES_AFTER);
         ends.store(true, Ordering::SeqCst);
         let writes = writing.join().unwrap();
@@ -279,10 +282,10 @@ fn night(scene: &Scene, agents: &mut Agents<'_>, number: u64, first: usize) -> N
     Night { what, writes: writes.len(), lost, lost_for, last, is_new, kept }
 }
 
-/// Lets so much time pass.
+/// Waits for the given time.
 fn pass(time: Duration) {
     let until = Instant::now() + time;
-    // Whoever was woken before is woken at once.
+    // `park_timeout` may return early.
     while let left = until.saturating_duration_since(Instant::now())
         && !left.is_zero()
     {
@@ -290,7 +293,7 @@ fn pass(time: Duration) {
     }
 }
 
-/// Writes by way of each member in turn; what was acknowledged.
+/// Writes through each member in turn, and returns the acknowledged writes.
 fn write(scene: &Scene, members: usize, first: usize, ends: &AtomicBool) -> Vec<Write> {
     let (mut writes, mut number) = (Vec::new(), first);
     while !ends.load(Ordering::SeqCst) {
@@ -305,19 +308,19 @@ fn write(scene: &Scene, members: usize, first: usize, ends: &AtomicBool) -> Vec<
     writes
 }
 
-/// What happens; how many disks are good afterwards.
+/// Injects one night's faults. Returns their description and the number of intact disks.
 fn trouble(scene: &Scene, agents: &mut Agents<'_>, night: u64) -> (String, usize) {
     let members = agents.running.len();
     let [lost, cut] = shape(night, members);
     let mut chance = Chance(night);
-    // The first ones are all alike.
+    // The first value is similar for all seeds.
     chance.below(2);
     let mut what = Vec::new();
     if chance.below(3) == 0 {
         scene.store().freeze();
         what.push("the store is frozen".to_owned());
     }
-    // From the others alone, or from the store as well.
+    // Hosts are cut off either from each other only, or from the storage too.
     let is_parted = chance.below(3) == 0;
     let parted: Vec<_> = (0..members)
         .flat_map(|one| (0..one).map(move |other| (one, other)))
@@ -361,7 +364,8 @@ fn trouble(scene: &Scene, agents: &mut Agents<'_>, night: u64) -> (String, usize
     (what.join(", "), members - lost.len())
 }
 
-/// All are one again: by themselves, or where a quorum served all the time by whoever replaces the rest.
+/// Waits until all members form one cluster again. If a quorum is available, it runs `replace` on
+/// the other hosts.
 fn morning(scene: &Scene, agents: &Agents<'_>, mended: Instant) {
     let mut stood = BTreeSet::new();
     loop {
@@ -377,7 +381,7 @@ fn morning(scene: &Scene, agents: &Agents<'_>, mended: Instant) {
         if well.len() > agents.running.len() / 2 {
             for host in ill {
                 let number = host.name.trim_start_matches('m').parse().unwrap();
-                // Whatever keeps it from that now is told if it lasts.
+                // A persistent failure is reported by the timeout above.
                 let _ =
                     scene.command_on(number, &["replace", "--yes"]).stderr(Stdio::null()).output();
             }
@@ -386,7 +390,8 @@ fn morning(scene: &Scene, agents: &Agents<'_>, mended: Instant) {
     }
 }
 
-/// Once a cluster has acknowledged something, none before it does any more; whether there was a new one.
+/// Asserts that no old cluster acknowledges a write after a newer one has. Returns whether a new
+/// cluster appeared.
 fn one_history(writes: &[Write]) -> bool {
     let mut clusters: Vec<&str> = Vec::new();
     for write in writes {
@@ -404,7 +409,7 @@ fn one_history(writes: &[Write]) -> bool {
     clusters.len() > 1
 }
 
-/// The writes that there are.
+/// The numbers of the writes that exist in the cluster.
 fn kept(scene: &Scene) -> BTreeSet<usize> {
     let mut said = String::new();
     scene.eventually("it is read", || {

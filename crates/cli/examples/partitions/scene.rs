@@ -1,4 +1,4 @@
-//! A cluster with certificates on hosts of their own, an archive of it, and what is typed on its hosts.
+//! A TLS cluster on separate hosts, with an archive and helpers to run commands on the hosts.
 
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Longer than an election, and shorter than anything gives up.
+/// Duration of a cut: longer than an election, and shorter than any timeout.
 const CUT_FOR: Duration = Duration::from_secs(3);
 
 pub struct Scene {
@@ -23,7 +23,7 @@ pub struct Scene {
     certificates: Certificates,
     members: usize,
     program: String,
-    /// Where archives are, if not beside the hosts.
+    /// Object storage for the archive. `None` if the archive is a local directory.
     store: Option<(Minio, Bucket)>,
     keys: AtomicUsize,
     directory: tempfile::TempDir,
@@ -40,7 +40,7 @@ impl Scene {
         Self::with(program, members, false)
     }
 
-    /// The same with a MinIO that all hosts reach by the network.
+    /// Like [`Self::new`], with a MinIO server that all hosts reach over the network.
     pub fn with_store(program: &str, members: usize) -> Self {
         Self::with(program, members, true)
     }
@@ -87,7 +87,7 @@ impl Scene {
         scene
     }
 
-    /// The configuration of a host's agent, with more of its cluster.
+    /// Writes a host's agent configuration. `more` holds extra cluster settings.
     pub fn configure(&self, host: &Host, more: &Value) {
         let CertFiles { cert, key, .. } = &self.certificates.own;
         let mut cluster = serde_json::json!({
@@ -107,7 +107,7 @@ impl Scene {
         }
         let state = self.path(&format!("state-{}", host.name));
         let config = serde_json::json!({"state": state, "listen": "off", "clusters": [cluster]});
-        // A JSON is a YAML.
+        // JSON is valid YAML.
         fs::write(self.config(&host.name), config.to_string()).unwrap();
     }
 
@@ -120,7 +120,7 @@ impl Scene {
         minio
     }
 
-    /// What reaches the store.
+    /// Environment variables for accessing the storage.
     fn environment(&self) -> Vec<(String, String)> {
         let of = |(_, bucket): &(Minio, Bucket)| {
             let endpoint = ("AWS_ENDPOINT_URL".to_owned(), bucket.endpoint_url.clone());
@@ -146,24 +146,24 @@ impl Scene {
         command
     }
 
-    /// Beside the hosts, from where all are reached.
+    /// Runs a command outside the hosts, where all members are reachable.
     pub fn here(&self, words: &[&str]) -> Output {
         self.rekindle(words).args(self.reaching()).output().unwrap()
     }
 
-    /// The same of what needs no cluster.
+    /// Like [`Self::here`], without connection flags.
     pub fn here_alone(&self, words: &[&str]) -> Output {
         self.rekindle(words).output().unwrap()
     }
 
-    /// Follows the cluster into the archive.
+    /// The command for continuous backup into the archive.
     pub fn capture(&self) -> Command {
         let mut command = self.rekindle(&["capture", "--archive", &self.archive()]);
         command.args(["--flush-interval=1s", "--spool", &self.path("spool")]).args(self.reaching());
         command
     }
 
-    /// The newest revision.
+    /// The cluster's current revision.
     pub fn revision(&self) -> i64 {
         let mut revision = 0;
         self.eventually("it is read", || {
@@ -175,7 +175,8 @@ impl Scene {
         revision
     }
 
-    /// Whether the archive's log has all of these revisions, or a base the only one; else what it has.
+    /// Succeeds if the change log covers these revisions, or a base backup has the only one. The
+    /// error is the archive's listing.
     pub fn has_log(&self, first: i64, last: i64) -> Result<(), String> {
         let listed = self.here_alone(&["archive", "list", "-w=json", &self.archive()]);
         let listed: Value = serde_json::from_slice(&listed.stdout).map_err(|it| it.to_string())?;
@@ -190,7 +191,7 @@ impl Scene {
         has.then_some(()).ok_or_else(|| format!("{listed:#}"))
     }
 
-    /// What a member says of the keyspace at a revision.
+    /// The first member's HashKV at a revision.
     pub fn hash(&self, revision: i64) -> i64 {
         let at = format!("--rev={revision}");
         let said = self.etcdctl(&[0], &["endpoint", "hashkv", &at, "-w=json"]).unwrap();
@@ -220,7 +221,7 @@ impl Scene {
         command.arg(format!("--remote-command={} --config {folder}/$NAME.yaml", self.program));
     }
 
-    /// Of all hosts, from beside them.
+    /// A `recover` command for all hosts, run from outside them.
     pub fn recover(&self, more: &[&str]) -> Command {
         let mut command = self.rekindle(&["recover", "--yes"]);
         command.args(self.reaching());
@@ -231,7 +232,7 @@ impl Scene {
         command
     }
 
-    /// Of the hosts that are named, from one of them.
+    /// A `recover` command that runs on `host`, for the hosts given in `more`.
     pub fn recover_on(&self, host: usize, more: &[&str]) -> Command {
         let mut command = self.command_on(host, &["recover", "--yes"]);
         self.over_ssh(&mut command);
@@ -245,7 +246,7 @@ impl Scene {
         told(&output)
     }
 
-    /// It does it, or has nothing to do.
+    /// Asserts that the command succeeds, or is refused because no repair is needed.
     pub fn done_or_served(&self, mut command: Command) {
         let output = command.output().unwrap();
         let said = told(&output);
@@ -254,12 +255,13 @@ impl Scene {
         assert!(output.status.success() || serves, "{said}");
     }
 
-    /// Does something once a command has said so many lines, and waits until it has ended; whether it said so many.
+    /// Calls `then` after the command has printed `lines` lines, and waits for it to exit. Returns
+    /// whether it printed that many.
     pub fn after(&self, command: Command, lines: usize, then: impl FnOnce(&mut Child)) -> bool {
         self.after_for(command, lines, then, |_| {})
     }
 
-    /// And something else soon after, while it goes on.
+    /// Like [`Self::after`], and calls `later` after `CUT_FOR` or when the command exits.
     pub fn after_for(
         &self,
         mut command: Command,
@@ -273,7 +275,7 @@ impl Scene {
         if heard == lines {
             then(&mut child);
             std::thread::scope(|threads| {
-                // Whoever says more and is not heard would wait for that.
+                // Keep reading standard error, or the command would block on a full pipe.
                 threads.spawn(|| said.for_each(drop));
                 let until = Instant::now() + CUT_FOR;
                 while Instant::now() < until && child.try_wait().unwrap().is_none() {
@@ -296,7 +298,7 @@ impl Scene {
         self.put_on(&(0..self.members).collect::<Vec<_>>(), keys);
     }
 
-    /// What the agent of a host is.
+    /// The command that runs a host's agent.
     pub fn agent(&self, host: usize) -> Command {
         let mut command = self.network.command(host, &self.program);
         command.args(["--config", &self.config(&format!("m{host}")), "agent"]);
@@ -317,7 +319,7 @@ impl Scene {
         }
     }
 
-    /// A value that no command line would hold.
+    /// Writes a value that is too large for a command line.
     pub fn put_bytes(&self, key: &str, value: &[u8]) {
         let mut command = Command::new(Version::LATEST.binary("etcdctl"));
         command.arg(format!("--endpoints={}", self.hosts.endpoints()));
@@ -327,7 +329,7 @@ impl Scene {
         assert!(child.wait().unwrap().success(), "{key}");
     }
 
-    /// More keys, by way of some of the hosts.
+    /// Writes `keys` new keys through the given hosts.
     pub fn put_on(&self, hosts: &[usize], keys: usize) {
         for _ in 0..keys {
             let key = format!("/{}", self.keys.fetch_add(1, Ordering::Relaxed));
@@ -361,20 +363,21 @@ impl Scene {
         });
     }
 
-    /// Whether all serve, and are one cluster with one history; else what check says.
+    /// Succeeds if all members are available and have the same data. The error is the output of
+    /// `check`.
     pub fn is_one(&self) -> Result<(), String> {
         let deep = told(&self.here(&["check", "--deep"]));
         let all = format!("{0} of {0} voting members are available (quorum", self.members);
         if deep.contains(&all) && !deep.contains("different") { Ok(()) } else { Err(deep) }
     }
 
-    /// That, and they have all keys.
+    /// Waits for [`Self::is_one`], and asserts that every member has all keys.
     #[track_caller]
     pub fn is_whole(&self, keys: usize) {
         self.eventually("all are one", || self.is_one());
         for host in 0..self.members {
             let mut found = String::new();
-            // Who leads may change yet.
+            // The leader may still change.
             self.eventually("it is read", || {
                 let get = ["get", "--prefix", "/", "--count-only", "-w=fields"];
                 self.etcdctl(&[host], &get).map(|said| found = said)

@@ -1,4 +1,4 @@
-//! `rekindle check` of real clusters to which things happen.
+//! Tests of `rekindle check` against real clusters with faults.
 
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Far more than anything takes here, for a machine that is busy.
+/// A generous timeout, for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(90);
 
 fn rekindle(args: &[&str]) -> Output {
@@ -33,7 +33,7 @@ fn names(checked: &Value) -> Vec<&str> {
     findings.map(|finding| finding["name"].as_str().unwrap()).collect()
 }
 
-/// Looks until the exit code is this one.
+/// Repeats the check until it exits with `code`.
 fn until(endpoints: &str, code: i32) -> Value {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -45,7 +45,7 @@ fn until(endpoints: &str, code: i32) -> Value {
     }
 }
 
-/// One member is asked, and knows the others; then they go, one after the other.
+/// One endpoint is enough to find all members, which then fail one after another.
 #[test]
 fn members_that_go_and_come() {
     for version in [Version::V3_4, Version::LATEST] {
@@ -72,7 +72,7 @@ fn members_that_go_and_come() {
         assert!(names(&checked).contains(&"Down"), "{checked:#}");
         let down = checked["members"].as_array().unwrap().iter().find(|it| it["serves"] == false);
         assert_eq!(down.unwrap()["name"], cluster.member(2).name(), "{checked:#}");
-        // Without a quorum nobody agrees on who the members are: what one of them knows is good enough.
+        // Without a quorum, the member list of a single member is used.
         cluster.member(1).kill();
         let checked = until(first, 11);
         assert!(names(&checked).contains(&"NoQuorum"), "{checked:#}");
@@ -87,7 +87,8 @@ fn members_that_go_and_come() {
     }
 }
 
-/// Whoever restores members from different backups gets a cluster that serves, and answers each time differently.
+/// Members restored from different backups form an available cluster that gives inconsistent
+/// answers.
 #[test]
 fn members_that_were_restored_from_different_backups_are_told_of() {
     let source = Cluster::start(Version::LATEST, Members(1));
@@ -112,13 +113,13 @@ fn members_that_were_restored_from_different_backups_are_told_of() {
     let (code, deep) = check(first, &["--deep"]);
     assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
     assert_eq!(deep["findings"][0]["member"], cluster.member(1).name(), "{deep:#}");
-    // Once all have that revision, it is of different writes.
+    // All members now have that revision, but with different contents.
     cluster.etcdctl(["put", "b", "1"]);
     let (code, deep) = check(first, &["--deep"]);
     assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
 }
 
-/// All that hang together are waited for, and not one after the other.
+/// The timeouts of hanging members run in parallel.
 #[test]
 fn members_that_hang_are_waited_for_together() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -129,16 +130,16 @@ fn members_that_hang_are_waited_for_together() {
     let output = rekindle(&words);
     let took = began.elapsed();
     cluster.members().iter().for_each(rekindle_testkit::etcd::Member::thaw);
-    // Who has never answered may be no cluster at all.
+    // Endpoints that have never answered may not be a cluster at all.
     assert_eq!(output.status.code(), Some(12), "{}", told(&output));
     assert!(told(&output).contains("no endpoint is reachable"), "{}", told(&output));
     let mistyped = rekindle(&["check", "--endpoints=http://127.0.0.1:1"]);
     assert_eq!(mistyped.status.code(), Some(12), "{}", told(&mistyped));
-    // One after the other, three would take six seconds and more.
+    // Three sequential timeouts would take at least six seconds.
     assert!(took < Duration::from_secs(6), "{took:?}");
 }
 
-/// A learner votes for nothing; one that is listed and was never started is told of.
+/// A learner does not count as a voter, and a member that never started is reported.
 #[test]
 fn learners_and_members_that_never_came() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -149,7 +150,7 @@ fn learners_and_members_that_never_came() {
     assert_eq!((&checked["voters"], &checked["quorum"]), (&1.into(), &1.into()), "{checked:#}");
 }
 
-/// What a timer runs believes a failure once it has seen it so often in a row, and its end likewise.
+/// With `--state`, a failure and a recovery each count only after their threshold.
 #[test]
 fn a_state_file_counts_what_goes_on() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -170,7 +171,8 @@ fn a_state_file_counts_what_goes_on() {
     assert_eq!(look(), 0, "what is damaged begins anew");
 }
 
-/// With TLS and users: the certificate's end is seen, and who may read nothing sees the health all the same.
+/// With TLS and authentication, the certificate's expiry is reported, and a user without
+/// permissions still gets the health status.
 #[test]
 fn certificates_and_users() {
     let ca = Ca::new("etcd-ca");
@@ -187,7 +189,7 @@ fn certificates_and_users() {
     assert!(code == 0 || names(&checked) == ["Certificate"], "{checked:#}");
 }
 
-/// The database is full: nothing is written, and that is told first.
+/// A database that has reached its quota is reported.
 #[test]
 fn a_full_database() {
     let quota = "--quota-backend-bytes=2097152";

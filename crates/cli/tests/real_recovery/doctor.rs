@@ -1,4 +1,5 @@
-//! `rekindle doctor`: each trouble is created for real and named, and a healthy cluster has none.
+//! Tests of `rekindle doctor`. Each problem is created for real, and a healthy cluster has no
+//! findings.
 
 use crate::harness::{done, rekindle, told};
 use rekindle_archive::format::witness::Testimony;
@@ -14,7 +15,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
-/// Names of what it finds, the exit code with them.
+/// Runs `doctor`, and returns its exit code and the names of its findings.
 #[track_caller]
 fn doctor(words: &[String]) -> (i32, Vec<String>) {
     let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(words).output().unwrap();
@@ -22,7 +23,7 @@ fn doctor(words: &[String]) -> (i32, Vec<String>) {
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)));
     let found = found["findings"].as_array().unwrap().iter();
     let names = found.map(|it| it["name"].as_str().unwrap().to_owned());
-    // What others write here meanwhile is the machine's matter.
+    // Disk latency depends on the machine's other load.
     let names = names.filter(|name| name != "SlowDisk").collect();
     (output.status.code().unwrap(), names)
 }
@@ -43,7 +44,7 @@ fn finds(words: &[String], name: &str) {
     assert!(found.iter().any(|it| it == name), "{name} is not in {found:?}");
 }
 
-/// Etcd has it in memory; on the disk lies something else.
+/// Replaces the certificate file while etcd is running.
 fn lay(files: &CertFiles, other: &CertFiles) {
     fs::copy(&other.cert, &files.cert).unwrap();
 }
@@ -93,7 +94,7 @@ fn each_thing_that_is_wrong_on_a_host_is_named() {
     fs::set_permissions(&host.data_dir, fs::Permissions::from_mode(0o700)).unwrap();
     host.end();
     finds(&own, "Down");
-    // Some bytes of a page of the tree.
+    // Corrupt the start of several B+tree pages.
     let database = host.data_dir.join("member/snap/db");
     let good = fs::read(&database).unwrap();
     let file = fs::File::options().write(true).open(&database).unwrap();
@@ -111,7 +112,7 @@ fn each_thing_that_is_wrong_on_a_host_is_named() {
         .unwrap();
     hosts.etcdctl(&["member", "remove", &format!("{id:x}")]);
     finds(&own, "Removed");
-    // One that is asked of another cluster.
+    // The endpoint belongs to another cluster.
     let foreign = Hosts::start(Version::LATEST, Members(1), false);
     let (single, data) = (foreign.host(0), &host.data_dir);
     finds(&words(&single.client_url, "m1", data, &host.peer_url), "OtherCluster");
@@ -151,7 +152,7 @@ fn what_is_wrong_with_backups_is_named() {
     done(rekindle(["save", &path("archive"), "--endpoints", &hosts.endpoints()]));
     let (code, found) = doctor(&own);
     assert_eq!((code, found), (0, vec!["Unproven".to_owned(), "OneDestination".to_owned()]));
-    // Somebody has started it with nothing, and nobody has noticed.
+    // etcd restarts on an empty directory unnoticed.
     let host = hosts.host(0);
     host.lose();
     host.begin_new();
@@ -159,7 +160,7 @@ fn what_is_wrong_with_backups_is_named() {
     finds(&own, "WentBack");
 }
 
-/// The manifest of a static pod, with the flags of a host's etcd.
+/// A static pod manifest with the flags of the host's etcd.
 fn manifest(host: &Host, image: &str) -> String {
     let flags = [
         format!("--name={}", host.name),
@@ -194,7 +195,7 @@ fn each_thing_that_is_wrong_with_a_static_pod_is_named() {
     finds(&own, "Held");
     fs::remove_file(reader).unwrap();
     host.end();
-    // What started it was taken back to an older release.
+    // The image was downgraded to an older release.
     fs::write(&path, manifest(host, "registry.k8s.io/etcd:3.5.9-0")).unwrap();
     finds(&own, "NewerData");
     fs::write(&path, manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
@@ -233,7 +234,7 @@ fn members_that_have_said_different_hashes_are_named() {
     );
     fs::write(&config, &text).unwrap();
     let own = [format!("--config={config}")];
-    // The only one that opens it lies beside the etcd that it is of.
+    // The only private key is on the same host as etcd.
     finds(&own, "IdentitiesOnHost");
     let store = Store::directory(Path::new(&archive)).unwrap();
     let opened = Archive::open(store).unwrap();
@@ -252,13 +253,13 @@ fn members_that_have_said_different_hashes_are_named() {
         opened.add_witness(facts.timeline, &said, facts.state).unwrap();
     }
     finds(&own, "WitnessesDiffer");
-    // Where nobody holds an identity its listing tells of it, and nothing is away.
+    // Without a private key, the archive is reported as encrypted, not as inaccessible.
     let closed = path("closed.yaml");
     fs::write(&closed, text.replace(&format!(", identities: [{identity}]"), "")).unwrap();
     let closed = [format!("--config={closed}"), format!("--identity={identity}")];
     assert_eq!(doctor(&closed[..1]).1, ["Encrypted", "Unproven", "OneDestination"]);
     finds(&closed, "WitnessesDiffer");
-    // And what each has said last.
+    // `check` shows each member's latest recorded hash.
     let members = hosts.etcdctl_json(&["member", "list"]);
     let id = members["members"][0]["ID"].as_u64().unwrap();
     let check = |words: &[&str]| {
@@ -281,7 +282,8 @@ fn members_that_have_said_different_hashes_are_named() {
     assert_eq!((&witness["revision"], &witness["equal"]), (&2.into(), &false.into()), "{witness}");
 }
 
-/// One runs a later etcd, a byte has changed on the disk of another, and an endpoint is of somebody else's cluster.
+/// One member runs a newer etcd, another has corrupt data, and one endpoint belongs to another
+/// cluster.
 #[test]
 fn members_that_are_not_alike_are_named() {
     let (hosts, other) = (
@@ -322,13 +324,13 @@ fn members_that_are_not_alike_are_named() {
     }
 }
 
-/// Whoever adds a finding makes the trouble here, or says why that cannot be had.
+/// Every finding must be produced by a test here, or be listed with the reason why it cannot be.
 #[test]
 fn no_finding_is_forgotten() {
-    // A slow disk is not to be had here, nor one whose backup is a day old without a clock of its own: units show these.
-    // A unit shows a copy that knows more than the cluster; `reconfigure.rs` has such a cluster.
+    // A slow disk or a day-old backup cannot be produced here, so unit tests cover them.
+    // `KnowsMore` has a unit test, and `reconfigure.rs` has such a cluster.
     const ELSEWHERE: [&str; 4] = ["SlowDisk", "Stale", "Owner", "KnowsMore"];
-    // These are so for moments only, or take a clock of their own: units of `judge.rs` show them.
+    // These are transient or need a fake clock, so the unit tests in `judge.rs` cover them.
     const PASSING: [&str; 9] = [
         "Unlisted", "Leaders", "Unasked", "Slow", "Lags", "Learner", "Clock", "Behind", "Unhashed",
     ];
@@ -354,7 +356,7 @@ fn no_finding_is_forgotten() {
     assert!(ELSEWHERE.iter().all(|name| names.contains(name)));
 }
 
-/// A place where nothing runs: what is named is told, and nothing panics.
+/// On a host without etcd or data, `doctor` reports findings and does not panic.
 #[test]
 fn where_nothing_is_nothing_is_broken() {
     let site = rekindle_testkit::etcd::Sites::new(Members(1));

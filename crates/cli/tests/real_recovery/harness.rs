@@ -1,4 +1,4 @@
-//! Running commands that bring members back.
+//! Helpers for running the recovery commands.
 
 use rekindle_testkit::etcd::{Host, Hosts};
 use rustix::process::{Pid, Signal};
@@ -24,7 +24,7 @@ pub fn done(mut command: Command) -> String {
     told(&output)
 }
 
-/// What a command needs to know of a host's member.
+/// The flags that describe a host's member.
 pub fn member(hosts: &Hosts, host: &Host) -> Vec<String> {
     [
         ("endpoints", hosts.endpoints()),
@@ -38,18 +38,19 @@ pub fn member(hosts: &Hosts, host: &Host) -> Vec<String> {
     .to_vec()
 }
 
-/// Runs a command, and kills it as soon as it has said so many lines; whether it was killed.
+/// Kills the command after it has printed `lines` lines, and returns whether it printed that many.
 pub fn killed_after(mut command: Command, lines: usize) -> bool {
     let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
     let heard = said.take(lines).count();
-    // It may end by itself right now.
+    // The command may have exited already.
     let _ = child.kill();
     child.wait().unwrap();
     heard == lines
 }
 
-/// Runs a command, and presses Ctrl-C as soon as it has said so many lines; how it ended, and what it said.
+/// Sends SIGINT after the command has printed `lines` lines. Returns its exit code and standard
+/// error.
 pub fn interrupted_after(mut command: Command, lines: usize) -> (Option<i32>, String) {
     let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
@@ -59,7 +60,7 @@ pub fn interrupted_after(mut command: Command, lines: usize) -> (Option<i32>, St
     (child.wait().unwrap().code(), heard.join("\n"))
 }
 
-/// Runs a command where somebody answers it at a terminal; what is seen there.
+/// Runs a command on a terminal with the given input, and returns the terminal's output.
 pub fn at_a_terminal(command: &str, answers: &str) -> String {
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", command, "/dev/null"]);

@@ -1,4 +1,4 @@
-//! `rekindle recover` where hosts, supervisors and disks do not do as they say.
+//! Tests of `rekindle recover` with hosts, supervisors and disks that misbehave.
 
 use crate::harness::{done, told};
 use crate::scene::Scene;
@@ -21,19 +21,19 @@ fn hosts_that_have_not_restored_the_same_are_found_out() {
     assert_eq!(failed.status.code(), Some(3), "{}", told(&failed));
     assert!(told(&failed).contains("the restored data differs"), "{}", told(&failed));
     scene.has(7);
-    // All say the same, and their members say something else.
+    // All hosts report the same hash, but their members report another.
     scene.lie("", "stage", "s/\"hash\":[0-9]*/\"hash\":7/");
     let failed = scene.run(&words);
     assert_eq!(failed.status.code(), Some(3), "{}", told(&failed));
     assert!(told(&failed).contains("but the restored data has 7"), "{}", told(&failed));
     fs::remove_file(scene.path("lie")).unwrap();
-    // It was begun from one point: another one would be a second history.
+    // Resuming from a different point would create a second history.
     let failed = scene.run(&["--id=r1", "--allow-healthy-cluster", &format!("{archive}@6")]);
     assert_eq!(failed.status.code(), Some(4), "{}", told(&failed));
     assert!(told(&failed).contains("cannot resume with a different source"), "{}", told(&failed));
 }
 
-/// A healthy cluster that has users: who does not know the password does not stop it.
+/// A healthy cluster with authentication is not stopped by a user without the password.
 #[test]
 fn a_cluster_that_wants_a_password_is_left_alone() {
     let scene = Scene::new(3);
@@ -49,7 +49,7 @@ fn a_cluster_that_wants_a_password_is_left_alone() {
     }
 }
 
-/// It would accept no writes.
+/// A database above the quota would reject all writes.
 #[test]
 fn what_does_not_fit_the_quota_is_not_put_in_place() {
     let scene = Scene::new(1);
@@ -63,7 +63,7 @@ fn what_does_not_fit_the_quota_is_not_put_in_place() {
     scene.configure(host, &host.stop, &format!("  manifest: {manifest}\n"));
     let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let refused = scene.run(&words);
-    // What a host ends with, and says is to be done, reaches who typed it.
+    // A host's exit code and remedy reach the user.
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     let said = told(&refused);
     assert!(said.contains("database space exceeded"), "{said}");
@@ -71,7 +71,8 @@ fn what_does_not_fit_the_quota_is_not_put_in_place() {
     scene.has(7);
 }
 
-/// Its data lie elsewhere than its etcd looks: that would start on what it had, and the others on what came.
+/// If etcd's own settings name another data directory or member, it would not start on the restored
+/// data.
 #[test]
 fn one_that_is_told_to_be_another_is_left_alone() {
     let scene = Scene::new(1);
@@ -93,7 +94,7 @@ fn one_that_is_told_to_be_another_is_left_alone() {
     }
 }
 
-/// Of who cannot say that it has what was restored it is said so: here it seems to be compacted.
+/// A member whose hash cannot be compared is reported. Here it appears to have been compacted.
 #[test]
 fn who_cannot_prove_it_is_named() {
     let scene = Scene::new(1);
@@ -108,7 +109,7 @@ fn who_cannot_prove_it_is_named() {
     scene.has(5);
 }
 
-/// Its stop command ends etcd, and twice whatever looks after it has it running again by then.
+/// A supervisor restarts etcd after each of the first two stop commands.
 #[test]
 fn one_that_is_started_again_is_stopped_again() {
     let scene = Scene::new(1);
@@ -129,7 +130,7 @@ fn one_that_is_started_again_is_stopped_again() {
     assert!(fs::read_to_string(&count).unwrap().lines().count() > 2);
 }
 
-/// The last disk has newer data than the backup, and they are damaged.
+/// The last disk has newer data than the backup, but that data is corrupt.
 #[test]
 fn damaged_data_are_not_what_a_cluster_comes_back_from() {
     let scene = Scene::new(3);

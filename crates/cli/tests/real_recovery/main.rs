@@ -1,4 +1,4 @@
-//! Finding out how real clusters are.
+//! Tests of health checks, diagnosis and recovery against real clusters.
 
 mod check;
 mod compaction;

@@ -1,4 +1,4 @@
-//! `rekindle reconfigure` before each start of real etcds.
+//! Tests of `rekindle reconfigure` before each start of real etcd members.
 
 use crate::harness::{done, member, rekindle, told};
 use rekindle_testkit::Version;
@@ -51,7 +51,7 @@ impl Scene {
         command.args(more).output().unwrap()
     }
 
-    /// Decides, and starts it as a unit would.
+    /// Runs `reconfigure`, expects the decision `word`, and starts etcd as a unit would.
     #[track_caller]
     fn start(&self, host: &Host, word: &str) -> String {
         let output = self.reconfigure(host, &[]);
@@ -67,7 +67,8 @@ impl Scene {
         done(rekindle(["save", &self.archive(), "--endpoints", &self.hosts.endpoints()]));
     }
 
-    /// By hand first, for nothing was saved since; then by itself: the archive has more than one cluster by now.
+    /// Restores manually, because nothing was saved since the last restore. Then recovers
+    /// automatically from an archive that holds several clusters.
     fn brings_it_back_once_more(&self) {
         let hosts = &self.hosts;
         for host in hosts.iter() {
@@ -113,7 +114,7 @@ fn until(mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// An etcd that is started with nothing would be a healthy and empty cluster: never where the archive knows of one.
+/// etcd never forms a new, empty cluster if the archive holds an earlier one.
 #[test]
 fn stop_all_start_all_brings_the_cluster_back() {
     let scene = Scene::new();
@@ -122,14 +123,14 @@ fn stop_all_start_all_brings_the_cluster_back() {
         hosts.put(&format!("/{number}"), "value");
     }
     done(rekindle(["save", &scene.archive(), "--endpoints", &hosts.endpoints()]));
-    // All have good data: they are started as they were.
+    // All members have intact data, and start unchanged.
     hosts.iter().for_each(Host::end);
     hosts.iter().for_each(|host| drop(scene.start(host, "restart")));
     hosts.wait_until_they_serve();
-    // One has lost its data, and the others serve.
+    // One member has lost its data while the others are available.
     hosts.host(1).lose();
     scene.is_refused(hosts.host(1), 4, "the member's data is lost");
-    // Nobody serves: it waits, for the others' data may be good.
+    // No member is available, so it waits: the others' data may be intact.
     hosts.host(0).end();
     until(|| check(hosts) == Some(11));
     scene.is_refused(hosts.host(1), 5, "1 of 3 hosts");
@@ -138,19 +139,19 @@ fn stop_all_start_all_brings_the_cluster_back() {
     scene.is_refused(hosts.host(0), 5, "2 of 3 hosts");
     scene.start(hosts.host(2), "restore");
     scene.start(hosts.host(0), "restore");
-    // Two are a quorum: the third may come to one that serves.
+    // Two members are a quorum, so the third may find a running cluster.
     let word = scene.start(hosts.host(1), "");
     assert!(["restore", "join"].contains(&&*word), "{word}");
     hosts.wait_until_they_serve();
     assert_eq!(hosts.etcdctl_json(&["get", "--prefix", "/"])["count"], 5);
-    // Once more, and nothing has been saved since: what it has acknowledged to the others it would not know any more.
+    // A second restore from the same point would discard acknowledged writes.
     hosts.etcdctl(&["put", "/new", "value"]);
     hosts.iter().for_each(Host::lose);
     for host in hosts.iter() {
         scene.is_refused(host, 5, "0 of 3 hosts");
     }
     scene.brings_it_back_once_more();
-    // What hosts have said there is no part of the archive, and nothing wrong with it.
+    // The hosts' notes do not affect the archive's verification.
     done(rekindle(["archive", "verify", &scene.archive()]));
 }
 
@@ -169,17 +170,17 @@ fn what_is_new_begins_or_joins_and_nothing_else_does() {
     host.lose();
     hosts.etcdctl(&["member", "remove", &id]);
     scene.is_refused(host, 4, "does not list this member");
-    // It takes that only once its members know for some seconds that they are connected.
+    // etcd accepts a new member only after its members have been connected for a few seconds.
     let urls = format!("--peer-urls={}", host.peer_url);
     until(|| hosts.try_etcdctl(&["member", "add", "m2", &urls]).is_ok());
     scene.start(host, "join");
     hosts.wait_until_they_serve();
-    // A fence is respected, and so is what cannot be read.
+    // Unreadable data is refused.
     host.end();
     let log = host.data_dir.join("member/wal");
     fs::rename(&log, host.data_dir.join("gone")).unwrap();
     scene.is_refused(host, 4, "the data directory is unreadable");
-    // The archive knows of no cluster, and nobody answers: it begins one.
+    // The archive is empty and no member answers, so a new cluster starts.
     hosts.iter().for_each(Host::lose);
     scene.start(hosts.host(0), "fresh");
     scene.start(hosts.host(1), "fresh");
@@ -192,7 +193,7 @@ fn what_is_new_begins_or_joins_and_nothing_else_does() {
     scene.is_refused(hosts.host(0), 5, "cannot read an archive");
 }
 
-/// Two of three were emptied and have begun anew: what the third one has nobody else has any more.
+/// Two of three members restarted empty, so the third has the only copy of the data.
 #[test]
 fn the_last_good_copy_does_not_join_an_emptied_cluster() {
     let scene = Scene::new();
@@ -211,7 +212,7 @@ fn the_last_good_copy_does_not_join_an_emptied_cluster() {
     scene.is_refused(hosts.host(0), 4, "do not replace or start");
 }
 
-/// They do serve: to wait for that would be to wait for ever.
+/// The other members are available, so waiting for them would never end.
 #[test]
 fn others_that_have_users_want_a_password() {
     let scene = Scene::new();
@@ -224,7 +225,8 @@ fn others_that_have_users_want_a_password() {
     assert!(told(&wrong).contains("--user"), "{}", told(&wrong));
 }
 
-/// It said that its data were gone, and they were not: the others must not count on it.
+/// A host reported its data as lost, but then found it. The others must not rely on the earlier
+/// note.
 #[test]
 fn a_disk_that_is_mounted_late_is_not_gone() {
     let scene = Scene::new();
@@ -244,7 +246,7 @@ fn a_disk_that_is_mounted_late_is_not_gone() {
     scene.is_refused(hosts.host(2), 5, "2 of 3 hosts");
 }
 
-/// A restore that fails is tried again at the next start, and not waited for for ever.
+/// A failed restore is retried at the next start.
 #[test]
 fn a_restore_that_has_failed_is_tried_again() {
     let scene = Scene::new();
@@ -267,7 +269,8 @@ fn a_restore_that_has_failed_is_tried_again() {
     assert_eq!(hosts.etcdctl_json(&["get", "--prefix", "/"])["count"], 1);
 }
 
-/// What cannot be read, cannot be asked, or is not asked is not nothing: an etcd that is started then begins a cluster.
+/// An unreadable or unreachable source never counts as empty, because etcd would then form a new
+/// cluster.
 #[test]
 fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     let ca = Ca::new("etcd-ca");
@@ -275,7 +278,7 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     let scene = Scene::with(Some(Certificates { ca: ca.path(), own: own.clone() }));
     let hosts = &scene.hosts;
     hosts.host(0).lose();
-    // The others serve, and do not hear us.
+    // The other members are available, but the TLS handshake fails.
     let other = Ca::new("other");
     let refused =
         scene.reconfigure(hosts.host(0), &[&format!("--cacert={}", other.path().display())]);
@@ -289,7 +292,7 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     save.args(Certificates { ca: ca.path(), own }.flags());
     done(save);
     hosts.iter().skip(1).for_each(Host::lose);
-    // The first archive of the configuration is new, the second one knows.
+    // The first configured archive is empty, and the second holds the cluster.
     let new = scene.directory.path().join("new").display().to_string();
     done(rekindle(["archive", "init", &new, "--unencrypted"]));
     let config = scene.directory.path().join("config.yaml").display().to_string();
@@ -303,14 +306,14 @@ fn nothing_is_begun_where_somebody_may_know_a_cluster() {
     let waits = scene.reconfigure_by(&words, hosts.host(0), &[]);
     assert_eq!(waits.status.code(), Some(5), "{}", told(&waits));
     assert!(told(&waits).contains("1 of 3 hosts"), "{}", told(&waits));
-    // It may have the newest point, and comes back.
+    // An unreachable archive may have the newest point, so the host waits.
     let away = format!("{new}-away");
     fs::rename(&new, &away).unwrap();
     let waits = scene.reconfigure_by(&words, hosts.host(0), &[]);
     assert_eq!(waits.status.code(), Some(5), "{}", told(&waits));
     assert!(told(&waits).contains("cannot read an archive"), "{}", told(&waits));
     fs::rename(&away, &new).unwrap();
-    // Its bases are damaged.
+    // The archive's base backups are corrupt.
     let listed =
         Command::new("find").args([&*scene.archive(), "-name", "*.base"]).output().unwrap();
     let bases = String::from_utf8(listed.stdout).unwrap();

@@ -1,4 +1,4 @@
-//! `rekindle recover` of real clusters whose hosts are reached as over ssh.
+//! Tests of `rekindle recover` against real clusters, with a stand-in for ssh.
 
 use crate::harness::{
     at_a_terminal, done, interrupted_after, killed_after, member, rekindle, told,
@@ -34,7 +34,7 @@ fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
     scene.hosts.iter().for_each(Host::lose);
     let planned = scene.run(&["--dry-run", &scene.path("archive")]);
     assert!(told(&planned).contains("will be restored from the backup"), "{}", told(&planned));
-    // As it is typed from paper, but for what reaches hosts here, and the yes.
+    // Run the runbook's command, changing only how hosts are reached and adding `--yes`.
     let mut names = scene.hosts.iter().map(|host| format!("--host={}", host.name));
     let typed = typed.into_iter().map(|word| match &*word {
         "--host=127.0.0.1" => names.next().unwrap(),
@@ -48,7 +48,7 @@ fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
     scene.has(10);
 }
 
-/// The words behind `rekindle` of the line with these in the runbook of a host.
+/// The arguments of the runbook command that starts with `words[0]` and contains `words[1]`.
 #[track_caller]
 fn on_paper(scene: &Scene, name: &str, words: [&str; 2]) -> Vec<String> {
     let config = format!("--config={}", scene.path(&format!("{name}.yaml")));
@@ -59,7 +59,7 @@ fn on_paper(scene: &Scene, name: &str, words: [&str; 2]) -> Vec<String> {
     line.split_whitespace().skip(1).map(str::to_owned).collect()
 }
 
-/// A power cut of all: nothing is restored, and nothing is lost.
+/// After a power cut on all hosts, nothing is restored and nothing is lost.
 #[test]
 fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
     let scene = Scene::grown(Version::V3_5_16);
@@ -80,7 +80,7 @@ fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
     scene.has(9);
 }
 
-/// One of three: what it has is newer than the backup, and beats it; of an older member the backup does.
+/// The one remaining member has newer data than the backup, so it is the source.
 #[test]
 fn what_one_disk_has_left_beats_an_older_backup() {
     let scene = Scene::grown(Version::V3_5_16);
@@ -90,7 +90,8 @@ fn what_one_disk_has_left_beats_an_older_backup() {
     for number in [0, 2] {
         scene.hosts.host(number).lose();
     }
-    // It runs, without a quorum: it is stopped to look at what it has, and who only plans sees the same.
+    // The member runs without a quorum. A real run stops it for inspection, and a dry run shows the
+    // same plan.
     let planned = done(scene.recover(&["--dry-run", &scene.path("archive")]));
     assert!(planned.contains("It will be stopped first"), "{planned}");
     assert!(planned.contains("would lose 4 more revisions"), "{planned}");
@@ -99,7 +100,7 @@ fn what_one_disk_has_left_beats_an_older_backup() {
     assert!(text.contains("restored from the data of m1"), "{text}");
     assert!(text.contains("would lose 4 more revisions"), "{text}");
     scene.has(9);
-    // The backup, because somebody says so: back to what it has.
+    // `--from=backup` overrides that choice.
     let text =
         done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
     // The number depends on whether the running members have flushed the writes of `has` yet.
@@ -107,7 +108,8 @@ fn what_one_disk_has_left_beats_an_older_backup() {
     scene.has(5);
 }
 
-/// Interrupted when two of three served, it was taken back by a later run that failed early: with all that was written since.
+/// Two of three members serve after an interrupted run. A later run that fails early must not roll
+/// back their writes.
 #[test]
 fn a_later_run_that_fails_takes_nothing_back_that_serves() {
     let scene = Scene::new(3);
@@ -130,14 +132,14 @@ fn a_later_run_that_fails_takes_nothing_back_that_serves() {
     scene.instead("nobody", "fence", "exit 1");
     done(scene.recover(&words));
     scene.has(6);
-    // Agents save the cluster that came: the archive has two then, and what was restored needs neither.
+    // The archive now holds two clusters, but resuming does not need to open it.
     scene.save();
     let again = done(scene.recover(&words));
     assert!(again.contains("already in place on every host"), "{again}");
     scene.has(6);
 }
 
-/// Found out when all etcds were stopped, and all had to be taken back.
+/// A host that cannot read the archive must fail before any etcd is stopped.
 #[test]
 fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
     let scene = Scene::new(1);
@@ -145,7 +147,7 @@ fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
     done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
     scene.fill(0, 5);
     done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
-    // On the host it is not where it is here.
+    // The private key is missing on the host.
     let moved = format!("mv {identity} {identity}.moved; exec /bin/sh -c \"$1\"");
     scene.instead("m0", "read", &moved);
     let with_identity = format!("--identity={identity}");
@@ -159,13 +161,14 @@ fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
     assert!(told(&theirs).contains("do not intervene"), "{}", told(&theirs));
 }
 
-/// Killed right after it was written to: its log has what its database has not, and of the last one no word that it is committed.
+/// The member is killed right after a write. Its WAL has entries that the database lacks, and the
+/// last one is not marked as committed.
 #[test]
 fn what_only_a_log_has_is_applied_to_a_copy() {
     let scene = Scene::new(3);
     scene.hosts.host(0).lose();
     scene.hosts.wait_until_serving(&["m1", "m2"]);
-    // Each is on both disks before it is acknowledged.
+    // Each write is on both disks before it is acknowledged.
     scene.fill(0, 20);
     scene.hosts.host(1).signal(Signal::KILL);
     scene.hosts.host(2).lose();
@@ -186,7 +189,7 @@ fn what_only_a_log_has_is_applied_to_a_copy() {
     assert!(!left.iter().any(|name| name.contains("replay")), "{left:?}");
 }
 
-/// A write that a power failure has cut off: its frame says how long it is, and nothing of it is there.
+/// Simulates a write torn by a power failure: the frame has a length, but no data.
 fn cut_off_the_last_write(log: &Path) {
     let segments = fs::read_dir(log).unwrap().map(|it| it.unwrap().path());
     let segment = segments.filter(|it| it.extension().is_some_and(|it| it == "wal")).max().unwrap();
@@ -196,7 +199,7 @@ fn cut_off_the_last_write(log: &Path) {
     fs::write(&segment, bytes).unwrap();
 }
 
-/// Disks are emptied, and etcd is started on them: it is healthy and knows nothing. Bringing that back is what nobody wants.
+/// etcd restarted on empty disks is healthy but has no data, and must not become the source.
 #[test]
 fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
     let scene = Scene::new(3);
@@ -209,7 +212,7 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
     scene.hosts.wait_until_they_serve();
     let refused = told(&scene.run(&[&archive]));
     assert!(refused.contains("The cluster was started empty"), "{refused}");
-    // Whoever guards it saves what it is now: that is the newest history, and not what is meant either.
+    // The agent backs up the empty cluster. That newest timeline must not be chosen either.
     scene.save();
     let refused = scene.run(&[&archive, "--allow-healthy-cluster"]);
     assert_eq!(refused.status.code(), Some(4));
@@ -221,7 +224,7 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
         .output()
         .unwrap();
     assert!(told(&restore).contains(further), "{}", told(&restore));
-    // A time may mean it, and once did without a word.
+    // A time may select the empty timeline, so it causes a warning.
     let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
     let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
     assert!(warned.contains("warning: the cluster's newest timeline"), "{warned}");
@@ -230,7 +233,7 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
     scene.has(10);
 }
 
-/// All is well with the disks, and the wrong things are on them.
+/// The disks are intact, but hold unwanted changes.
 #[test]
 fn a_point_that_is_named_is_gone_back_to() {
     let scene = Scene::new(1);
@@ -248,7 +251,7 @@ fn a_point_that_is_named_is_gone_back_to() {
     scene.has(5);
 }
 
-/// It was put in place, and does not come up: a wrong flag, say.
+/// The restored data is in place, but etcd fails to start, for example because of a wrong flag.
 #[test]
 fn what_does_not_come_up_is_taken_back() {
     let scene = Scene::new(1);
@@ -260,7 +263,7 @@ fn what_does_not_come_up_is_taken_back() {
     let good = fs::read_to_string(start).unwrap();
     let wrong = scene.path("wrong");
     fs::write(&wrong, "").unwrap();
-    // Once.
+    // The start command fails only once.
     let failing =
         format!("#!/bin/sh\nrm {wrong} 2>/dev/null && {{ echo wrong flag >&2; exit 1; }}\n");
     fs::write(start, good.replacen("#!/bin/sh\n", &failing, 1)).unwrap();
@@ -277,7 +280,7 @@ fn what_does_not_come_up_is_taken_back() {
     scene.has(5);
 }
 
-/// One host cannot do its part: nothing changes anywhere.
+/// If one host fails, no host is changed.
 #[test]
 fn what_fails_before_anything_is_in_place_is_taken_back() {
     let scene = Scene::new(3);
@@ -286,7 +289,7 @@ fn what_fails_before_anything_is_in_place_is_taken_back() {
     scene.fill(5, 7);
     let config = scene.path("m2.yaml");
     let good = fs::read_to_string(&config).unwrap();
-    // It cannot restore: its data directory's file system has no room for what is staged.
+    // The host cannot restore, because a file blocks its staging directory.
     let elsewhere = good.replace(&scene.path("archive"), &scene.path("nowhere"));
     fs::write(&config, elsewhere).unwrap();
     let staged = scene.hosts.host(2).data_dir.parent().unwrap().to_owned();
@@ -309,12 +312,12 @@ fn what_fails_before_anything_is_in_place_is_taken_back() {
     fs::write(&config, good).unwrap();
     done(scene.recover(&words));
     scene.has(5);
-    // And afterwards, because it was the wrong thing to do.
+    // A completed recovery can also be rolled back.
     done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     scene.has(7);
 }
 
-/// Two of five are left, and nobody is heard without a certificate.
+/// Two of five members remain, and the cluster requires client certificates.
 #[test]
 fn what_is_left_of_five_with_certificates_becomes_five() {
     let ca = Ca::new("etcd-ca");
@@ -323,7 +326,7 @@ fn what_is_left_of_five_with_certificates_becomes_five() {
     scene.fill(0, 5);
     scene.save();
     scene.fill(5, 12);
-    // Who cannot ask it does not know whether it serves.
+    // With the wrong CA, it is unknown whether the cluster is serving.
     let other = Ca::new("other");
     let unknown = [&scene.reaching()[0], &format!("--cacert={}", other.path().display())];
     let unknown = unknown.map(String::clone);
@@ -344,7 +347,8 @@ fn what_is_left_of_five_with_certificates_becomes_five() {
     scene.has(12);
 }
 
-/// One host of three, and the others may live: nothing is stopped there, and nothing is restored beside them.
+/// Only one of three hosts is given and the others may be running, so nothing is stopped or
+/// restored.
 #[test]
 fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
     let scene = Scene::new(3);
@@ -356,7 +360,7 @@ fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
         let mut recover = rekindle(["recover", "--yes", &scene.path("archive")]);
         recover.args(member(&scene.hosts, one)).args(more).output().unwrap()
     };
-    // By what its etcd lists, while that runs; by what its data say, and the backup, later.
+    // The voters come first from the running member, and then from the backup.
     for lost in [false, true] {
         let refused = recover(&[]);
         assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
@@ -378,7 +382,7 @@ fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
     });
 }
 
-/// Killed as soon as it has said so much; the same again with its id goes on.
+/// The command is killed after a number of output lines, and resumes with the same ID.
 #[test]
 fn whoever_is_killed_while_it_recovers_goes_on() {
     let scene = Scene::new(3);
@@ -406,8 +410,8 @@ fn whoever_is_killed_while_it_recovers_goes_on() {
     }
 }
 
-/// Nobody can reach the hosts: what is carried there makes one cluster, and the paper says how. It is done as it says, with
-/// logs that have a directory of their own.
+/// Follows the instructions of `recover --members`, with separate WAL directories, and gets one
+/// cluster.
 #[test]
 fn directories_are_carried_to_hosts_by_hand() {
     let scene = Scene::new(3);
@@ -445,7 +449,7 @@ fn directories_are_carried_to_hosts_by_hand() {
     scene.has(5);
 }
 
-/// One host alone, with flags and no configuration.
+/// A single host, described by flags instead of a configuration.
 #[test]
 fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
     let scene = Scene::new(1);
@@ -463,7 +467,7 @@ fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
         let output = command.args(member(&scene.hosts, host)).args(flags).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{}", told(&output));
     }
-    // Without an id it has one of the second, and both may come within one.
+    // Generated IDs have a resolution of one second, so both runs could get the same one.
     for (id, file) in [("--id=plain", &snapshot), ("--id=packed", &packed)] {
         host.lose();
         let mut command = rekindle(["recover", file, "--yes", id]);
@@ -474,8 +478,8 @@ fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
     }
 }
 
-/// Two were emptied and started anew: they have the ids that they had, and were "a quorum, nothing is lost". It came up with
-/// no key at all.
+/// Two members that restarted empty keep their IDs, but must not count as a quorum with intact
+/// data.
 #[test]
 fn who_began_anew_is_no_quorum_with_who_did_not() {
     let scene = Scene::new(3);
@@ -492,7 +496,7 @@ fn who_began_anew_is_no_quorum_with_who_did_not() {
     let text = done(scene.recover(&[]));
     assert!(text.contains("restored from the data of m1"), "{text}");
     scene.has(10);
-    // One alone: the others are a quorum, and it does not disturb them.
+    // If only one member restarted empty, the others are a quorum and start without it.
     scene.hosts.iter().for_each(Host::end);
     fs::remove_dir_all(&scene.hosts.host(0).data_dir).unwrap();
     scene.hosts.host(0).begin_as(&all.join(","), "new");
@@ -502,7 +506,7 @@ fn who_began_anew_is_no_quorum_with_who_did_not() {
     assert!(text.contains("m0 will not be started"), "{text}");
     let host = scene.hosts.host(0);
     assert!(!host.runs());
-    // An agent that repairs would start it again, for its data look good.
+    // Automatic repair would restart this member, because its data looks intact.
     let mut start = rekindle(["on-host"]);
     let start = start.args(member(&scene.hosts, host)).arg("start").output().unwrap();
     assert_eq!(start.status.code(), Some(4), "{}", told(&start));
@@ -512,7 +516,7 @@ fn who_began_anew_is_no_quorum_with_who_did_not() {
     scene.has(10);
 }
 
-/// Nobody answers where it was asked from, and the hosts know better.
+/// The endpoints are unreachable from here, but the hosts see the cluster serve.
 #[test]
 fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
     let scene = Scene::new(1);
@@ -529,7 +533,8 @@ fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
         told(&refused)
     );
     scene.has(7);
-    // It is brought back, and serves; whoever does not see that must not take it back.
+    // The recovered cluster serves, so it must not be rolled back although it is unreachable from
+    // here.
     let words = ["--from=backup", "--allow-healthy-cluster", "--ready-timeout=2s", &archive];
     let failed = scene.recover_reaching(&nowhere, &words).output().unwrap();
     assert!(!failed.status.success(), "{}", told(&failed));
@@ -537,7 +542,7 @@ fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
     scene.has(5);
 }
 
-/// Who says no has what he had: what ran runs, and what did not does not.
+/// Declining the plan restarts only the members that were running.
 #[test]
 fn a_no_starts_nothing_that_did_not_run() {
     let scene = Scene::new(3);
@@ -554,7 +559,7 @@ fn a_no_starts_nothing_that_did_not_run() {
     assert!(said.contains("no data will be lost") && said.contains("not confirmed"), "{said}");
     running.wait_until_it_has_data();
     assert_eq!([stopped, lost].map(Host::runs), [false, false], "{said}");
-    // And after a yes the fence of one that has nothing is in nobody's way.
+    // After a confirmed run, no fence blocks the replacement of the member without data.
     done(scene.recover(&[]));
     let mut replace = rekindle(["replace", "--yes"]);
     replace.args(member(&scene.hosts, lost));
@@ -589,7 +594,7 @@ fn taking_back_is_planned_and_only_what_was_begun_is() {
         "{planned}"
     );
     scene.has(5);
-    // Its stop command returns before it has ended.
+    // The stop command returns before etcd has exited.
     let host = scene.hosts.host(0);
     let slow = format!("(sleep 0.5; exec {}) >/dev/null 2>&1 &", host.stop);
     scene.configure(host, &scene.script("slow", &slow), "");
@@ -597,7 +602,8 @@ fn taking_back_is_planned_and_only_what_was_begun_is() {
     scene.has(7);
 }
 
-/// Where a directory was gone with all that was in it, what came stayed, and served on beside the old cluster.
+/// A rollback also removes the restored data from a host that had no data directory. Otherwise it
+/// would serve next to the old cluster.
 #[test]
 fn what_came_where_nothing_was_is_taken_back() {
     let scene = Scene::new(3);
@@ -613,7 +619,7 @@ fn what_came_where_nothing_was_is_taken_back() {
     done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     assert_eq!([gone, other].map(Host::runs), [false, false]);
     assert!(!gone.data_dir.join("member").exists() && !other.data_dir.join("member").exists());
-    // What was interrupted is gone on with, and is not taken for a cluster without data.
+    // A host fenced by an interrupted recovery must not count as a host without data.
     done(scene.recover(&["--id=r2", "--from=backup", &archive]));
     fs::remove_dir_all(gone.data_dir.with_added_extension("fenced-r2")).unwrap();
     gone.end();
@@ -627,7 +633,7 @@ fn what_came_where_nothing_was_is_taken_back() {
     assert!(told(&refused).contains("--resume r2"), "{}", told(&refused));
 }
 
-/// Whoever runs etcd as its own user could not read what root has restored.
+/// The restored files keep the old owner, so that an etcd that does not run as root can read them.
 #[test]
 fn what_comes_belongs_to_whom_it_belonged() {
     use std::os::unix::fs::{MetadataExt, chown};
@@ -655,7 +661,7 @@ fn what_comes_belongs_to_whom_it_belonged() {
     done(replace);
     assert_eq!(owner_of(&host.data_dir), owner);
     scene.has(5);
-    // It was the only one that had the right things, say: what a fence has set aside is a source.
+    // A data directory that a fence moved aside can be a restore source.
     scene.fill(5, 7);
     let beside = fs::read_dir(host.data_dir.parent().unwrap()).unwrap();
     let mut beside = beside.map(|it| it.unwrap().path().display().to_string());

@@ -1,4 +1,4 @@
-//! `rekindle replace` of members of real clusters.
+//! Tests of `rekindle replace` against real clusters.
 
 use crate::harness::{done, interrupted_after, killed_after, member, rekindle, told};
 use rekindle_testkit::Version;
@@ -16,7 +16,7 @@ fn run(hosts: &Hosts, host: &Host, more: &[&str]) -> Output {
     replace(hosts, host, more).output().unwrap()
 }
 
-/// All vote and serve, all have the same, and all of it.
+/// Asserts that all members are healthy voters with identical data and `keys` keys.
 #[track_caller]
 fn check_whole(hosts: &Hosts, keys: usize) {
     hosts.wait_until_they_serve();
@@ -42,7 +42,7 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     fill(&hosts, 0, 5);
     let host = hosts.host(1);
-    // It serves: nothing to replace.
+    // A healthy member is not replaced.
     let refused = run(&hosts, host, &[]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(told(&refused).contains("m1 is healthy"), "{}", told(&refused));
@@ -61,7 +61,7 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     check_whole(&hosts, 8);
 }
 
-/// The same member, if the kubelet ran it.
+/// Plans the same replacement for a static pod.
 fn a_manifest_is_changed_as_the_plan_says(hosts: &Hosts, host: &Host) {
     let directory = tempfile::tempdir().unwrap();
     let manifest = directory.path().join("manifests/etcd.yaml");
@@ -88,7 +88,8 @@ fn a_manifest_is_changed_as_the_plan_says(hosts: &Hosts, host: &Host) {
     assert_eq!(std::fs::read_to_string(&manifest).unwrap(), text);
 }
 
-/// What it had is set aside, and nothing is deleted; without the others' quorum nothing is done.
+/// The old data is moved aside, not deleted. Nothing is changed unless the other members have a
+/// quorum.
 #[test]
 fn one_that_is_frozen_is_stopped_first_and_the_quorum_is_kept() {
     let hosts = Hosts::start(Version::LATEST, Members(3), true);
@@ -110,13 +111,13 @@ fn one_that_is_frozen_is_stopped_first_and_the_quorum_is_kept() {
     assert!(aside.iter().any(|name| name.starts_with("data.fenced-replace-")), "{aside:?}");
 }
 
-/// Killed at each step in turn; the same command again goes on.
+/// The command is killed at each step in turn, and resumes when run again.
 #[test]
 fn whoever_is_killed_while_it_replaces_goes_on() {
     let hosts = Hosts::start(Version::LATEST, Members(3), true);
     fill(&hosts, 0, 5);
     let host = hosts.host(1);
-    // Whoever stops it in time has what he had.
+    // An early interruption can be rolled back.
     host.end();
     let (code, said) = interrupted_after(replace(&hosts, host, &[]), 1);
     assert_eq!(code, Some(130), "{said}");
@@ -133,7 +134,7 @@ fn whoever_is_killed_while_it_replaces_goes_on() {
         host.lose();
         assert!(killed_after(replace(&hosts, host, &[]), step), "it has ended before step {step}");
         let again = run(&hosts, host, &[]);
-        // It may have been killed when all was done.
+        // The command may have been killed after its last step.
         let is_done = again.status.success() || told(&again).contains("m1 is healthy");
         assert!(is_done, "{step}: {}", told(&again));
         check_whole(&hosts, 5);

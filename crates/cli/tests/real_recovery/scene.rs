@@ -1,4 +1,4 @@
-//! A real cluster whose hosts are reached as over ssh.
+//! A real cluster with a stand-in for ssh.
 
 use crate::harness::{done, rekindle, told};
 use rekindle_testkit::Version;
@@ -7,7 +7,7 @@ use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};
 use std::fs;
 use std::process::{Command, Output};
 
-/// A cluster, an archive of it, and a way to its hosts: a program in the place of ssh.
+/// A cluster, its archive, and a script that stands in for ssh.
 pub struct Scene {
     pub hosts: Hosts,
     certificates: Option<Certificates>,
@@ -36,7 +36,7 @@ impl Scene {
         for host in scene.hosts.iter() {
             scene.configure(host, &host.stop, "");
         }
-        // It gets a target and a command, as ssh does.
+        // The script takes a target and a command, as ssh does.
         let script = format!(
             "case \"$1\" in away) echo 'no route to host' >&2; exit 255;; esac\nexport NAME=$1\n\
              [ ! -e {lie} ] || exec {lie} \"$2\"\nexec /bin/sh -c \"$2\"",
@@ -46,9 +46,9 @@ impl Scene {
         scene
     }
 
-    /// The configuration of a host, with what stops its member, and more of its cluster.
+    /// Writes a host's configuration with this stop command. `more` holds extra cluster settings.
     pub fn configure(&self, host: &Host, stop: &str, more: &str) {
-        // A JSON is a YAML.
+        // JSON is valid YAML.
         let member = serde_json::json!({
             "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
             "start": host.start, "stop": stop,
@@ -62,14 +62,14 @@ impl Scene {
         fs::write(self.path(&format!("{}.yaml", host.name)), text).unwrap();
     }
 
-    /// A program.
+    /// Creates an executable script, and returns its path.
     pub fn script(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         program(path.as_ref(), text);
         path
     }
 
-    /// Hosts say something else than they should to this step, as `sed` makes it of what they say.
+    /// Filters the reply to `step` through `sed` on the hosts whose names start with `hosts`.
     pub fn lie(&self, hosts: &str, step: &str, sed: &str) {
         let text = format!(
             "case \"$NAME $1\" in {hosts}*' on-host {step} '*) /bin/sh -c \"$1\" | sed '{sed}';; *) exec /bin/sh -c \"$1\";; esac"
@@ -77,7 +77,7 @@ impl Scene {
         self.script("lie", &text);
     }
 
-    /// A host runs this script instead of a step; `$1` is what it was told to run.
+    /// Makes a host run `script` instead of `step`. `$1` is the original command.
     pub fn instead(&self, host: &str, step: &str, script: &str) {
         let text = format!(
             "case \"$NAME $1\" in {host}*' on-host {step} '*) {script};; *) exec /bin/sh -c \"$1\";; esac"
@@ -95,7 +95,7 @@ impl Scene {
         }
     }
 
-    /// What reaches the members.
+    /// The flags that connect to the members.
     pub fn reaching(&self) -> Vec<String> {
         let endpoints = format!("--endpoints={}", self.hosts.endpoints());
         let flags = self.certificates.iter().flat_map(Certificates::flags);
@@ -121,7 +121,7 @@ impl Scene {
         command
     }
 
-    /// What stands for ssh, and what is run there.
+    /// The `--ssh` and `--remote-command` flags.
     pub fn hosts_reached_by(&self) -> [String; 2] {
         let (program, directory) =
             (env!("CARGO_BIN_EXE_rekindle"), self.directory.path().display());
@@ -139,7 +139,7 @@ impl Scene {
         let found = self.hosts.etcdctl_json(&["get", "--prefix", "/"]);
         assert_eq!(found["count"], keys);
         let deep = rekindle(["check", "--deep"]).args(self.reaching()).output().unwrap();
-        // Certificates of tests are good for a day.
+        // Test certificates expire within a day, which `check` reports as critical.
         let is_well = deep.status.success() || self.certificates.is_some();
         assert!(is_well, "{}", told(&deep));
         self.hosts.etcdctl(&["put", "alive", "1"]);

@@ -1,4 +1,4 @@
-//! `rekindle unattended` on the hosts of real clusters: nobody is awake.
+//! Tests of automatic recovery (`rekindle unattended`) against real clusters.
 
 use crate::harness::{done, rekindle, told};
 use crate::scene::Scene;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Hosts that bring their cluster back, each with a process of its own.
+/// One `rekindle unattended` process for each host.
 struct Guards<'a> {
     scene: &'a Scene,
     running: Vec<Option<Guard>>,
@@ -22,7 +22,7 @@ struct Guards<'a> {
 
 struct Guard {
     process: Child,
-    /// What it has done.
+    /// The lines of the process's standard error.
     said: Receiver<String>,
 }
 
@@ -33,7 +33,8 @@ impl Drop for Guard {
     }
 }
 
-/// Each ends what it does: an etcd that it is just starting would outlive its cluster.
+/// Lets each process finish its step, because an etcd that is just being started would outlive the
+/// test.
 impl Drop for Guards<'_> {
     fn drop(&mut self) {
         for guard in self.running.iter_mut().flatten() {
@@ -56,7 +57,7 @@ impl<'a> Guards<'a> {
         guards
     }
 
-    /// Its file, and its public part.
+    /// Creates a signing key, and returns its path and public key.
     fn new_key(&self, name: &str) -> (String, String) {
         let file = self.scene.path(name);
         let made = rekindle(["unattended", "--generate-key", &file]).output().unwrap();
@@ -98,7 +99,7 @@ impl<'a> Guards<'a> {
         self.running[number] = None;
     }
 
-    /// Waits until a host has said something like that.
+    /// Waits until a host's latest status contains `what`.
     #[track_caller]
     fn wait(&mut self, number: usize, what: &str) -> String {
         let until = Instant::now() + DEADLINE;
@@ -121,7 +122,7 @@ impl<'a> Guards<'a> {
         (0..self.running.len()).for_each(|number| _ = self.wait(number, "\"ready\""));
     }
 
-    /// What all have said and done.
+    /// The statuses and logs of all hosts.
     fn all(&self) -> String {
         let mut text = String::new();
         for (number, guard) in self.running.iter().enumerate() {
@@ -133,7 +134,7 @@ impl<'a> Guards<'a> {
         text
     }
 
-    /// They have brought it back, with so many keys.
+    /// Waits until the cluster is recovered, and asserts that it has `keys` keys.
     #[track_caller]
     fn have(&self, keys: usize) {
         let until = Instant::now() + DEADLINE;
@@ -159,12 +160,12 @@ fn all_disks_are_gone_and_nobody_is_awake() {
     let after = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
     assert_ne!(before, after, "a new history is a new cluster");
     guards.ready();
-    // And once more, from what it began with: nothing was saved since.
+    // A second loss restores the same point, because nothing was saved since.
     scene.hosts.iter().for_each(Host::lose);
     guards.have(10);
 }
 
-/// A power cut: they are started with what they had. One of them has a new key since the others know it.
+/// After a power cut, the members restart with their data. One host has changed its signing key.
 #[test]
 fn a_quorum_of_good_disks_loses_nothing_unasked() {
     let scene = Scene::grown(Version::V3_5_16);
@@ -180,13 +181,13 @@ fn a_quorum_of_good_disks_loses_nothing_unasked() {
     scene.fill(5, 9);
     scene.hosts.iter().for_each(Host::end);
     guards.have(9);
-    // And again within a minute.
+    // A second power cut within a minute.
     guards.ready();
     scene.hosts.iter().for_each(Host::end);
     guards.have(9);
 }
 
-/// One disk of three is left, and has more than the archive.
+/// One of three disks remains, and has newer data than the archive.
 #[test]
 fn the_last_good_disk_is_what_all_are_restored_from() {
     let scene = Scene::grown(Version::V3_5_16);
@@ -203,7 +204,8 @@ fn the_last_good_disk_is_what_all_are_restored_from() {
     guards.have(9);
 }
 
-/// What cannot be restored now keeps nobody fenced: a human could choose something else. Once it can be, all comes back.
+/// An unrestorable backup lifts the fences, so that an administrator can choose another source.
+/// Recovery succeeds once the backup is repaired.
 #[test]
 fn a_backup_that_cannot_be_restored_keeps_nobody_fenced() {
     let scene = Scene::new(3);
@@ -228,7 +230,8 @@ fn a_backup_that_cannot_be_restored_keeps_nobody_fenced() {
     guards.have(10);
 }
 
-/// Nothing is done while a host is silent: it may serve somebody. A human says that it is dead, and it comes back.
+/// Recovery waits for a silent host, which may still be serving, until an administrator declares it
+/// dead.
 #[test]
 fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
     let scene = Scene::new(3);
@@ -247,7 +250,7 @@ fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
     let words = ["recover", "--declare-dead", "m2", "--reason", "its mainboard burnt", "--yes"];
     done(guards.command(0, &words));
     scene.hosts.wait_until_serving(&["m0", "m1"]);
-    // It is switched on again, with a disk of the cluster that was.
+    // The host is switched on again with data of the old cluster.
     let start =
         guards.command(2, &["reconfigure", "--initial-cluster", &off.initial()]).output().unwrap();
     assert!(!start.status.success(), "{}", told(&start));
@@ -262,7 +265,7 @@ fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
     scene.has(10);
 }
 
-/// Whoever carries it out is killed after each of its steps, and begins again.
+/// One host's process is killed after each step, and resumes.
 #[test]
 fn killed_after_each_of_the_first_steps_it_goes_on() {
     killed_after(1..4);
@@ -284,7 +287,7 @@ fn killed_after(steps: std::ops::Range<usize>) {
         scene.hosts.iter().for_each(Host::lose);
         let said = &guards.running[victim].as_ref().unwrap().said;
         for _ in 0..steps {
-            // The last steps may be another host's.
+            // Another host may execute the last steps.
             if said.recv_timeout(Duration::from_secs(5)).is_err() {
                 break;
             }

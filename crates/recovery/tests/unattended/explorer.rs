@@ -1,27 +1,27 @@
-//! Goes through the states that a world can come into: all of them, the nearest first, or by chance and far.
+//! Explores the states of the model, either breadth-first or by long random walks.
 
 use crate::world::{Setting, World};
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Of one walk.
+/// Number of steps in one random walk.
 const STEPS: usize = 150;
 
 #[derive(Debug, Default)]
 pub struct Found {
-    /// What may never happen, and how it came.
+    /// The violated invariant, with the events that led to it.
     pub fault: Option<String>,
     pub states: usize,
     pub plans: usize,
     pub writes_after_plans: usize,
 }
 
-/// Looks at no more than so many states.
+/// Explores at most `most` states, breadth-first.
 pub fn explore(setting: &Setting, most: usize) -> Found {
     let mut found = Found::default();
     let begin = World::new(setting);
     let mut seen = HashSet::from([digest(&begin)]);
-    // Each with the event that it came of, and the place of the one before.
+    // For each state, the index of its predecessor and the event that led to it.
     let mut all: Vec<(usize, String)> = vec![(0, "at first".to_owned())];
     let mut open = VecDeque::from([(0, begin)]);
     while let Some((place, world)) = open.pop_front() {
@@ -51,7 +51,7 @@ pub fn explore(setting: &Setting, most: usize) -> Found {
     found
 }
 
-/// Lets things happen by chance, so many times from the beginning.
+/// Runs `walks` random walks from the initial state.
 pub fn wander(setting: &Setting, walks: u64) -> Found {
     let mut found = Found::default();
     for walk in 1..=walks {
@@ -66,7 +66,7 @@ pub fn wander(setting: &Setting, walks: u64) -> Found {
             chance ^= chance << 13;
             chance ^= chance >> 7;
             chance ^= chance << 17;
-            // Somebody gets somewhere between two misfortunes.
+            // Prefer protocol steps, so that hosts make progress between faults.
             let all: Vec<_> = events.iter().collect();
             let steps: Vec<_> = events.iter().filter(|event| event.is_a_step()).collect();
             let of = if chance % 4 == 0 || steps.is_empty() { all } else { steps };

@@ -1,5 +1,6 @@
-//! Every order in which hosts of a small cluster can do their steps, crash, lose disks, sleep and come back from the dead,
-//! with the decisions of `unattended`. It is shown to find the faults that a first draft had, each planted here.
+//! Model-checks the automatic recovery protocol. The hosts of a small cluster take steps, crash,
+//! lose disks, pause and return in every order. Planted flaws show that the checker detects
+//! violations.
 
 mod explorer;
 mod world;
@@ -12,7 +13,7 @@ fn holds(found: Found) {
     if let Some(fault) = found.fault {
         panic!("{fault}");
     }
-    // A world in which nothing happens shows nothing.
+    // A run that never reaches a plan proves nothing.
     assert!(found.plans > 0, "{found:?}");
 }
 
@@ -24,7 +25,7 @@ fn finds(flaw: Flaw, memberships: &[&[u8]], want: &str) {
     assert!(fault.contains(want), "{flaw:?}: {fault}");
 }
 
-/// So much more than usual is looked at.
+/// Factor for the size of the search, from `REKINDLE_TIMES`.
 fn times() -> usize {
     std::env::var("REKINDLE_TIMES").map_or(1, |text| text.parse().expect("a number"))
 }
@@ -39,7 +40,7 @@ fn what_can_happen_to_two() {
     holds(explore(&Setting::of(&[&[1, 2]]), 100_000 * times()));
 }
 
-/// The first host is taken out, after the second came in.
+/// The first host is removed after the second has joined.
 #[test]
 fn what_can_happen_while_members_change() {
     holds(explore(&Setting::of(&[&[1], &[1, 2], &[2]]), 100_000 * times()));
@@ -55,7 +56,7 @@ fn long_stories_of_up_to_five() {
     }
 }
 
-/// Each fault is planted, and found.
+/// Defines one test for each planted flaw, which the checker must find.
 macro_rules! planted {
     ($($test:ident: $flaw:ident in $memberships:expr => $want:expr;)*) => {
         $(#[test] fn $test() { finds(Flaw::$flaw, $memberships, $want); })*

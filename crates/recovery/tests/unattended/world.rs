@@ -1,30 +1,31 @@
-//! Hosts with a disk, an etcd and an agent each, a store, and an archive that lags behind.
+//! The model: hosts with a disk, an etcd and an agent each, shared storage, and an archive that
+//! lags behind.
 //!
-//! An etcd is a number of writes: whoever has more has all of the others'. A write is acknowledged by any quorum that can
-//! be reached, so partitions need no state of their own. An agent reads the store and acts on what it has read whenever it
-//! wakes again.
+//! A member's data is a count of writes, and a higher count includes all lower ones. Any reachable
+//! quorum can acknowledge a write, so partitions need no state. An agent reads the storage, and may
+//! act on what it read at any later time.
 
 use rekindle_recovery::unattended::{
     Data, Decision, Epoch, Mark, Own, Round, Seen, Source, Step, may_start, next,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A fault that a first draft of the protocol had.
+/// A deliberate flaw in the protocol, which the checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// An etcd whose directory was renamed goes on.
+    /// etcd keeps running after its directory is renamed.
     RenameIsTheFence,
     /// An etcd is started on an emptied directory.
     StartsEmpty,
-    /// Who waits for too long goes back to what it had, although there is a plan.
+    /// A host that times out returns to its old data although a plan exists.
     GoesBack,
-    /// A backup is taken although a voter has more.
+    /// The backup is restored although a voter has newer data.
     ArchiveFirst,
-    /// Not all hosts see the same store.
+    /// The hosts do not all see the same storage.
     TwoStores,
-    /// After a boot an etcd starts without asking the store.
+    /// After a boot, etcd starts without checking the storage.
     StartsUnasked,
-    /// A host whose disk is lost again is restored from the same plan again.
+    /// A host that loses its disk again is restored from the same plan twice.
     BeginsTwice,
     /// Only the members of the first membership have to vote.
     OldMembership,
@@ -33,10 +34,10 @@ pub enum Flaw {
 const EPOCHS: u16 = 2;
 
 pub struct Setting {
-    /// The memberships that the cluster has one after the other.
+    /// The cluster's successive memberships.
     pub memberships: Vec<BTreeSet<u8>>,
     pub flaw: Option<Flaw>,
-    /// So many writes, lost disks, and boots.
+    /// Maximum number of writes. `losses` and `boots` limit disk losses and boots.
     pub writes: u8,
     pub losses: u8,
     pub boots: u8,
@@ -50,7 +51,7 @@ impl Setting {
         Self { memberships, flaw: None, writes, losses: 3, boots: 2 }
     }
 
-    /// For stories by chance, which would have used all up before anything comes of it.
+    /// Larger limits for random walks, which would otherwise use them up before any recovery.
     pub fn long(memberships: &[&[u8]]) -> Self {
         Self { writes: 200, losses: 4, boots: 3, ..Self::of(memberships) }
     }
@@ -64,7 +65,7 @@ impl Setting {
 struct Disk {
     plan: Option<Epoch>,
     writes: u8,
-    /// The newest of the memberships that it knows.
+    /// Index of the newest membership on this disk.
     membership: u8,
 }
 
@@ -73,23 +74,23 @@ struct Host {
     is_off: bool,
     disk: Option<Disk>,
     mark: Option<Mark>,
-    /// What an etcd that runs has. It goes on when its files are removed.
+    /// The data of the running etcd, which survives the removal of its files.
     etcd: Option<Disk>,
     fenced: Option<Epoch>,
-    /// It has asked whether its etcd may start, since its boot.
+    /// Whether the start check since the last boot allows etcd to start.
     may_start: bool,
-    /// What its agent is about to do.
+    /// The step that the agent has chosen but not executed.
     step: Option<Step<u8>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     hosts: BTreeMap<u8, Host>,
-    /// The store; with a flaw there are two.
+    /// The shared storage. Only [`Flaw::TwoStores`] uses the second one.
     stores: [Vec<Round<u8>>; 2],
-    /// Writes that somebody was told are safe, by the plan that began their cluster.
+    /// Number of acknowledged writes, by the plan that created their cluster.
     acknowledged: BTreeMap<Option<Epoch>, u8>,
-    /// Writes that the archive has, and had when each plan was made.
+    /// Number of writes in the archive. `restored` has the number that each plan restored.
     archived: u8,
     restored: BTreeMap<Epoch, u8>,
     writes: u8,
@@ -100,14 +101,14 @@ pub struct World {
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// An agent reads the store, and decides on its next step.
+    /// An agent reads the storage and chooses its next step.
     Reads {
         host: u8,
-        /// Nobody leads its cluster.
+        /// Whether the agent sees no leader.
         is_stuck: bool,
         is_late: bool,
     },
-    /// It does it.
+    /// An agent executes its chosen step.
     Acts {
         host: u8,
     },
@@ -115,7 +116,7 @@ pub enum Event {
     Starts {
         host: u8,
     },
-    /// A leader has a quorum write.
+    /// A leader commits a write on a quorum.
     Writes {
         leader: u8,
         quorum: BTreeSet<u8>,
@@ -132,14 +133,14 @@ pub enum Event {
     Boots {
         host: u8,
     },
-    /// A human says so of a host that is off.
+    /// An administrator declares a host that is off dead.
     IsDeclaredDead {
         host: u8,
     },
 }
 
 impl Event {
-    /// Whether it brings anybody on.
+    /// Whether the event advances the recovery.
     pub fn is_a_step(&self) -> bool {
         let is_of_agent = matches!(self, Self::Reads { .. } | Self::Acts { .. });
         is_of_agent || matches!(self, Self::Starts { .. } | Self::IsDeclaredDead { .. })
@@ -175,7 +176,7 @@ impl World {
         self.acknowledged.keys().any(Option::is_some)
     }
 
-    /// Which store a host sees.
+    /// Index of the storage that a host sees.
     fn store(setting: &Setting, host: u8) -> usize {
         usize::from(setting.flaw == Some(Flaw::TwoStores) && host != 1)
     }
@@ -219,7 +220,7 @@ impl World {
         }
     }
 
-    /// Who has to acknowledge what a member leads.
+    /// The voters in the newest membership on this disk.
     fn voters(&self, setting: &Setting, disk: &Disk) -> BTreeSet<u8> {
         match disk.plan {
             None => setting.memberships[usize::from(disk.membership)].clone(),
@@ -257,11 +258,11 @@ impl World {
                 }
                 continue;
             }
-            // A slow etcd is stuck, and then it is not.
+            // A slow cluster may appear stuck and then recover.
             for (is_stuck, is_late) in [(true, false), (true, true), (false, false)] {
                 let own = self.own(setting, name, is_stuck, is_late);
                 let step = next(&own, &self.seen(setting, name));
-                // It could go on for ever; what a third attempt shows the second has shown.
+                // Limit the epochs, because a third attempt shows nothing new.
                 let is_idle = match &step {
                     Step::Join => setting.flaw != Some(Flaw::GoesBack),
                     Step::Wait | Step::Ask(_) => true,
@@ -305,7 +306,7 @@ impl World {
         for (&leader, host) in &self.hosts {
             let Some(disk) = &host.etcd else { continue };
             let voters = self.voters(setting, disk);
-            // Nobody votes for who has less, and each knows of its own cluster only.
+            // A member follows only a leader of its own cluster that has at least its writes.
             let follows = |name: &u8| {
                 let has_less = |it: &Disk| it.plan == disk.plan && it.writes <= disk.writes;
                 self.hosts[name].etcd.as_ref().is_some_and(has_less)
@@ -331,7 +332,7 @@ impl World {
         writes
     }
 
-    /// What may never happen is an error.
+    /// Applies an event. Returns an error if an invariant is violated.
     pub fn apply(&mut self, setting: &Setting, event: &Event) -> Result<(), String> {
         match event {
             Event::Reads { host, is_stuck, is_late } => {
@@ -358,7 +359,7 @@ impl World {
             Event::LosesDisk { host } => {
                 self.losses -= 1;
                 let host = self.host(*host);
-                // The fence and the mark lay on it.
+                // The fence and the marker are lost with the disk.
                 *host =
                     Host { may_start: host.may_start, step: host.step.take(), ..Host::default() };
             }
@@ -373,7 +374,7 @@ impl World {
             }
             Event::IsDeclaredDead { host } => {
                 let rounds = &mut self.stores[Self::store(setting, *host)];
-                // Who declares others dead sees the store that decides.
+                // The administrator uses the storage that holds the decision.
                 let rounds = match setting.flaw {
                     Some(Flaw::TwoStores) => &mut self.stores[0],
                     _ => rounds,
@@ -413,7 +414,7 @@ impl World {
         };
         for name in quorum {
             let host = self.host(*name);
-            // On a disk that was put in its place meanwhile it writes nothing.
+            // The running etcd does not write to data that has replaced its own.
             if host.disk == host.etcd {
                 host.disk = Some(new.clone());
             }
@@ -422,7 +423,7 @@ impl World {
         Ok(())
     }
 
-    /// What the store that a host sees has of an epoch.
+    /// The epoch's round in the storage that `host` sees.
     fn round(&mut self, setting: &Setting, host: u8, epoch: Epoch) -> &mut Round<u8> {
         let rounds = &mut self.stores[Self::store(setting, host)];
         let place = usize::from(epoch.0);
@@ -498,7 +499,7 @@ impl World {
             Source::Member(name) => had(name),
             Source::Human => unreachable!("nobody decides that unasked"),
         };
-        // Of the dead a human has said that what they have is given up.
+        // The administrator has given up the data of dead hosts.
         let mut voters = round.votes.keys().filter(|name| !round.dead.contains(name));
         if voters.any(|name| had(name) > writes) {
             return Err("a voter had more than what is restored".to_owned());
@@ -507,7 +508,8 @@ impl World {
         Ok(())
     }
 
-    /// Once all hosts are there, and do what they are to do, a cluster serves, or a human is asked.
+    /// Checks liveness: with all hosts running, the cluster eventually serves or an administrator
+    /// is alerted.
     pub fn comes_back(&self, setting: &Setting) -> Result<(), String> {
         if setting.flaw.is_some() {
             return Ok(());
