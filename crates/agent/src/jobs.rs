@@ -189,7 +189,7 @@ fn of_archive(archive: &Archive) -> Result<Vec<Job>, String> {
         }
         drill.probes.iter().for_each(|probe| add("probe", probe.clone()));
         if let Some(within) = &drill.within {
-            add("within", within.to_string());
+            add("max-duration", within.to_string());
         }
         let older = [command.clone(), words(&["--random"])].concat();
         let zone = drill.time_zone.as_deref();
@@ -252,7 +252,7 @@ fn rules(keep: &Keep) -> Vec<String> {
         flags.extend(value.map(|value| format!("--{flag}={value}")));
     };
     let count = |count: usize| (count > 0).then(|| count.to_string());
-    add("keep-log", keep.log.map(|it| it.to_string()));
+    add("pitr-window", keep.log.map(|it| it.to_string()));
     add("keep-within", keep.within.map(|it| it.to_string()));
     add("keep-hourly", count(keep.hourly));
     add("keep-daily", count(keep.daily));
@@ -308,14 +308,14 @@ mod tests {
             &[
                 (
                     "prune-main",
-                    "archive prune /backup/etcd --yes --keep-log=7d --keep-daily=7 --keep-weekly=4 \
+                    "archive prune /backup/etcd --yes --pitr-window=7d --keep-daily=7 --keep-weekly=4 \
                      --keep-monthly=6",
                 ),
                 ("verify-main", "archive verify /backup/etcd --level read"),
                 (
                     "drill-main",
-                    "drill /backup/etcd --etcd=/usr/bin/etcd --probe=/registry/pods/=3 --within=5m && \
-                     drill /backup/etcd --etcd=/usr/bin/etcd --probe=/registry/pods/=3 --within=5m --random",
+                    "drill /backup/etcd --etcd=/usr/bin/etcd --probe=/registry/pods/=3 --max-duration=5m && \
+                     drill /backup/etcd --etcd=/usr/bin/etcd --probe=/registry/pods/=3 --max-duration=5m --random",
                 ),
                 ("prune-far", "archive prune s3://bucket/etcd --yes --ttl=86400"),
                 ("files-far", "save-files s3://bucket/etcd --host=node-1 /etc/etcd"),

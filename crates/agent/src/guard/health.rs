@@ -43,8 +43,8 @@ fn look(ward: &Ward) -> Option<Next> {
     let words = [
         "check".to_owned(),
         format!("--state={}", ward.directory.join(STATE_FILE).display()),
-        format!("--fails-after={}", check.fails_after),
-        format!("--well-after={}", check.well_after),
+        format!("--failure-threshold={}", check.fails_after),
+        format!("--success-threshold={}", check.well_after),
     ];
     let ended = ward.program.run(&words, &ward.stop, LOOK_MAX, |_| ());
     if ward.stop.is_set() {

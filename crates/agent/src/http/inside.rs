@@ -234,7 +234,7 @@ impl<'a> Inside<'a> {
     pub(super) fn restore_plan(&self) -> Result<String, Reply> {
         let directory = self.server.settings.state.join("restored");
         let directory = format!("--data-dir={}", directory.display());
-        let words = ["restore", "--dry-run", "--allow-live-peers", "--allow-little-space"];
+        let words = ["restore", "--dry-run", "--allow-live-peers", "--skip-space-check"];
         self.ask(&[&words[..], &["--name=restored", &directory]].concat(), &[&self.source("at")?])
     }
 
