@@ -1,4 +1,4 @@
-//! Prometheus' own judgement of our alert rules, and of what the dashboard asks it.
+//! Checks the Prometheus alerting rules and the Grafana dashboard's queries with promtool.
 
 use std::fs;
 use std::process::{Command as Process, ExitCode};
@@ -11,19 +11,20 @@ use crate::{Command, checkout, tools};
 
 pub const COMMAND: Command = Command {
     name: "alerts",
-    summary: "Check the alert rules and the dashboard of dist, and test the rules",
+    summary: "Check and test the alerting rules and the Grafana dashboard in dist",
     help: "
 Usage: cargo xtask alerts
 
-Gets promtool where it is not there yet (`cargo xtask tools promtool`: some minutes), and has it check
-the rules of dist/prometheus, run their tests, and parse every query of dist/grafana/rekindle.json.",
+Uses promtool to check the rules in dist/prometheus, run their tests, and parse every query in
+dist/grafana/rekindle.json. If promtool is missing, it is built first (`cargo xtask tools promtool`),
+which takes a few minutes.",
     run,
 };
 
 const RULES: &str = "dist/prometheus";
 const DASHBOARD: &str = "dist/grafana/rekindle.json";
 
-/// What Grafana puts in place of these, in one way that it may do so.
+/// Example values for the variables that Grafana substitutes in queries.
 const VARIABLES: &[(&str, &str)] = &[("$__rate_interval", "5m"), ("$cluster", "one|two")];
 
 fn run(mut args: Parser) -> Result<ExitCode> {
@@ -35,7 +36,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         .with_context(|| format!("cannot read {DASHBOARD}"))?;
     let dashboard = serde_json::from_str(&text).with_context(|| format!("reading {DASHBOARD}"))?;
     let mut queries = tempfile::Builder::new().prefix("dashboard-").suffix(".yaml").tempfile()?;
-    // JSON is YAML.
+    // promtool reads YAML, of which JSON is a subset.
     serde_json::to_writer(&mut queries, &as_rules(&dashboard))?;
     let queries = queries.path().to_string_lossy().into_owned();
 
@@ -54,7 +55,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The queries of a dashboard as rules, which promtool can read.
+/// Converts the dashboard's queries to recording rules, so that promtool can parse them.
 fn as_rules(dashboard: &Value) -> Value {
     let mut rules = Vec::new();
     for panel in dashboard["panels"].as_array().into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! A real browser, told what to do by chromedriver in the words of WebDriver.
+//! Controls a real browser through chromedriver, using the WebDriver protocol.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use crate::background::Background;
 use crate::interrupt::Interrupt;
 
-/// A page that is not there by then never comes.
+/// Timeout for one WebDriver command.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-/// What chromedriver says before the number of its port.
+/// Text that precedes the port number in chromedriver's output.
 const SERVES: &str = "started successfully on port ";
-/// It asks nobody but the page that it is sent to.
+/// Chromium flags. They disable all network traffic other than the page under test.
 const ARGUMENTS: [&str; 9] = [
     "--headless",
     "--no-sandbox",
@@ -32,7 +32,7 @@ const ARGUMENTS: [&str; 9] = [
     "--hide-scrollbars",
 ];
 
-/// The key that goes to the next control, as WebDriver writes it.
+/// WebDriver code of the Tab key.
 pub const TAB: &str = "\u{e004}";
 pub const ENTER: &str = "\u{e007}";
 pub const LEFT: &str = "\u{e012}";
@@ -44,14 +44,16 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts one that keeps what it has to in this folder.
+    /// Starts a browser that keeps its profile and log in `folder`.
     pub fn start(folder: &Path, interrupt: &Interrupt) -> Result<Self> {
         let mut command = Command::new("chromedriver");
         command.arg("--port=0");
         let mut driver = Background::start(command, &folder.join("chromedriver.log"))?;
         let line = driver.wait_for(SERVES, interrupt)?;
         let port = line.split(SERVES).nth(1).unwrap_or_default().trim_end_matches('.').trim();
-        let port = port.parse().with_context(|| format!("no port in: {line}"))?;
+        let port = port
+            .parse()
+            .with_context(|| format!("cannot find chromedriver's port in its output: {line}"))?;
         let mut browser = Self { port, session: String::new(), _driver: driver };
         let profile = format!("--user-data-dir={}", folder.join("profile").display());
         let arguments: Vec<_> = ARGUMENTS.into_iter().chain([&*profile]).collect();
@@ -66,18 +68,18 @@ impl Browser {
         self.tell("/url", &json!({ "url": url })).map(drop)
     }
 
-    /// What a script returns.
+    /// Runs a script and returns its result.
     pub fn run(&self, script: &str) -> Result<Value> {
         self.tell("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// What a script hands to `done`.
+    /// Runs an asynchronous script and returns the value that it passes to `done`.
     pub fn wait_for(&self, script: &str) -> Result<Value> {
         let script = format!("const done = arguments[0]; {script}");
         self.tell("/execute/async", &json!({ "script": script, "args": [] }))
     }
 
-    /// Presses keys, one after the other.
+    /// Presses and releases each key in order.
     pub fn press(&self, keys: &str) -> Result<()> {
         let press = |key: char| {
             ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key.to_string() }))
@@ -87,7 +89,7 @@ impl Browser {
         self.tell("/actions", &json!({ "actions": keyboard })).map(drop)
     }
 
-    /// Clicks into the middle of what a selector finds.
+    /// Clicks the center of the first element that matches `selector`.
     pub fn click(&self, selector: &str) -> Result<()> {
         let found = self.run(&format!(
             "const found = document.querySelector('{selector}'); found.scrollIntoView({{ block: 'center' }});
@@ -102,7 +104,7 @@ impl Browser {
         self.tell("/actions", &json!({ "actions": mouse })).map(drop)
     }
 
-    /// How wide the window is, and which theme its user likes.
+    /// Sets the viewport width and the preferred colour scheme.
     pub fn look(&self, width: u32, is_dark: bool) -> Result<()> {
         let size =
             json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 500 });
@@ -112,7 +114,7 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", &json!({ "features": features })).map(drop)
     }
 
-    /// The page from top to bottom, but of a long one the beginning.
+    /// Saves a screenshot of the page, cut off at 3,000 pixels.
     pub fn picture(&self, path: &Path) -> Result<()> {
         let size =
             self.run("return [innerWidth, Math.min(3000, document.documentElement.scrollHeight)]")?;
@@ -143,7 +145,7 @@ impl Browser {
         )?;
         let answer: Value = serde_json::from_slice(&body_of(BufReader::new(stream))?)?;
         if let Some(error) = answer["value"]["error"].as_str() {
-            bail!("the browser: {error}: {}", answer["value"]["message"]);
+            bail!("the WebDriver command failed: {error}: {}", answer["value"]["message"]);
         }
         Ok(answer["value"].clone())
     }
@@ -151,12 +153,12 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The browser ends with its session; chromedriver then by the one who started it.
+        // Ending the session closes the browser. Dropping `_driver` then stops chromedriver.
         let _ = self.ask("DELETE", &self.session, &json!({}));
     }
 }
 
-/// The body of an answer, which says how long it is.
+/// Reads the body of an HTTP response, using its `Content-Length`.
 pub fn body_of(mut answer: impl BufRead) -> Result<Vec<u8>> {
     let mut length = 0;
     loop {

@@ -1,4 +1,5 @@
-//! The dashboard in a real browser: what it weighs, how fast it is there, whether everybody can use it; and pictures to look at.
+//! Tests the dashboard in a real browser for page size, speed and accessibility, and takes
+//! screenshots.
 
 mod browser;
 pub mod rate;
@@ -19,35 +20,37 @@ use browser::{Browser, ENTER, LEFT, TAB};
 
 pub const COMMAND: Command = Command {
     name: "pages",
-    summary: "Look at every page of the dashboard in a real Chromium",
+    summary: "Test every dashboard page in Chromium",
     help: "
 Usage: cargo xtask pages
 
-Serves 200 clusters that are made up, and visits every page with Chromium, as wide as a phone, a laptop
-and a large screen, light and dark. Fails where axe-core finds something that keeps people out, a
-control cannot be reached by keyboard, a page is heavier than 200 KiB, is seen 300 ms later than two letters are,
-jumps, or is wider than the phone; where one in a hundred answers of the API takes longer than 50 ms while 200 a
-second are asked for; and where the API answers schemathesis with anything that its description does not have. Pictures of all
-pages are in target/pages.
+Serves 200 simulated clusters and visits every page with Chromium, at phone, laptop and desktop widths,
+in the light and dark themes. Screenshots are saved in target/pages. The command fails if:
 
-Takes Debian's chromium and chromium-driver; as root it installs them.",
+- axe-core finds an accessibility violation, or a control cannot be reached by keyboard
+- a page exceeds 200 KiB, paints 300 ms later than a blank page, shifts its layout, or overflows
+- the API's p99 latency exceeds 50 ms at 200 requests per second
+- schemathesis gets a response that does not match the OpenAPI description
+
+Requires Debian's chromium and chromium-driver, and installs them if run as root.",
     run,
 };
 
 const PACKAGES: [(&str, &str); 2] =
     [("chromium", "/usr/bin/chromium"), ("chromium-driver", "/usr/bin/chromedriver")];
-/// Widths, and whether the theme is dark.
+/// Viewports to test: the width in pixels, and whether the theme is dark.
 const LOOKS: [(u32, bool); 6] =
     [(390, true), (390, false), (1920, true), (1920, false), (1024, true), (1024, false)];
 const BYTES_MAX: f64 = 200.0 * 1024.0;
 const PAINT_MS_MAX: f64 = 300.0;
 const ANSWER_MAX: Duration = Duration::from_millis(50);
-/// As browsers measure it: what users notice begins at 0.1.
+/// Maximum cumulative layout shift. Users notice values from 0.1.
 const JUMP_MAX: f64 = 0.01;
-/// How long a page may take to show what has happened.
+/// Timeout for the page to show the result of an action.
 const SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
-/// A cluster that is well, one with an alarm, and one whose archives may not be read.
+/// Screenshot name and path of each page. They cover a healthy cluster, one with an alert, and one
+/// with unreadable archives.
 const PAGES: [(&str, &str); 17] = [
     ("fleet", "/"),
     ("well", "/clusters/cluster-001"),
@@ -82,14 +85,12 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let (agent, url, token) = serve(&program, folder.path(), "200", &interrupt)?;
     let browser = Browser::start(folder.path(), &interrupt)?;
     browser.look(1024, false)?;
-    // The first page of all takes a browser much longer.
+    // Warm up the browser, because its first page load is much slower.
     for _ in 0..2 {
         browser.open(&format!("{url}/healthz"))?;
     }
     let blank = browser.wait_for(MEASURE)?["paint"].as_f64().unwrap_or_default();
-    println!(
-        "two letters are seen after {blank:.0} ms here, a page {PAINT_MS_MAX:.0} ms later at most"
-    );
+    println!("baseline first paint: {blank:.0} ms; a page may take {PAINT_MS_MAX:.0} ms longer");
     let paint_max = blank + PAINT_MS_MAX;
     let visit = Visit { browser: &browser, axe: &axe, pictures: &pictures, paint_max };
     browser.open(&url)?;
@@ -113,28 +114,29 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     for path in ["/api/v1/status", "/api/v1/clusters"] {
         let took = rate::slowest_of_most(&url, path, &token)?;
         println!(
-            "{path}: 99 of 100 answers within {:.1} ms, 200 a second",
+            "{path}: p99 latency {:.1} ms at 200 requests per second",
             took.as_secs_f64() * 1e3
         );
         faults.extend((took > ANSWER_MAX).then(|| format!("{path}: {took:?}")));
     }
-    // Without any whose archives cannot be read: that is a server's error to whoever judges.
+    // Use only clusters with readable archives, because schemathesis treats a 503 as a failure.
     let (well, its_url, token) = serve(&program, folder.path(), "13", &interrupt)?;
     faults.extend(conforms(&its_url, &token)?);
     drop(well);
-    // Whoever looks at a page is told that the agent is gone.
+    // An open page must report that the agent has stopped.
     drop(agent);
     shows(&browser, &interrupt, "#connection", "No connection")?;
     let (_agent, url, token) = serve(&program, folder.path(), "0", &interrupt)?;
     browser.open(&url)?;
     sign_in(&browser, &token, &interrupt)?;
     faults.extend(visit.page("none")?);
-    println!("pictures are in {}", pictures.display());
+    println!("screenshots are in {}", pictures.display());
     faults.iter().for_each(|fault| println!("FAULT {fault}"));
     Ok(if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Asks for whatever the API's description allows, and for what it does not.
+/// Runs schemathesis with valid and invalid requests against the OpenAPI description. Returns its
+/// output if it fails.
 fn conforms(url: &str, token: &str) -> Result<Option<String>> {
     let folder = tools::folder("schemathesis")?;
     let mut asks = Process::new(folder.join("bin/schemathesis"));
@@ -148,7 +150,7 @@ fn conforms(url: &str, token: &str) -> Result<Option<String>> {
     Ok((!said.status.success()).then_some(text))
 }
 
-/// Serves so many clusters; where, and for whom.
+/// Starts the example server with `count` clusters. Returns the process, its URL and a token.
 fn serve(
     program: &Path,
     folder: &Path,
@@ -159,19 +161,19 @@ fn serve(
     command.args([count, "127.0.0.1:0"]).env("TMPDIR", folder);
     let mut agent = Background::start(command, &folder.join(format!("fleet-{count}.log")))?;
     let line = agent.wait_for("http://", interrupt)?;
-    let (url, token) = line.split_once("/ ").context("the example says nothing of a token")?;
+    let (url, token) = line.split_once("/ ").context("the example server did not print a token")?;
     Ok((agent, url.to_owned(), token.to_owned()))
 }
 
-/// As somebody without a mouse does it.
+/// Signs in using only the keyboard.
 fn sign_in(browser: &Browser, token: &str, interrupt: &Interrupt) -> Result<()> {
     browser.run("document.getElementById('token').focus()")?;
     browser.press(&format!("{token}{ENTER}"))?;
-    // A script that waits would end with the page that it is in.
-    shows(browser, interrupt, "footer", "Times are UTC")
+    // Poll from outside, because the navigation would end a script that waits in the page.
+    shows(browser, interrupt, "footer", "All times are UTC")
 }
 
-/// Waits until a part of the page says something.
+/// Waits until the element that matches `part` contains `text`.
 fn shows(browser: &Browser, interrupt: &Interrupt, part: &str, text: &str) -> Result<()> {
     let script = format!("return document.querySelector('{part}')?.textContent ?? ''");
     interrupt.until(&format!("\"{text}\" in {part}"), SHOWS_WITHIN, || {
@@ -180,56 +182,68 @@ fn shows(browser: &Browser, interrupt: &Interrupt, part: &str, text: &str) -> Re
     })
 }
 
-/// A moment as GNU date understands it, as a request takes it.
+/// Converts a GNU `date` expression to an RFC 3339 time.
 fn moment(text: &str) -> Result<String> {
     let mut date = Process::new("date");
     date.args(["--utc", "--date", text, "+%Y-%m-%dT%H:%M:%SZ"]);
     Ok(String::from_utf8(checkout::run_quietly(&mut date)?.stdout)?.trim().to_owned())
 }
 
-/// Something to be used: what comes of it, on which page of a cluster it is, which it is there, the keys that use it, and what
-/// is shown where then.
+/// A control to test: a description, the cluster page, the control's selector, the keys to press,
+/// and the selector and text of the expected result.
 type Control =
     (&'static str, &'static str, &'static str, &'static str, (&'static str, &'static str));
 
-/// All kinds of controls. The last one ends the session.
+/// One control of each kind. The last one ends the session.
 const CONTROLS: [Control; 14] = [
-    ("the beginning is skipped", "", ".skip", ENTER, (":focus", "can be restored")),
-    ("a job is asked for", "", ".now button", ENTER, ("#jobs", "was asked for")),
+    ("skip to the content", "", ".skip", ENTER, (":focus", "Restorable")),
+    ("run a job now", "", ".now button", ENTER, ("#jobs", "was queued")),
     (
-        "a week is shown",
+        "show a week",
         "/points",
-        "[aria-label^=How] a:nth-of-type(6)",
+        "[aria-label^=Time] a:nth-of-type(6)",
         ENTER,
-        ("[aria-label^=How] [aria-current]", "7 days"),
+        ("[aria-label^=Time] [aria-current]", "7 days"),
     ),
     (
-        "another archive is shown",
+        "select another archive",
         "/points",
         "[aria-label=Archive] a:nth-of-type(2)",
         ENTER,
         ("#bases", "s3://far"),
     ),
-    ("a moment is chosen", "/points", ".choose button", ENTER, (".moment h2", "Back to")),
-    ("a restore point is chosen", "/points", "#bases a", ENTER, (".moment h2", "Back to")),
-    ("a command is copied", "/points", ".copy", ENTER, (".copy", "Copied")),
-    ("a prefix is entered", "/inside", "#inside td a", ENTER, (".path strong, .path a + a", "/")),
+    ("select a time", "/points", ".choose button", ENTER, (".moment h2", "Restore to")),
+    ("select a base backup", "/points", "#bases a", ENTER, (".moment h2", "Restore to")),
+    ("copy a command", "/points", ".copy", ENTER, (".copy", "Copied")),
+    ("open a prefix", "/inside", "#inside td a", ENTER, (".path strong, .path a + a", "/")),
     (
-        "another moment is looked at",
+        "browse another time",
         "/inside",
         "#at",
-        // As somebody types it who writes the month first.
+        // Typed in the US date format, with the month first.
         "12012026\u{e004}100000A\u{e007}",
-        ("form a.button", "Now"),
+        ("form a.button", "Show newest"),
     ),
-    ("a reason is read", "/records", "td summary", ENTER, ("details[open]", "On node-1")),
-    ("days are listed", "/storage", "summary", ENTER, ("details[open] caption", "What bases took")),
-    ("a prune is planned", "/storage", "a.button", ENTER, ("h1", "next prune")),
-    ("a restore is planned", "/points", ".moment a.button", ENTER, ("h1", "going back")),
-    ("somebody signs out", "", "header form button", ENTER, ("h1", "Who are you?")),
+    (
+        "show the details of a job run",
+        "/records",
+        "td summary",
+        ENTER,
+        ("details[open]", "on host node-1"),
+    ),
+    (
+        "show the daily usage",
+        "/storage",
+        "summary",
+        ENTER,
+        ("details[open] caption", "storage per day"),
+    ),
+    ("preview a prune", "/storage", "a.button", ENTER, ("h1", "next prune")),
+    ("preview a restore", "/points", ".moment a.button", ENTER, ("h1", "Restore plan")),
+    ("sign out", "", "header form button", ENTER, ("h1", "Sign in")),
 ];
 
-/// Uses what can be used, by keyboard alone.
+/// Operates each control with the keyboard and, if possible, with the mouse. Returns the failures.
 fn use_controls(browser: &Browser, url: &str, interrupt: &Interrupt) -> Result<Vec<String>> {
     let cluster = format!("{url}/clusters/cluster-001");
     let mut faults = Vec::new();
@@ -240,24 +254,24 @@ fn use_controls(browser: &Browser, url: &str, interrupt: &Interrupt) -> Result<V
     browser.open(&format!("{cluster}/points"))?;
     browser.run("document.getElementById('slider').focus()")?;
     browser.press(&LEFT.repeat(50))?;
-    check("a moment is chosen on the line", shows(browser, interrupt, ".moment h2", "Back to"));
+    check("select a time with the slider", shows(browser, interrupt, ".moment h2", "Restore to"));
     browser.open(&format!("{cluster}/records"))?;
     browser.run("document.getElementById('outcome').focus()")?;
     browser.press(&format!("f{TAB}{TAB}{TAB}"))?;
     browser.run("document.querySelector('.filters button').focus()")?;
     browser.press(ENTER)?;
-    check("records are filtered", shows(browser, interrupt, "#outcome [selected]", "failed"));
+    check("filter the job history", shows(browser, interrupt, "#outcome [selected]", "Failed"));
     browser.open(&format!("{cluster}/changes"))?;
     browser.run("document.getElementById('from').focus()")?;
-    // As somebody types it who writes the month first.
+    // Typed in the US date format, with the month first.
     browser.press(&format!("12012026{TAB}100000A{ENTER}"))?;
-    check("two moments are compared", shows(browser, interrupt, "#inside table", "What"));
+    check("compare two times", shows(browser, interrupt, "#inside table", "Resource or prefix"));
     for (what, page, control, keys, (part, text)) in CONTROLS {
         browser.open(&format!("{cluster}{page}"))?;
         browser.run(&format!("document.querySelector('{control}').focus()"))?;
         browser.press(keys)?;
         check(what, shows(browser, interrupt, part, text));
-        // The first is not there for a mouse, and the last has ended the session.
+        // The first control is keyboard-only, and the last one has ended the session.
         if keys == ENTER && ![CONTROLS[0].0, CONTROLS[CONTROLS.len() - 1].0].contains(&what) {
             browser.open(&format!("{cluster}{page}"))?;
             browser.click(control)?;
@@ -271,29 +285,29 @@ struct Visit<'a> {
     browser: &'a Browser,
     axe: &'a str,
     pictures: &'a Path,
-    /// Milliseconds until something is seen; machines differ.
+    /// Maximum time to first paint in milliseconds, calibrated for this machine.
     paint_max: f64,
 }
 
 impl Visit<'_> {
-    /// Measures the page that is open, and takes pictures of it; what is wrong with it.
+    /// Measures the open page and takes screenshots. Returns the problems found.
     fn page(&self, name: &str) -> Result<Vec<String>> {
         let browser = self.browser;
         let [bytes, paint, jump] = self.measure()?;
-        println!("{name:<14} {:>6.1} KiB, seen after {paint:>4.0} ms", bytes / 1024.0);
+        println!("{name:<14} {:>6.1} KiB, first paint after {paint:>4.0} ms", bytes / 1024.0);
         let mut faults = Vec::new();
         let mut check = |is_good: bool, fault: String| {
             faults.extend((!is_good).then(|| format!("{name}: {fault}")));
         };
         check(bytes <= BYTES_MAX, format!("{:.0} KiB", bytes / 1024.0));
-        check(paint <= self.paint_max, format!("seen after {paint:.0} ms"));
-        check(jump <= JUMP_MAX, format!("jumps: {jump}"));
-        // What is denied on purpose leads nowhere.
+        check(paint <= self.paint_max, format!("first paint after {paint:.0} ms"));
+        check(jump <= JUMP_MAX, format!("layout shift: {jump}"));
+        // Links on pages that deliberately show an error are expected to fail.
         let leads = !["denied", "fault", "sign-in"].iter().any(|it| name.ends_with(it));
         let dead = if leads { texts(&browser.wait_for(FOLLOW)?) } else { Vec::new() };
-        check(dead.is_empty(), format!("links that lead nowhere: {}", dead.join(", ")));
+        check(dead.is_empty(), format!("broken links: {}", dead.join(", ")));
         let missed = self.missed_by_keyboard()?;
-        check(missed.is_empty(), format!("not reached by keyboard: {}", missed.join(", ")));
+        check(missed.is_empty(), format!("not reachable by keyboard: {}", missed.join(", ")));
         for (width, is_dark) in LOOKS {
             let look = format!("{width}{}", if is_dark { "-dark" } else { "" });
             browser.look(width, is_dark)?;
@@ -308,8 +322,8 @@ impl Visit<'_> {
         Ok(faults)
     }
 
-    /// Bytes, milliseconds until something is seen, and how much jumps. This machine does other things as well: the quickest
-    /// of five times is the page's own.
+    /// Returns the page's bytes, time to first paint in milliseconds, and layout shift. Takes the
+    /// fastest of up to five loads, to exclude other load on the machine.
     fn measure(&self) -> Result<[f64; 3]> {
         let url = self.browser.run("return location.href")?;
         let mut best = [f64::MAX; 3];
@@ -326,7 +340,7 @@ impl Visit<'_> {
         Ok(best)
     }
 
-    /// Goes through the page with the tab key.
+    /// Tabs through the page and returns the controls that never received focus.
     fn missed_by_keyboard(&self) -> Result<Vec<String>> {
         let count = self.browser.run(BEGIN_TABS)?;
         let Some(count) = count.as_u64().and_then(|count| usize::try_from(count).ok()) else {
@@ -342,7 +356,7 @@ fn texts(list: &Value) -> Vec<String> {
     texts.map(str::to_owned).collect()
 }
 
-/// What came over the wire, when something was seen first, and how much moved behind that.
+/// Script that measures the loaded bytes, the time to first paint and the layout shift.
 const MEASURE: &str = "
     let jump = 0;
     new PerformanceObserver((list) => list.getEntries().forEach((it) => (jump += it.value)))
@@ -356,13 +370,13 @@ const MEASURE: &str = "
     };
     setTimeout(look, 200);";
 
-/// What keeps people out: rules of WCAG 2.2 and of good practice.
+/// Script that returns axe-core's violations of WCAG 2.2 and of best practices.
 const JUDGE: &str = "
     axe.run({ resultTypes: ['violations'] }).then((found) => done(found.violations.map((it) =>
         `${it.id}: ${it.help}: ${it.nodes.slice(0, 3).map((node) => node.target).join(', ')}`)),
         (error) => done([String(error)]));";
 
-/// Asks for what each link leads to.
+/// Script that requests the page's links and returns the broken ones.
 const FOLLOW: &str = "
     const links = new Set([...document.querySelectorAll('a[href]')].map((it) => it.href.split('#')[0]));
     Promise.all([...links].slice(0, 60).map((url) => fetch(url).then((it) => (it.ok ? '' : `${url}: ${it.status}`))))

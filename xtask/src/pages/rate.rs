@@ -1,4 +1,4 @@
-//! How long an answer of the API takes while many are asked for.
+//! Measures API latency under load.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -9,14 +9,15 @@ use anyhow::{Result, anyhow, ensure};
 
 use super::browser::body_of;
 
-/// Clients that ask beside each other, and how often each of them does: 200 requests a second together.
+/// Number of concurrent clients. With one request per `EVERY` each, they make 200 requests per
+/// second.
 const CLIENTS: u32 = 10;
 const EVERY: Duration = Duration::from_millis(50);
-/// Requests of each client.
+/// Number of requests per client.
 const REQUESTS: u32 = 200;
 
-/// Asks for a path 200 times a second for ten seconds; the time that 99 of 100 answers took at most, each counted from
-/// when it was to be asked for.
+/// Requests `path` 200 times per second for ten seconds and returns the p99 latency. Each latency
+/// is measured from the request's scheduled time.
 pub fn slowest_of_most(url: &str, path: &str, token: &str) -> Result<Duration> {
     let begins = Instant::now() + EVERY;
     let client = |number: u32| {
@@ -34,7 +35,7 @@ pub fn slowest_of_most(url: &str, path: &str, token: &str) -> Result<Duration> {
     Ok(took.get(took.len() * 99 / 100).copied().unwrap_or_default())
 }
 
-/// What a path has.
+/// Requests `path` once and returns the response body.
 pub fn get(url: &str, path: &str, token: &str) -> Result<String> {
     Ok(String::from_utf8(Asking::begin(url, token)?.get(path)?)?)
 }
@@ -51,7 +52,7 @@ fn ask(url: &str, path: &str, token: &str, first: Instant) -> Result<Vec<Duratio
     Ok(took)
 }
 
-/// A connection that is kept.
+/// A persistent HTTP connection.
 struct Asking {
     host: String,
     token: String,
@@ -74,7 +75,7 @@ impl Asking {
         self.stream.write_all(request.as_bytes())?;
         let mut status = String::new();
         self.answers.read_line(&mut status)?;
-        ensure!(status.contains(" 200 "), "{path} answers {}", status.trim());
+        ensure!(status.contains(" 200 "), "request for {path} failed: {}", status.trim());
         body_of(&mut self.answers)
     }
 }

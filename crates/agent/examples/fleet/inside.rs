@@ -1,4 +1,4 @@
-//! What commands print of a cluster that is made up; tests of pages have it, too.
+//! Canned command output for the simulated clusters. Also used by the HTTP server's tests.
 
 use super::Ended;
 use std::io;
@@ -7,7 +7,7 @@ const PREFIXES: &str = r#"{"revision": 5185000, "keys": 120, "bytes": 900000, "l
 {"prefix": "/registry/", "depth": 0, "keys": 120, "bytes": 900000},
 {"prefix": "/registry/pods/", "depth": 1, "keys": 90, "bytes": 700000},
 {"prefix": "/registry/secrets/", "depth": 1, "keys": 29, "bytes": 190000}]}"#;
-/// `/registry/a<b`, and one that is no text.
+/// The key `/registry/a<b`, and a key that is not valid UTF-8.
 const KEYS: &str = r#"{"kvs": [
 {"key": "L3JlZ2lzdHJ5L2E8Yg==", "mod_revision": 5184000, "version": 3, "bytes": 10000, "lease": 0},
 {"key": "L3JlZ2lzdHJ5L///", "mod_revision": 5184001, "version": 1, "bytes": 12, "lease": 0}], "more": true}"#;
@@ -29,19 +29,19 @@ const CHANGES: &str = r#"{"revisions": [5100000, 5185000], "sums": [
 {"added": 2, "removed": 0, "changed": 1, "resource": "configmaps", "namespace": "shop"},
 {"added": 0, "removed": 1, "changed": 0, "prefix": "/app/"}],
 "keys": [{"key": "/registry/configmaps/shop/web", "change": "changed"}, {"key": "/app/leader", "change": "removed"}]}"#;
-const RESTORE: &str = "Plan of the restore
-revision    5,185,000, raised by 1,000,000,000
-leaves out  6 revisions, 25 s
-makes       /var/lib/rekindle/restored for restored
+const RESTORE: &str = "Restore plan
+revision    5,185,000, will be bumped by 1,000,000,000
+omitted     6 revisions, 25 s
+data dir    /var/lib/rekindle/restored for member restored
 ";
 const PRUNE: &str = r#"{"restorePoints": [
-{"time": "2026-12-18T10:00:00Z", "revision": 5185000, "stays": true, "reason": "the newest"},
-{"time": "2026-11-01T10:00:00Z", "revision": 4100000, "stays": false, "reason": "no rule keeps it"}]}"#;
+{"time": "2026-12-18T10:00:00Z", "revision": 5185000, "stays": true, "reason": "newest backup"},
+{"time": "2026-11-01T10:00:00Z", "revision": 4100000, "stays": false, "reason": "matches no retention rule"}]}"#;
 
-/// Prints what a command would.
+/// Returns the canned output of a command.
 ///
 /// # Errors
-/// It is none that may be run to look inside.
+/// Fails if the command is not one of the read-only commands that the dashboard may run.
 pub fn run(words: &[String]) -> io::Result<Ended> {
     let has = |word: &str| words.iter().any(|it| it == word);
     let stdout = match words.first().map(String::as_str) {

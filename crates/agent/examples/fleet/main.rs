@@ -1,6 +1,8 @@
-//! Serves the dashboard of clusters that are made up, to look at and to measure: as many as are wanted, some of them unwell, each
-//! with 30 days of restore points of every minute. `cargo run -p rekindle-agent --example fleet -- COUNT [ADDRESS]`; who signs
-//! in with the token that it prints may do all.
+//! Serves the dashboard for simulated clusters, for screenshots and measurements. Each cluster has
+//! one restore point per minute for 30 days, and some clusters have alerts.
+//!
+//! Run `cargo run -p rekindle-agent --example fleet -- COUNT [ADDRESS]`. The printed token has all
+//! roles.
 
 mod inside;
 
@@ -24,7 +26,7 @@ use std::sync::Arc;
 const MINUTES: i64 = 30 * 24 * 60;
 const TOKEN: &str = "made-up-0123456789";
 const ACCESS: &str =
-    "access: [{name: carol, token: made-up-0123456789, roles: [operate, seeSecrets]}]";
+    "access: [{name: carol, token: made-up-0123456789, roles: [operate, readSecrets]}]";
 
 fn ago(minutes: i64) -> Timestamp {
     let then = Timestamp::now().checked_sub(SignedDuration::from_mins(minutes));
@@ -54,7 +56,7 @@ fn points() -> Points {
     }
 }
 
-/// What an archive took so many days after its beginning, with a prune a week.
+/// Returns an archive's simulated storage usage on its `day`th day, with a weekly prune.
 fn used(day: i64) -> DayUse {
     let [day, since] = [day, day % 7].map(i64::unsigned_abs);
     DayUse {
@@ -73,18 +75,19 @@ fn record(cluster: &str, name: &str, minutes: i64, output: serde_json::Value) ->
     record
 }
 
-/// What the cluster has on this host: who asks for a job writes there, too.
+/// Writes a sample job history to the cluster's state directory.
 fn remember(state: &Path, cluster: &str) -> Result<(), Box<dyn std::error::Error>> {
     let own = state.join("clusters").join(cluster);
     std::fs::create_dir_all(&own)?;
     let store = Store::directory(&own)?;
     let drill = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3, "restoreSeconds": 2.1,
-        "verdict": "good", "level": "drilled", "hash": 3_141_592_653_u32, "probes": [{"prefix": "/registry/pods/", "keys": 90}] });
+        "verdict": "OK", "level": "drilled", "hash": 3_141_592_653_u32, "probes": [{"prefix": "/registry/pods/", "keys": 90}] });
     put(&store, &record(cluster, "drill-main", 190, drill))?;
     let mut failed = record(cluster, "verify-main", 2000, json!({}));
     failed.outcome = Outcome::Failed;
     failed.reason = Some(
-        "the store hands out nothing: access denied\nwhat to do: look at its policy".to_owned(),
+        "cannot read from object storage: access denied\nwhat to do: check the bucket policy"
+            .to_owned(),
     );
     failed.command = ["rekindle", "archive", "verify", "s3://backups"].map(str::to_owned).to_vec();
     Ok(put(&store, &failed)?)
@@ -150,20 +153,20 @@ fn wrong(board: &mut Board, name: &str, kind: usize) {
         (
             "ArchiveBehind",
             Severity::Critical,
-            "s3://backups has not what the cluster had since then: the store refuses: access denied",
-            "look at the agent's log, the store and the cluster's health",
+            "archive s3://backups is missing recent changes of the cluster: access denied",
+            "check the agent log, the storage backend and the cluster's health",
         ),
         (
             "JobFailed",
             Severity::Warning,
-            "it failed at 2026-12-18T03:17:02Z: the store hands out nothing",
-            "by hand: rekindle archive verify s3://backups --level read",
+            "job verify-main failed at 2026-12-18T03:17:02Z: cannot read from object storage",
+            "run the job manually: rekindle archive verify s3://backups --level read",
         ),
         (
             "OneDestination",
             Severity::Warning,
-            "all backups are in one place",
-            "name another archive, in another place",
+            "all backups are stored in one location",
+            "add an archive in another location",
         ),
     ];
     let Some((alarm, severity, summary, remedy)) = told.get(kind) else { return };

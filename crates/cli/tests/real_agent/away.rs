@@ -1,4 +1,4 @@
-//! An archive that is away for a while, and one that is not the one it was.
+//! Archives that are temporarily unreachable or have been replaced.
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
@@ -6,8 +6,8 @@ use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
 use std::fs;
 
-/// Records of an outage are on this host at once, and in the archive as soon as it is back; and what somebody wants then is
-/// done then.
+/// During an outage, job runs are saved locally. When the archive returns, it receives them, and
+/// requested backups work again.
 #[test]
 fn what_was_done_while_an_archive_was_away_is_told_there_when_it_is_back() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -19,10 +19,10 @@ fn what_was_done_while_an_archive_was_away_is_told_there_when_it_is_back() {
     let config = place.configure("agent", &cluster, "", fields);
     let config_flag = config.to_str().unwrap();
     let mut agent = Guarding::start(&config);
-    agent.wait_for("snapshot-often: done");
+    agent.wait_for("snapshot-often: job succeeded");
     fs::rename(place.path("archive"), place.path("elsewhere")).unwrap();
     cluster.etcdctl(["put", "a", "1"]);
-    agent.wait_for("snapshot-often: the record is in");
+    agent.wait_for("snapshot-often: cannot save the job run in archive");
     let slots = |text: &str| {
         let told: Value = serde_json::from_str(text).unwrap();
         let records = told["records"].as_array().unwrap().iter();
@@ -37,13 +37,13 @@ fn what_was_done_while_an_archive_was_away_is_told_there_when_it_is_back() {
     let asked = ["--config", config_flag, "agent", "backup-now", "--wait"];
     let asked = rekindle(asked).output().unwrap();
     assert!(asked.status.success(), "{}", told(&asked));
-    agent.wait_for("records late");
+    agent.wait_for("copied delayed job runs");
     agent.stop();
     let there = slots(&done(["records", &place.path("archive"), "-w=json"]));
     assert!(here.iter().all(|slot| there.contains(slot)), "{here:?} {there:?}");
 }
 
-/// Two members that are defragmented at a time are two members that answer nobody: nothing is done unasked.
+/// Without coordination, two agents could defragment two members at once and make both unavailable.
 #[test]
 fn where_other_agents_cannot_be_asked_nothing_is_defragmented() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -55,17 +55,17 @@ fn where_other_agents_cannot_be_asked_nothing_is_defragmented() {
 ";
     fs::rename(place.path("archive"), place.path("elsewhere")).unwrap();
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
-    agent.wait_for("defragment: it waits until other agents can be asked");
-    (0..3).for_each(|_| _ = agent.wait_for("snapshot-often: done"));
+    agent.wait_for("defragment: job postponed: cannot coordinate");
+    (0..3).for_each(|_| _ = agent.wait_for("snapshot-often: job succeeded"));
     let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("defragment: done")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("defragment: job succeeded")), "{said:#?}");
     fs::rename(place.path("elsewhere"), place.path("archive")).unwrap();
     let config = place.path("agent.yaml");
     let mut agent = Guarding::start(config.as_ref());
-    agent.wait_for("defragment: done");
+    agent.wait_for("defragment: job succeeded");
 }
 
-/// Whoever puts an archive of his own in the place of ours gets nothing: no backup, and no word of what is done.
+/// An archive that was replaced by one with other keys receives neither backups nor job runs.
 #[test]
 fn an_archive_with_other_keys_gets_no_records() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -83,7 +83,7 @@ fn an_archive_with_other_keys_gets_no_records() {
 ";
     let config = place.configure("agent", &cluster, "", fields);
     let mut agent = Guarding::start(&config);
-    agent.wait_for("snapshot-often: done");
+    agent.wait_for("snapshot-often: job succeeded");
     let asked = ["--config", config.to_str().unwrap(), "agent", "backup-now", "--wait"];
     let asked = rekindle(asked).output().unwrap();
     assert!(asked.status.success(), "{}", told(&asked));
@@ -92,8 +92,8 @@ fn an_archive_with_other_keys_gets_no_records() {
     fs::remove_dir_all(&sealed).unwrap();
     init();
     let mut agent = Guarding::start(&config);
-    let later = agent.wait_for("snapshot-often: the record is in");
-    assert!(later.contains("should have the fingerprint"), "{later}");
+    let later = agent.wait_for("snapshot-often: cannot save the job run in archive");
+    assert!(later.contains("fingerprint mismatch"), "{later}");
     agent.stop();
     assert!(!fs::exists(format!("{sealed}/records")).unwrap());
 }

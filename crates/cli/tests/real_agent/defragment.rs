@@ -1,4 +1,4 @@
-//! Members whose files are mostly empty are defragmented, one after the other.
+//! Members with mostly empty database files are defragmented one at a time.
 
 use crate::harness::{DEADLINE, Guarding, Place, rekindle, told};
 use jiff::SignedDuration;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::process::Output;
 use std::time::Instant;
 
-/// A cluster of three with files of some megabytes that hold nothing.
+/// Starts a three-member cluster whose database files have several megabytes of free space.
 fn emptied() -> Cluster {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let value = "v".repeat(100_000);
@@ -21,7 +21,7 @@ fn emptied() -> Cluster {
     cluster.etcdctl(["del", "--prefix", "key-"]);
     let revision = cluster.etcdctl_json(["get", "x"])["header"]["revision"].as_i64().unwrap();
     cluster.etcdctl(["compact", "--physical", &revision.to_string()]);
-    // What is free shows once etcd has written something else.
+    // etcd reports the free space only after another write.
     let deadline = Instant::now() + DEADLINE;
     loop {
         cluster.etcdctl(["put", "x", "y"]);
@@ -60,11 +60,11 @@ fn what_is_mostly_empty_is_made_smaller_and_the_leader_is_last() {
     );
     let unasked = defragment(&cluster, &[]);
     assert_eq!(unasked.status.code(), Some(4), "{}", told(&unasked));
-    // Nothing but while all are well.
+    // Defragmentation is refused while a member is down.
     cluster.member(2).kill();
     let refused = defragment(&cluster, &["--yes"]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("does not answer"), "{}", told(&refused));
+    assert!(told(&refused).contains("is unreachable"), "{}", told(&refused));
     cluster.member(2).start();
 
     let statuses = cluster.etcdctl_json(["endpoint", "status"]);
@@ -84,7 +84,7 @@ fn what_is_mostly_empty_is_made_smaller_and_the_leader_is_last() {
     let said = String::from_utf8_lossy(&done.stderr).into_owned();
     let last = said.lines().rfind(|line| line.starts_with("defragmenting")).unwrap();
     assert!(last.contains(&leader), "{leader}: {said}");
-    // Now nothing is worth it.
+    // No member reaches the thresholds any more.
     let again = defragment(&cluster, &["--yes", "-w=simple"]);
     assert_eq!(String::from_utf8_lossy(&again.stdout), "0, 0\n", "{}", told(&again));
 }
@@ -98,13 +98,14 @@ fn an_agent_defragments_where_it_is_worth_it() {
   defragment: {schedule: '@every 1s', freeBytes: 1MiB, freePercent: 20}
 ";
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
-    agent.wait_for("defragment: done");
+    agent.wait_for("defragment: job succeeded");
     agent.stop();
     let record = place.records().into_iter().find(|it| it["output"]["defragmented"] == 3).unwrap();
     assert!(record["output"]["freedBytes"].as_u64() > Some(9 << 20), "{record}");
 }
 
-/// Another agent has begun for an earlier slot, and is not done: two at a time would take a cluster its majority.
+/// Another agent is still running an earlier slot. Two concurrent runs could cost the cluster its
+/// quorum.
 #[test]
 fn what_is_under_way_for_an_earlier_slot_is_waited_for() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -121,13 +122,13 @@ fn what_is_under_way_for_an_earlier_slot_is_waited_for() {
     let other = records::Agent { id: "0".repeat(16), host: "other".to_owned() };
     assert!(run.claim(&store, &other, slot).unwrap());
     let mut agent = Guarding::start(&config);
-    agent.wait_for("defragment: it waits for agent 0000000000000000, which does it since");
+    agent.wait_for("defragment: job postponed: agent 0000000000000000");
     let made =
         |place: &Place| place.records().iter().filter(|it| it["job"] == "defragment").count();
     assert_eq!(made(&place), 0);
     let record = records::Record::new(&run, &other, slot, now, records::Outcome::Done);
     records::put(&store, &record).unwrap();
-    agent.wait_for("defragment: done");
+    agent.wait_for("defragment: job succeeded");
     agent.stop();
     assert!(made(&place) >= 2);
 }

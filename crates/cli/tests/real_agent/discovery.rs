@@ -41,7 +41,7 @@ fn saved_owner(place: &Place, config: &str) -> String {
 
 fn another_cluster() -> Cluster {
     let other = Cluster::start(Version::LATEST, Members(1));
-    // More revisions than the wanted cluster has, so that it is never passed over as lagging.
+    // More revisions than the wanted cluster has, so that it is never skipped as lagging.
     (0..3).for_each(|_| drop(other.etcdctl(["put", "/owner", "other"])));
     other
 }
@@ -97,7 +97,7 @@ fn unusable_advertised_urls_fail_no_backup_and_raise_no_alert() {
 
     let state = place.path("check.json");
     let (code, checked) =
-        run(&["check", "--config", &config, "--state", &state, "--fails-after=1"]);
+        run(&["check", "--config", &config, "--state", &state, "--failure-threshold=1"]);
     assert_eq!((code, &checked["findings"]), (0, &json!([])));
     assert_eq!(column(&checked["members"], "unchecked"), json!([true, true, false]));
     assert_eq!(checked["next"]["decision"], "nothing");
@@ -164,7 +164,7 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     assert_eq!(run(&["check", "--config", &config, "--endpoints", &elsewhere]).0, 12);
 
     cluster.members().iter().for_each(Member::kill);
-    let check = || run(&["check", "--config", &config, "--state", &state, "--fails-after=1"]);
+    let check = || run(&["check", "--config", &config, "--state", &state, "--failure-threshold=1"]);
     assert_eq!(check().0, 11);
 
     // Another cluster at a remembered URL is not backed up, and is no reason to advise a recovery.
@@ -181,7 +181,7 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     assert_eq!(saved_owner(&place, &config), "restored");
 }
 
-/// This is how a member of kubeadm is stopped.
+/// On a kubeadm host, moving the manifest away is the way to stop a member.
 #[test]
 fn the_other_members_are_used_while_the_manifest_is_moved_away() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -213,6 +213,6 @@ fn one_silent_endpoint_is_no_evidence_of_a_lost_quorum() {
     let config = configure(&place, &unused.iter().next().unwrap().client_url());
     let state = place.path("check.json");
     let (code, checked) =
-        run(&["check", "--config", &config, "--state", &state, "--fails-after=1"]);
+        run(&["check", "--config", &config, "--state", &state, "--failure-threshold=1"]);
     assert_eq!((code, &checked["next"]["decision"]), (12, &json!("wait")));
 }

@@ -1,4 +1,4 @@
-//! Drills: what is restored into a throwaway etcd is what the archive has, and where it is not, that is said.
+//! Drills: the restored data must match the archive, and any mismatch must fail the drill.
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_archive::format::header::Moment;
@@ -16,7 +16,7 @@ fn etcd() -> String {
     Version::LATEST.binary("etcd").display().to_string()
 }
 
-/// An archive with two bases and a key more in each.
+/// Saves two base backups to the archive, adding one key before each.
 fn archived(place: &Place, cluster: &Cluster) {
     let endpoints = cluster.client_urls().join(",");
     for key in ["/shop/1", "/shop/2"] {
@@ -42,7 +42,7 @@ fn report(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// All files of a directory that end like this.
+/// Lists the files under `directory` whose names end with `end`.
 fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
@@ -64,27 +64,27 @@ fn what_is_drilled_is_what_the_archive_has() {
     let told_of = report(&drill(&place, &["--probe=/shop/=2"]));
     assert_eq!((&told_of["verdict"], &told_of["revision"]), (&Value::from("OK"), &Value::from(3)));
     assert_eq!(told_of["probes"][0]["keys"], 2);
-    // Of two bases the older one is the only other.
+    // With two base backups, a random restore point is at revision 2 or later.
     let older = report(&drill(&place, &["--random"]));
     assert!(older["revision"].as_i64().unwrap() >= 2, "{older}");
     let missing = drill(&place, &["--probe=/shop/=3"]);
     assert_eq!(missing.status.code(), Some(3), "{}", told(&missing));
-    assert!(told(&missing).contains("2 keys with /shop/"), "{}", told(&missing));
-    let slow = drill(&place, &["--within=1ms"]);
+    assert!(told(&missing).contains("found 2 keys with prefix /shop/"), "{}", told(&missing));
+    let slow = drill(&place, &["--max-duration=1ms"]);
     assert_eq!(slow.status.code(), Some(1), "{}", told(&slow));
     let none = drill_with(&place, "/nowhere/etcd", &[]);
     assert!(told(&none).contains("--etcd"), "{}", told(&none));
-    // An etcd that ends at once is told of with what it said.
+    // If etcd exits immediately, the error includes its output.
     let broken = place.path("etcd");
     program(broken.as_ref(), "echo it is broken >&2\nexit 7");
     let ended = drill_with(&place, &broken, &[]);
     assert_eq!(ended.status.code(), Some(3), "{}", told(&ended));
     assert!(told(&ended).contains("it is broken"), "{}", told(&ended));
     let left: Vec<_> = fs::read_dir(place.path("drills")).unwrap().flatten().collect();
-    assert_eq!(left.len(), 1, "nothing but the lock is left: {left:?}");
+    assert_eq!(left.len(), 1, "only the lock file may remain: {left:?}");
 }
 
-/// After a cluster had been restored and given up again, scheduled drills were refused for two days: nobody named a cluster.
+/// A scheduled drill names no cluster ID, so it must work on an archive that contains several.
 #[test]
 fn an_archive_of_several_clusters_is_drilled() {
     let place = Place::new();
@@ -96,7 +96,7 @@ fn an_archive_of_several_clusters_is_drilled() {
     assert_eq!((&told_of["verdict"], &told_of["revision"]), (&Value::from("OK"), &Value::from(5)));
 }
 
-/// Whatever is damaged, the next drill is red.
+/// Corruption of any object that a restore needs fails the next drill.
 #[test]
 fn damage_turns_a_drill_red() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -121,7 +121,7 @@ fn damage_turns_a_drill_red() {
                 }
             }
             let drilled = drill(&place, &[]);
-            // No restore needs what a timeline says of itself.
+            // A restore does not need the timeline's metadata.
             let is_needed = end != "timeline.json";
             assert_eq!(drilled.status.success(), !is_needed, "{end} {damage}: {}", told(&drilled));
             for (path, bytes) in files.iter().zip(kept) {
@@ -132,7 +132,7 @@ fn damage_turns_a_drill_red() {
     report(&drill(&place, &[]));
 }
 
-/// Where no etcd is named and none is in PATH: tests have none there.
+/// Runs a drill without `--etcd`. Tests have no etcd in PATH either.
 fn drill_natively(place: &Place, more: &[&str]) -> Output {
     let (archive, spool) = (place.path("archive"), place.path("drills"));
     let words = ["drill", &archive, "--spool", &spool];
@@ -146,18 +146,18 @@ fn without_an_etcd_what_was_restored_is_proven_natively() {
     archived(&place, &cluster);
     let in_words = drill_natively(&place, &[]);
     assert!(in_words.status.success(), "{}", told(&in_words));
-    assert!(told(&in_words).contains("no etcd was booted"), "{}", told(&in_words));
+    assert!(told(&in_words).contains("etcd was not started"), "{}", told(&in_words));
     let json = || report(&drill_natively(&place, &["-w=json"]));
     let seen = json();
     assert_eq!((&seen["booted"], &seen["verdict"]), (&Value::from(false), &Value::from("OK")));
     assert_eq!((&seen["level"], &seen["witnessRevision"]), (&Value::from("read"), &Value::Null));
     assert_eq!(report(&drill(&place, &[]))["booted"], true);
     report(&drill_natively(&place, &["--random", "-w=json"]));
-    // What needs an etcd that runs is refused.
+    // Probes require a running etcd, so they are refused.
     let probed = drill_natively(&place, &["--probe=/shop/"]);
     assert_eq!(probed.status.code(), Some(2), "{}", told(&probed));
-    assert!(told(&probed).contains("probes need one that runs"), "{}", told(&probed));
-    // What a member has said counts, whatever the archive says of itself.
+    assert!(told(&probed).contains("probes require a running etcd"), "{}", told(&probed));
+    // A recorded member hash is checked, even if the archive is internally consistent.
     let hash = u32::try_from(seen["hash"].as_u64().unwrap()).unwrap();
     witness(&place, hash);
     let seen = json();
@@ -165,13 +165,13 @@ fn without_an_etcd_what_was_restored_is_proven_natively() {
     witness(&place, hash ^ 1);
     let other = drill_natively(&place, &[]);
     assert_eq!(other.status.code(), Some(3), "{}", told(&other));
-    assert!(told(&other).contains("of revision 3, and what was restored has"), "{}", told(&other));
+    assert!(told(&other).contains("HashKV mismatch at revision 3"), "{}", told(&other));
     change(Path::new(&place.path("archive")), ".pack", |bytes| flip(bytes, 2));
     let damaged = drill_natively(&place, &[]);
     assert_eq!(damaged.status.code(), Some(3), "{}", told(&damaged));
 }
 
-/// Somebody says that of the newest point of an archive.
+/// Records `hash` as a member hash for the archive's newest restore point.
 fn witness(place: &Place, hash: u32) {
     let store = Store::directory(Path::new(&place.path("archive"))).unwrap();
     let archive = Archive::open(store).unwrap();
@@ -191,7 +191,7 @@ fn witness(place: &Place, hash: u32) {
     archive.add_witness(facts.timeline, &said, at).unwrap();
 }
 
-/// It is known beforehand which drill it will be, and afterwards which one it was.
+/// Both `agent --check` and the job run state whether a drill starts etcd.
 #[test]
 fn an_agent_without_an_etcd_says_so() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -210,20 +210,21 @@ fn an_agent_without_an_etcd_says_so() {
     assert!(told(&named).contains(&format!("starts {}", etcd())), "{}", told(&named));
     let probed = check(&configure("probes: [/shop/]"));
     assert_eq!(probed.status.code(), Some(2), "{}", told(&probed));
-    assert!(told(&probed).contains("probes need one that runs"), "{}", told(&probed));
+    assert!(told(&probed).contains("probes require a running etcd"), "{}", told(&probed));
     let config = configure("schedule: '@every 1s'");
     let checked = check(&config);
     assert!(told(&checked).contains("without starting etcd"), "{}", told(&checked));
     let mut agent = Guarding::start(&config);
-    let line = agent.wait_for("drill-main: done");
-    assert!(line.contains("no etcd was booted"), "{line}");
+    let line = agent.wait_for("drill-main: job succeeded");
+    assert!(line.contains("etcd was not started"), "{line}");
     agent.stop();
     let records = place.records();
     let record = records.iter().find(|record| record["job"] == "drill-main").unwrap();
     assert_eq!(record["output"]["booted"], false, "{record}");
 }
 
-/// The agent drills by schedule; whatever is damaged, the next drill is red, and it is green when that is mended.
+/// Each kind of corruption fails the next scheduled drill, and drills succeed again after the
+/// repair.
 #[test]
 fn an_agent_drills_and_alarms() {
     std::thread::scope(|threads| {
@@ -251,7 +252,7 @@ fn drill_and_alarm(damages: &[Damage]) {
         ),
     );
     let mut agent = Guarding::start(&config);
-    agent.wait_for("drill-main: done");
+    agent.wait_for("drill-main: job succeeded");
     let records = place.records();
     let record = records.iter().find(|record| record["job"] == "drill-main").unwrap();
     assert_eq!(record["output"]["level"], "drilled", "{record}");
@@ -262,49 +263,49 @@ fn drill_and_alarm(damages: &[Damage]) {
             whole.into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
         eprintln!("damage: {kind}");
         damage(&archive);
-        // What it is told of is within one period: the next drill is of the slot behind this one.
-        agent.wait_for_any(&["drill-main: refused", "drill-main: failed"]);
+        // The next scheduled drill must report the corruption.
+        agent.wait_for_any(&["drill-main: job was refused", "drill-main: job failed after"]);
         for (bytes, path) in
             whole.iter().filter(|(_, path)| !path.starts_with(archive.join("records")))
         {
             fs::write(path, bytes).unwrap();
         }
-        agent.wait_for("drill-main: done");
+        agent.wait_for("drill-main: job succeeded");
     }
     let said = agent.stop();
     let alarms = said.iter().filter(|line| line.contains("ALARM prod: JobFailed drill-main"));
     assert!(alarms.count() >= damages.len() / 2, "{said:#?}");
 }
 
-/// What it is, and how it is done to an archive.
+/// A description of a corruption, and a function that applies it to an archive.
 type Damage = (&'static str, fn(&Path));
 
-/// What becomes of disks and by mistakes.
+/// Corruptions that failing disks or human errors can cause.
 const DAMAGES: [Damage; 12] = [
-    ("a bit of the bases", |archive| change(archive, ".base", |bytes| flip(bytes, 2))),
-    ("a bit of a header", |archive| change(archive, ".base", |bytes| flip(bytes, 100))),
-    ("half of the bases", |archive| {
+    ("flipped bit in the base backups", |archive| change(archive, ".base", |bytes| flip(bytes, 2))),
+    ("flipped bit in a header", |archive| change(archive, ".base", |bytes| flip(bytes, 100))),
+    ("truncated base backups", |archive| {
         change(archive, ".base", |bytes| bytes.truncate(bytes.len() / 2));
     }),
-    ("the bases", |archive| remove(archive, ".base")),
-    ("a bit of the packs", |archive| change(archive, ".pack", |bytes| flip(bytes, 2))),
-    ("the packs' content", |archive| change(archive, ".pack", Vec::clear)),
-    ("more in the packs", |archive| change(archive, ".pack", |bytes| bytes.extend(b"more"))),
-    ("the packs", |archive| remove(archive, ".pack")),
-    ("zeros in the packs", |archive| change(archive, ".pack", |bytes| bytes.fill(0))),
-    ("packs in the place of others", |archive| {
+    ("deleted base backups", |archive| remove(archive, ".base")),
+    ("flipped bit in the packs", |archive| change(archive, ".pack", |bytes| flip(bytes, 2))),
+    ("empty packs", |archive| change(archive, ".pack", Vec::clear)),
+    ("extra bytes in the packs", |archive| change(archive, ".pack", |bytes| bytes.extend(b"more"))),
+    ("deleted packs", |archive| remove(archive, ".pack")),
+    ("zeroed packs", |archive| change(archive, ".pack", |bytes| bytes.fill(0))),
+    ("swapped packs", |archive| {
         let packs = files(archive, ".pack");
         let first = fs::read(&packs[0]).unwrap();
         let last = fs::read(packs.last().unwrap()).unwrap();
         fs::write(&packs[0], last).unwrap();
         fs::write(packs.last().unwrap(), first).unwrap();
-        // Where there is one only, it is another file's.
+        // With only one pack, replace it with another file.
         if packs.len() == 1 {
             fs::copy(&files(archive, ".base")[0], &packs[0]).unwrap();
         }
     }),
-    ("archive.json", |archive| fs::remove_file(archive.join("archive.json")).unwrap()),
-    ("what archive.json says", |archive| fs::write(archive.join("archive.json"), "{}").unwrap()),
+    ("deleted archive.json", |archive| fs::remove_file(archive.join("archive.json")).unwrap()),
+    ("invalid archive.json", |archive| fs::write(archive.join("archive.json"), "{}").unwrap()),
 ];
 
 fn change(archive: &Path, end: &str, change: impl Fn(&mut Vec<u8>)) {

@@ -1,4 +1,4 @@
-//! Files of a host: saved when they change, listed, compared and put back, and their certificates watched.
+//! Host files: backup on change, listing, comparison, restore and certificate expiry alerts.
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-/// A sealed archive, and a host with a certificate and a key.
+/// An encrypted archive, and a host directory with a private key.
 struct Scene {
     place: Place,
     identity: String,
@@ -53,26 +53,26 @@ fn files_of_a_host_are_saved_when_they_change_and_come_back() {
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
     let address = agent.address();
     let line = agent.wait_for("CertificateExpires");
-    assert!(line.contains("server.crt") && line.contains("has expired at"), "{line}");
+    assert!(line.contains("server.crt") && line.contains("expired at"), "{line}");
     let path = place.path("etc/pki/server.crt");
     let metric =
         "rekindle_certificate_expiry_time_seconds{cluster=\"prod\",job_name=\"files-main\",path=";
     Guarding::wait_for_metric(&address, &format!("{metric}\"{path}\"}}"));
     for _ in 0..2 {
-        agent.wait_for("files-main: done");
+        agent.wait_for("files-main: job succeeded");
     }
     let hosts = || -> Vec<Value> {
         let listed = done(["restore-files", &place.path("sealed"), "-w=json"]);
         let listed: Value = serde_json::from_str(&listed).unwrap();
         listed["files"].as_array().unwrap().clone()
     };
-    assert_eq!(hosts().len(), 1, "what has not changed is written once");
+    assert_eq!(hosts().len(), 1, "unchanged files are saved only once");
     fs::write(place.path("etc/pki/new"), "new").unwrap();
-    agent.wait_for("files-main: done");
-    agent.wait_for("files-main: done");
+    agent.wait_for("files-main: job succeeded");
+    agent.wait_for("files-main: job succeeded");
     let said = agent.stop();
     assert_eq!(hosts().len(), 2);
-    // Whoever can read the store is not told what the host has.
+    // The unencrypted job history must not reveal the host's file names.
     let kept = place.records_in("sealed");
     assert!(!kept.is_empty() && !format!("{kept:?}").contains("server.crt"), "{kept:#?}");
     assert!(said.iter().any(|line| line.contains("IdentitiesOnHost")), "{said:#?}");
@@ -90,9 +90,9 @@ fn files_of_a_host_are_saved_when_they_change_and_come_back() {
     assert_eq!(fs::metadata(&key).unwrap().mode() & 0o777, 0o600);
     assert!(scene.restore(&["--to", "/", "--replace"]).status.success());
     assert_eq!(fs::read_to_string(place.path("etc/pki/ca.key")).unwrap(), "canary");
-    // The first one, before there was a new file.
+    // The first backup, from before the new file existed.
     let at = hosts()[0]["time"].as_str().unwrap().to_owned();
-    let first = scene.restore(&["--at", &at, "--list", "-w=json"]);
+    let first = scene.restore(&["--to-time", &at, "--list", "-w=json"]);
     assert!(
         !told(&first).contains("pki/new") && told(&first).contains("pki/ca.key"),
         "{}",
@@ -100,7 +100,8 @@ fn files_of_a_host_are_saved_when_they_change_and_come_back() {
     );
 }
 
-/// Without an owner's key nothing is shown of them, and into an archive that anybody can read they do not go.
+/// Host files cannot be listed without a private key, and are never saved to an unencrypted
+/// archive.
 #[test]
 fn files_of_a_host_are_for_owners_only() {
     let scene = Scene::new();
@@ -119,5 +120,5 @@ fn files_of_a_host_are_for_owners_only() {
     assert!(!closed.status.success() && !told(&closed).contains("ca.key"), "{}", told(&closed));
     let lacking = save(&sealed, &["/no/such/path"]);
     assert_eq!(lacking.status.code(), Some(6), "{}", told(&lacking));
-    assert!(told(&lacking).contains("saved without /no/such/path"), "{}", told(&lacking));
+    assert!(told(&lacking).contains("cannot save /no/such/path"), "{}", told(&lacking));
 }

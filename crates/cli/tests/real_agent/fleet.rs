@@ -1,6 +1,7 @@
-//! Many clusters in one agent: what is wrong with some is not felt by the others.
+//! One agent with many clusters: a failure of one cluster does not affect the others.
 //!
-//! With `REKINDLE_FLEET=N` (as `cargo xtask soak --agent` sets it) there are N clusters, and lag and memory are measured.
+//! With `REKINDLE_FLEET=N` (set by `cargo xtask soak --agent`), the test uses N clusters and
+//! measures lag and memory.
 
 use crate::harness::{DEADLINE, Guarding, Place};
 use rekindle_testkit::Version;
@@ -12,12 +13,12 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The one that is frozen, and the one whose archive has no room.
+/// Index of the cluster that is frozen. `FULL` is the cluster whose archive runs out of space.
 const FROZEN: usize = 0;
 const FULL: usize = 1;
-/// How long it is measured.
+/// Duration of the measurement.
 const MEASURED: Duration = Duration::from_secs(60);
-/// Most memory of the agent and all its processes with 20 clusters, and most lag in flush intervals.
+/// Memory limit for the agent and its processes with 20 clusters. `LAG_MAX` is in flush intervals.
 const MEMORY_MAX: u64 = 512 << 20;
 const LAG_MAX: f64 = 2.0;
 const FLUSH: f64 = 5.0;
@@ -45,7 +46,7 @@ fn home(number: usize) -> String {
     format!("home-{number}")
 }
 
-/// Clusters, and an agent that guards them; one archive is on a file system of two megabytes.
+/// Starts the clusters and their agent. One archive is on a 2 MiB file system.
 fn begin(place: &Place, count: usize, flush: &str) -> (Vec<Cluster>, Guarding) {
     let clusters: Vec<_> = std::thread::scope(|scope| {
         let start = || Cluster::start(Version::LATEST, Members(1));
@@ -65,7 +66,7 @@ fn begin(place: &Place, count: usize, flush: &str) -> (Vec<Cluster>, Guarding) {
     (clusters, agent)
 }
 
-/// Values by name of the samples of a metric.
+/// Returns the samples of a metric by cluster name.
 fn samples(page: &str, metric: &str) -> BTreeMap<String, f64> {
     let of_metric =
         page.lines().filter_map(|line| line.strip_prefix(metric)?.strip_prefix("{cluster=\""));
@@ -76,7 +77,7 @@ fn samples(page: &str, metric: &str) -> BTreeMap<String, f64> {
     of_metric.filter_map(read).collect()
 }
 
-/// Waits until the archives of these clusters have what these have now.
+/// Writes a key to each `healthy` cluster, and waits until its archive has that revision.
 fn wait_until_archived(address: &str, clusters: &[Cluster], healthy: &[usize]) {
     let heads: Vec<_> = healthy
         .iter()
@@ -89,7 +90,7 @@ fn wait_until_archived(address: &str, clusters: &[Cluster], healthy: &[usize]) {
     loop {
         let page = Guarding::metrics(address);
         let written = samples(&page, "rekindle_archive_revision");
-        #[expect(clippy::cast_precision_loss, reason = "revisions of a test are few")]
+        #[expect(clippy::cast_precision_loss, reason = "test revisions are small")]
         let has = |(name, head): &(String, i64)| written.get(name) >= Some(&(*head as f64));
         if heads.iter().all(has) {
             return;
@@ -110,13 +111,14 @@ fn what_is_wrong_with_one_is_not_felt_by_others() {
     let all_but_full: Vec<_> = (0..count).filter(|number| *number != FULL).collect();
     wait_until_archived(&address, &clusters, &all_but_full);
     clusters[FROZEN].member(0).freeze();
-    // More than there is room for, and nothing that could be compressed.
+    // Write more incompressible data than the archive has space for.
     for number in 0..40 {
         let value = noise(number, 100_000);
         clusters[FULL].etcdctl(["put", "much", &value]);
     }
-    let full = format!("{}/archive cannot be written into now", home(FULL));
-    agent.wait_for_any(&[&full, "no base was made in"]);
+    let full = place.path(&format!("{}/archive", home(FULL)));
+    let unwritable = format!("cannot write to archive {full}");
+    agent.wait_for_any(&[&unwritable, &format!("base backup to {full} failed")]);
     wait_until_archived(&address, &clusters, &healthy);
     if measured.is_some() {
         measure(&mut agent, &address, &clusters, &healthy);
@@ -126,13 +128,13 @@ fn what_is_wrong_with_one_is_not_felt_by_others() {
     agent.stop();
 }
 
-/// Letters that no compression makes fewer of, as far as letters go.
+/// Returns random printable text, which compresses poorly.
 fn noise(seed: u64, len: usize) -> String {
     let bytes = rekindle_testkit::content::noise(seed, len);
     bytes.into_iter().map(|byte| char::from(b'0' + byte % 75)).collect()
 }
 
-/// With a write a second to each: how far archives lag at most, and what memory all of it takes.
+/// Measures the maximum archive lag and memory use under continuous writes to each cluster.
 fn measure(agent: &mut Guarding, address: &str, clusters: &[Cluster], healthy: &[usize]) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -158,7 +160,7 @@ fn measure(agent: &mut Guarding, address: &str, clusters: &[Cluster], healthy: &
             clusters.len(),
             memory >> 20
         );
-        assert!(lag <= LAG_MAX * FLUSH, "they lag {lag} s");
+        assert!(lag <= LAG_MAX * FLUSH, "the lag reached {lag} s");
         assert!(memory <= MEMORY_MAX, "{memory} bytes of memory");
     });
 }

@@ -1,4 +1,4 @@
-//! An agent that runs, and what it has said and kept.
+//! Helpers that run an agent and read its log, metrics and job history.
 
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::poll_again;
@@ -12,17 +12,17 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Far more than anything takes here, for a machine that is busy.
+/// Timeout for every wait. Generous, so that tests pass on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
-/// `rekindle` with nothing in its environment and nobody at its terminal.
+/// Builds a `rekindle` command with an empty environment and no terminal.
 pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
     command.env_clear().args(args).stdin(Stdio::null());
     command
 }
 
-/// Runs it; what it printed.
+/// Runs `rekindle`, asserts success and returns its standard output.
 pub fn done<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> String {
     let output = rekindle(args).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
@@ -34,7 +34,7 @@ pub fn told(output: &Output) -> String {
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
-/// A directory with an archive and the state of agents.
+/// A temporary directory with an archive and the agents' state directories.
 pub struct Place {
     directory: tempfile::TempDir,
 }
@@ -50,8 +50,8 @@ impl Place {
         self.directory.path().join(name).display().to_string()
     }
 
-    /// Writes the configuration of an agent; `cluster` are the fields of its one cluster behind its name and
-    /// endpoints.
+    /// Writes an agent configuration with one cluster. `more` adds top-level YAML and `fields` adds
+    /// cluster settings. `HERE` is replaced by this directory.
     pub fn configure(&self, agent: &str, cluster: &Cluster, more: &str, fields: &str) -> PathBuf {
         let endpoints = cluster.client_urls().join(", ");
         let state = self.path(agent);
@@ -63,7 +63,7 @@ impl Place {
         path
     }
 
-    /// What is kept of runs in the archive.
+    /// Returns the job runs stored in the archive.
     pub fn records(&self) -> Vec<Value> {
         self.records_in("archive")
     }
@@ -75,12 +75,12 @@ impl Place {
     }
 }
 
-/// An agent, and what it has said.
+/// A running agent and its log.
 pub struct Guarding {
     child: Child,
     lines: Receiver<String>,
     said: Vec<String>,
-    /// What was said up to here was waited for.
+    /// Number of log lines that previous waits have consumed.
     heard: usize,
 }
 
@@ -89,7 +89,7 @@ impl Guarding {
         Self::run(rekindle(["agent".as_ref(), "--config".as_ref(), config.as_os_str()]))
     }
 
-    /// The same where a file system of two megabytes is mounted at a place, with a new archive on it.
+    /// Starts an agent with a 2 MiB file system mounted at `place`, containing a new archive.
     pub fn start_with_little_room(config: &Path, place: &str, archive: &str) -> Self {
         let script = "mount -t tmpfs -o size=2m none \"$1\" && \"$0\" archive init --unencrypted \"$2\" \
                       >/dev/null && exec \"$0\" agent --config \"$3\"";
@@ -109,12 +109,12 @@ impl Guarding {
         Self { child, lines, said: Vec::new(), heard: 0 }
     }
 
-    /// Waits until it says this, behind what was waited for before; the line.
+    /// Waits for the next log line that contains `text`, and returns it.
     pub fn wait_for(&mut self, text: &str) -> String {
         self.wait_for_any(&[text])
     }
 
-    /// The same of any of these.
+    /// Waits for the next log line that contains any of `texts`, and returns it.
     pub fn wait_for_any(&mut self, texts: &[&str]) -> String {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -127,12 +127,12 @@ impl Guarding {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.lines.recv_timeout(left) {
                 Ok(line) => self.said.push(line),
-                Err(_) => panic!("it did not say {texts:?}: {:#?}", self.said),
+                Err(_) => panic!("the agent did not log {texts:?}: {:#?}", self.said),
             }
         }
     }
 
-    /// Listens to it for so long, while it is measured.
+    /// Collects log lines for the given duration.
     pub fn listen_for(&mut self, time: Duration) {
         let until = Instant::now() + time;
         while let Ok(line) =
@@ -142,7 +142,7 @@ impl Guarding {
         }
     }
 
-    /// The page of metrics, at the address that it has said.
+    /// Fetches `/metrics` from the agent at `address`.
     pub fn metrics(address: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
         write!(stream, "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
@@ -152,14 +152,14 @@ impl Guarding {
         page
     }
 
-    /// The address at which it serves.
+    /// Waits until the agent logs its HTTP address, and returns the address.
     pub fn address(&mut self) -> String {
         let line = self.wait_for("metrics are at http://");
         let (_, rest) = line.split_once("http://").unwrap();
         rest.trim_end_matches("/metrics").to_owned()
     }
 
-    /// Waits until a page of metrics has this line.
+    /// Waits until a line of the metrics starts with `want`.
     pub fn wait_for_metric(address: &str, want: &str) {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -184,21 +184,22 @@ impl Guarding {
         bytes
     }
 
-    /// Time of a core that they have taken.
+    /// CPU time used by the agent and its processes.
     pub fn processor(&self) -> Duration {
         let mut ticks = 0;
         for pid in self.processes() {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            // Behind the name, which may have anything in it: fields 14 and 15 of proc(5).
+            // Read fields 14 and 15 of proc(5). They follow the command name, which may contain any
+            // character.
             let fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
             ticks +=
                 fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum::<u64>();
         }
-        // A hundredth of a second each, on every Linux there is.
+        // A clock tick is 10 ms on Linux.
         Duration::from_millis(ticks * 10)
     }
 
-    /// It, and what it has started, by their numbers.
+    /// Process IDs of the agent and all its descendants.
     fn processes(&self) -> Vec<String> {
         let (mut found, mut next) = (Vec::new(), vec![self.child.id().to_string()]);
         while let Some(pid) = next.pop() {
@@ -217,13 +218,13 @@ impl Guarding {
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
-    /// Kills it, as nobody can guard against.
+    /// Kills the agent with SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Ends it; what it has said.
+    /// Stops the agent with SIGTERM, asserts a clean exit and returns its log.
     pub fn stop(mut self) -> Vec<String> {
         self.signal("-TERM");
         let status = self.child.wait().unwrap();
@@ -239,7 +240,7 @@ impl Drop for Guarding {
         let _ = self.child.wait();
         if std::thread::panicking() {
             self.said.extend(self.lines.try_iter());
-            eprintln!("the agent said: {:#?}", self.said);
+            eprintln!("agent log: {:#?}", self.said);
         }
     }
 }

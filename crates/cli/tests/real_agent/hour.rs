@@ -1,9 +1,9 @@
-//! An hour of an agent's life, in a minute: a store that is away, a disk that is full, certificates that change, and
-//! processes that are killed.
+//! A compressed soak test of two agents, with unreachable storage, a full disk, rotated
+//! certificates and killed processes.
 //!
-//! At the end every revision that is looked at can be brought back, and no verification that hosts share was done twice.
-//! `REKINDLE_HOUR=N` (as `cargo xtask soak --agent` sets it) lasts N seconds, with as many kills as fit, and 50 at least
-//! from 300 on.
+//! Afterwards, every sampled revision must be restorable, and no shared verification may have run
+//! twice. `REKINDLE_HOUR=N` (set by `cargo xtask soak --agent`) runs the test for N seconds, which
+//! gives at least 50 kills from N = 300.
 
 use crate::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Without more time there is enough for one of each.
+/// Default duration, which is enough for one event of each kind.
 const SECONDS: u64 = 20;
-/// One process is killed in so many seconds.
+/// Interval between kills, in seconds.
 const KILLED_EVERY: u64 = 5;
 
-/// A cluster with TLS and users, a store, and two hosts that guard it.
+/// A cluster with TLS and authentication, object storage, and two agent hosts.
 struct Scene {
     place: Place,
     cluster: Cluster,
@@ -59,7 +59,7 @@ impl Scene {
         this
     }
 
-    /// New certificates take the place of those that are there.
+    /// Replaces the client certificate and key with new ones.
     fn issue(&self, name: &str) {
         let issued = self.ca.issue(name, &Leaf::client("backup"));
         for (from, to) in [issued.cert, issued.key].iter().zip(&self.client) {
@@ -77,7 +77,8 @@ impl Scene {
         command
     }
 
-    /// The configuration of a host: the archive in the store is everybody's, that on its disk its own.
+    /// Writes a host's configuration. The S3 archive is shared, and the disk archive belongs to the
+    /// host.
     fn configure(&self, host: &str) -> PathBuf {
         let [cert, key] = self.client.each_ref().map(|path| path.display().to_string());
         let variables: String = self
@@ -112,7 +113,7 @@ impl Scene {
     fn start(&self, host: &str) -> Guarding {
         let config = self.configure(host);
         match host {
-            // Its disk is full soon.
+            // This host's disk fills up quickly.
             "one" => {
                 let disk = self.place.path("disk-one");
                 Guarding::start_with_little_room(&config, &disk, &format!("{disk}/archive"))
@@ -124,7 +125,7 @@ impl Scene {
 
 const HOSTS: [&str; 2] = ["one", "two"];
 
-/// When something happens, and what.
+/// The time of an event, and the function that causes it.
 type Event = (Duration, fn(&Scene));
 
 #[test]
@@ -148,7 +149,7 @@ fn an_hour_in_the_life_of_two_agents() {
         kills
     });
     println!("{seconds} s, {kills} kills");
-    // Whatever became of them, they come to themselves.
+    // The agents must recover from whatever state they were killed in.
     let mut agents = HOSTS.map(|host| scene.start(host));
     let last =
         scene.cluster.etcdctl_json(["put", "last", "x"])["header"]["revision"].as_i64().unwrap();
@@ -157,11 +158,11 @@ fn an_hour_in_the_life_of_two_agents() {
     judge(&scene, last);
 }
 
-/// What happens in that time; how many processes were killed.
+/// Injects failures for `seconds`, and returns the number of killed agents.
 fn live(scene: &Scene, seconds: u64) -> u64 {
     let mut agents = HOSTS.map(|host| Some(scene.start(host)));
     if let Some(agent) = &mut agents[0] {
-        agent.wait_for("writing into");
+        agent.wait_for("writing to archive");
     }
     let (mut kills, began) = (0, Instant::now());
     let at = |part: u64| Duration::from_secs(seconds * part / 8);
@@ -178,7 +179,7 @@ fn live(scene: &Scene, seconds: u64) -> u64 {
         let due = began.elapsed().as_secs() / KILLED_EVERY;
         if kills < due {
             let number = usize::try_from(kills % 2).unwrap();
-            // At any moment of whatever it does.
+            // Kill the agent at an arbitrary point in its work.
             agents[number].take().into_iter().for_each(Guarding::kill);
             agents[number] = Some(scene.start(HOSTS[number]));
             kills += 1;
@@ -190,7 +191,7 @@ fn live(scene: &Scene, seconds: u64) -> u64 {
     kills
 }
 
-/// Whoever writes into the store has written this.
+/// Waits until either agent has written revision `last` to the shared archive.
 fn wait_until_archived(agents: &mut [Guarding], last: i64) {
     let addresses: Vec<_> = agents.iter_mut().map(Guarding::address).collect();
     let deadline = Instant::now() + DEADLINE;
@@ -214,8 +215,9 @@ fn judge(scene: &Scene, last: i64) {
     };
     let verified = json(&["archive", "verify", "s3://backup/etcd", "--level", "proven"]);
     assert_eq!(verified["findings"].as_array().map(Vec::len), Some(0), "{verified}");
-    // Nothing is lost: one history, and each revision of it can be had. The log need not have all of them: a host that was
-    // killed between its first base and the first part of the log brings what came then in its next base.
+    // There must be one timeline, with every revision restorable. The change log may have gaps: if
+    // a host is killed between its first base backup and its first segment, the next base backup
+    // contains those revisions.
     let listed = json(&["archive", "list", "s3://backup/etcd"]);
     let first = listed["restorePoints"][0]["revision"].as_i64().unwrap();
     let log = listed["log"].as_array().unwrap();
@@ -234,11 +236,12 @@ fn judge(scene: &Scene, last: i64) {
     for host in HOSTS {
         snapshots(Path::new(&scene.place.path(&format!("snapshots-{host}"))));
     }
-    let near = done(["archive", "verify", &scene.place.path("disk-two/archive"), "--level=proven"]);
-    assert!(near.contains("OK"), "{near}");
+    let near = scene.place.path("disk-two/archive");
+    let near = done(["archive", "verify", &near, "--level=proven", "-w=json"]);
+    assert_eq!(serde_json::from_str::<Value>(&near).unwrap()["verdict"], "OK", "{near}");
 }
 
-/// Nothing is doubled: what hosts share was done once at each slot.
+/// Asserts that the shared job succeeded at most once per slot.
 fn once(records: &Value) {
     let mut slots: BTreeMap<String, usize> = BTreeMap::new();
     for record in records["records"].as_array().unwrap() {
@@ -249,7 +252,7 @@ fn once(records: &Value) {
     assert!(!slots.is_empty() && slots.values().all(|count| *count == 1), "{slots:#?}");
 }
 
-/// Whatever has its name is whole.
+/// Asserts that every snapshot file with its final name is valid.
 fn snapshots(directory: &Path) {
     let mut count = 0;
     for entry in fs::read_dir(directory).unwrap() {

@@ -1,16 +1,16 @@
-//! What an agent costs that has nothing to do: it sits on a control-plane node.
+//! Resource use of an idle agent, which matters because it runs on control-plane nodes.
 //!
-//! Memory is looked at always. With `REKINDLE_IDLE=N` (as `cargo xtask soak --agent` sets it) so is what it takes of a core
-//! in N seconds.
+//! Memory is always checked. With `REKINDLE_IDLE=N` (set by `cargo xtask soak --agent`), CPU use is
+//! also measured for N seconds.
 
 use crate::harness::{Guarding, Place};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::time::{Duration, Instant};
 
-/// Most anonymous memory of the agent and its processes.
+/// Limit for the anonymous memory of the agent and its processes, in bytes.
 const MEMORY_MAX: u64 = 64 << 20;
-/// Most of a core.
+/// Limit for CPU use, as a fraction of one core.
 const CORE_MAX: f64 = 0.005;
 
 #[test]
@@ -24,7 +24,7 @@ fn an_idle_agent_costs_little() {
 ";
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
     let address = agent.address();
-    agent.wait_for("writing into");
+    agent.wait_for("writing to archive");
     Guarding::wait_for_metric(&address, "rekindle_archive_revision{");
     if let Some(seconds) = std::env::var("REKINDLE_IDLE").ok().and_then(|text| text.parse().ok()) {
         let (before, began) = (agent.processor(), Instant::now());

@@ -1,4 +1,4 @@
-//! What is inside of an archive, seen through an agent; and an agent seen from a terminal.
+//! Browsing an archive through the agent's API, and `rekindle top`.
 
 use crate::harness::{DEADLINE, Guarding, Place, done};
 use rekindle_testkit::Version;
@@ -12,11 +12,11 @@ use std::time::Instant;
 const ACCESS: &str = "http:
   access:
   - {name: alice, token: alice-0123456789abcdef}
-  - {name: carol, token: carol-0123456789abcdef, roles: [seeSecrets]}
+  - {name: carol, token: carol-0123456789abcdef, roles: [readSecrets]}
 ";
 const SECRET: &str = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"db","namespace":"shop"},"data":{"password":"aHVzaA=="}}"#;
 
-/// What the API answers to somebody.
+/// Requests an API path as user `who`, and returns the raw response.
 fn ask(address: &str, who: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
@@ -30,7 +30,8 @@ fn ask(address: &str, who: &str, path: &str) -> String {
     answer
 }
 
-/// The first answer that does not begin with what is said while the agent has not looked yet.
+/// Polls until the response no longer starts with `early`, the text of an agent that is still
+/// starting.
 fn once_it_is_not(early: &str, mut ask: impl FnMut() -> String) -> String {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -51,8 +52,8 @@ fn secrets_of_an_archive_are_masked_by_the_command_that_reads_it() {
     let config = place.configure("agent", &cluster, ACCESS, fields);
     let mut agent = Guarding::start(&config);
     let address = agent.address();
-    agent.wait_for("base of revision");
-    // It is asked for by name as soon as the agent has listed the archive.
+    agent.wait_for("saved base backup of revision");
+    // The request succeeds as soon as the agent has listed the archive.
     let path = "value?key=/registry/secrets/shop/db";
     let masked = once_it_is_not("HTTP/1.1 503", || ask(&address, "alice", path));
     assert!(masked.contains("password: (4 bytes, hidden)") && !masked.contains("aHVz"), "{masked}");
@@ -62,26 +63,26 @@ fn secrets_of_an_archive_are_masked_by_the_command_that_reads_it() {
         ("prefixes", "\"prefix\":\"/registry/\""),
         ("keys?prefix=/registry/", "\"count\":1"),
         ("history?key=/registry/secrets/shop/db", "\"version\":1"),
-        ("changes?from=2020-01-01T00:00:00Z", "holds no base from before 2020"),
-        ("restore-plan", "Plan of the restore"),
-        ("prune-plan", "\"reason\":\"the newest\""),
-        // What looks like a flag is a key.
-        ("value?key=--help&secrets=shown", "takes the role seeSecrets"),
+        ("changes?from=2020-01-01T00:00:00Z", "no base backup from before 2020"),
+        ("restore-plan", "Restore plan"),
+        ("prune-plan", "\"reason\":\"newest backup\""),
+        // A key that looks like a flag is treated as a key.
+        ("value?key=--help&secrets=shown", "requires the role readSecrets"),
     ] {
         let answer = ask(&address, "alice", path);
         assert!(answer.contains(want), "{path}: {answer}");
     }
     let answer = ask(&address, "carol", "value?key=--help&secrets=shown");
     assert!(
-        answer.starts_with("HTTP/1.1 404") && answer.contains("there is no --help"),
+        answer.starts_with("HTTP/1.1 404") && answer.contains("key --help not found"),
         "{answer}"
     );
     let token = place.path("token");
     fs::write(&token, "alice-0123456789abcdef\n").unwrap();
     let url = format!("http://{address}");
-    let top = once_it_is_not("The agent has just begun to look.", || {
+    let top = once_it_is_not("The agent has just started", || {
         done(["top", "--url", &url, "--token-file", &token])
     });
-    assert!(top.starts_with("It can be restored") && top.contains("prod"), "{top}");
+    assert!(top.starts_with("Restorable") && top.contains("prod"), "{top}");
     agent.stop();
 }

@@ -1,4 +1,5 @@
-//! `rekindle agent` against real servers: what is due is done once, told, and kept, whatever was killed.
+//! Tests of `rekindle agent` against real servers: each scheduled job runs once and is reported and
+//! recorded, even if processes are killed.
 
 mod away;
 mod check;

@@ -1,4 +1,4 @@
-//! An agent looks at the members, and brings that of its host back where it may.
+//! Health checks, and automatic repair of the member on the agent's host.
 
 use crate::harness::{DEADLINE, Guarding, Place, done};
 use rekindle_testkit::Version;
@@ -43,12 +43,12 @@ fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
     agent.wait_for("agent started");
     hosts.host(0).signal(Signal::KILL);
     agent.wait_for("rekindle on-host start");
-    agent.wait_for("repair: done");
+    agent.wait_for("repair ended: Succeeded");
     hosts.wait_until_they_serve();
-    assert!(!is_set_aside(&hosts), "what is good is not replaced");
+    assert!(!is_set_aside(&hosts), "a member with intact data must not be replaced");
     hosts.host(0).lose();
     agent.wait_for("rekindle replace --yes");
-    agent.wait_for("repair: done");
+    agent.wait_for("repair ended: Succeeded");
     hosts.wait_until_they_serve();
     assert_eq!(hosts.voters().len(), 3);
     let made = place.records();
@@ -68,17 +68,17 @@ fn without_leave_it_is_only_said_what_to_do() {
     assert!(said.contains("ALARM"), "{said}");
     let said = agent.wait_for("RecoveryWanted");
     assert!(
-        said.contains("replace m0") && said.contains("on this host: rekindle replace"),
+        said.contains("replace member m0") && said.contains("on this host: rekindle replace"),
         "{said}"
     );
     hosts.host(1).lose();
     agent.wait_for("NoQuorum");
-    agent.wait_for("What to do: rekindle recover");
+    agent.wait_for("What to do: run `rekindle recover");
     assert!(!is_set_aside(&hosts));
     assert!(place.records().is_empty());
 }
 
-/// Agents agree in an archive on who replaces what: where that cannot be reached nobody does.
+/// Agents coordinate replacements through an archive. If it is unreachable, no member is replaced.
 #[test]
 fn agents_that_cannot_agree_replace_nobody() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
@@ -87,12 +87,13 @@ fn agents_that_cannot_agree_replace_nobody() {
     agent.wait_for("agent started");
     fs::rename(place.path("archive"), place.path("away")).unwrap();
     hosts.host(0).lose();
-    agent.wait_for("other agents cannot be asked");
+    agent.wait_for("cannot coordinate with the other agents");
     assert!(!is_set_aside(&hosts) && !hosts.host(0).data_dir.exists());
-    assert_eq!(hosts.voters().len(), 3, "it was not taken out");
+    assert_eq!(hosts.voters().len(), 3, "the member must not be removed");
 }
 
-/// One that hangs may have all that it had: somebody has to say that it is to be replaced.
+/// A hanging member may still have intact data, so an administrator must decide whether to replace
+/// it.
 #[test]
 fn one_that_hangs_is_not_replaced_unasked() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
@@ -101,15 +102,16 @@ fn one_that_hangs_is_not_replaced_unasked() {
     agent.wait_for("agent started");
     hosts.host(0).signal(Signal::STOP);
     let said = agent.wait_for("RecoveryWanted");
-    assert!(said.contains("its data may be good"), "{said}");
+    assert!(said.contains("its data may be intact"), "{said}");
     assert!(!is_set_aside(&hosts) && hosts.host(0).runs());
 }
 
-/// The agent of a cluster of one, with a key `/a`, as soon as it would bring that back.
+/// Writes the key `/a` to a single-member cluster, starts its agent, and waits until automatic
+/// recovery is ready.
 fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
     hosts.etcdctl(&["put", "/a", "1"]);
     let key = place.path("host.key");
-    let public = done(["unattended", "--make-key", &key]);
+    let public = done(["unattended", "--generate-key", &key]);
     let host = hosts.host(0);
     let unattended = serde_json::json!({
         "signingKey": key, "after": "1s", "afterBoot": "0s", "within": "5s",
@@ -119,7 +121,7 @@ fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
     let text = fs::read_to_string(&path).unwrap().replace("  capture: {enabled: false}\n", "");
     fs::write(&path, format!("{text}  unattended: {unattended}\n")).unwrap();
     let mut agent = Guarding::start(&path);
-    agent.wait_for("base of revision");
+    agent.wait_for("saved base backup of revision");
     let standing = place.path("state/clusters/prod/unattended.standing.json");
     let deadline = Instant::now() + DEADLINE;
     while !fs::read_to_string(&standing).unwrap_or_default().contains("\"ready\"") {
@@ -128,20 +130,22 @@ fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
     agent
 }
 
-/// The agent's own process takes part: it once was given a flag that it does not know, and nobody would have brought anything back.
+/// Runs through the agent itself, which checks that `rekindle unattended` accepts the flags that
+/// the agent passes.
 #[test]
 fn a_cluster_of_one_comes_back_unasked() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let place = Place::new();
     let mut agent = guard_one(&place, &hosts);
     hosts.host(0).lose();
-    agent.wait_for("epoch 0");
+    agent.wait_for("attempt 0");
     hosts.wait_until_they_serve();
     assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
     agent.stop();
 }
 
-/// As the kubelet does it: what serves then is empty, and says that all is well.
+/// The kubelet restarts etcd on the emptied directory, which gives an empty cluster that appears
+/// healthy.
 #[test]
 fn a_cluster_of_one_comes_back_whose_etcd_was_started_on_an_emptied_directory() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -149,8 +153,8 @@ fn a_cluster_of_one_comes_back_whose_etcd_was_started_on_an_emptied_directory() 
     let mut agent = guard_one(&place, &hosts);
     hosts.host(0).lose();
     hosts.host(0).begin_new();
-    agent.wait_for("its etcd had begun with nothing");
-    agent.wait_for("its etcd is started in the new cluster");
+    agent.wait_for("etcd was started on an empty data directory");
+    agent.wait_for("started etcd in the restored cluster");
     hosts.wait_until_they_serve();
     assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
     agent.stop();

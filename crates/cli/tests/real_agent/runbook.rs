@@ -1,11 +1,12 @@
-//! What is printed for paper brings the cluster back when it is typed.
+//! The commands in the printed runbook must recover the cluster.
 
 use crate::harness::{Place, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::fs;
 
-/// Every command on the paper is carried out as it stands there, but for what is to be filled in and the answer yes.
+/// Runs the runbook's restore commands as printed, only filling in the placeholders and adding
+/// `--yes`.
 #[test]
 fn what_is_on_paper_brings_the_cluster_back() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -27,19 +28,19 @@ fn what_is_on_paper_brings_the_cluster_back() {
     let paper = done(["runbook", "--config", config]);
     let id = cluster.etcdctl_json(["member", "list"])["header"]["cluster_id"].as_u64().unwrap();
     for want in [
-        &*format!("Cluster id {id:x}"),
-        "fingerprint of its keys",
+        &*format!("Cluster ID {id:x}"),
+        "key fingerprint",
         "/one.txt`\n",
         "systemctl stop rekindle",
         "/sealed --host=NAME --to=/ --identity=",
         "rekindle archive list ",
-        "Where etcd has its data",
+        "is etcd's data directory",
         "etcd-%Y.db",
     ] {
         assert!(paper.contains(want), "{want}: {paper}");
     }
     assert!(!paper.contains("incomplete"), "{paper}");
-    assert_eq!(paper.matches("owner age1").count(), 2, "{paper}");
+    assert_eq!(paper.matches("for recipient age1").count(), 2, "{paper}");
     let secret = fs::read_to_string(&one).unwrap();
     let secret = secret.lines().find(|line| line.starts_with("AGE-SECRET-KEY-")).unwrap();
     assert!(!paper.contains(secret), "{paper}");
@@ -58,22 +59,22 @@ fn what_is_on_paper_brings_the_cluster_back() {
         let words = command.split_whitespace().skip(1);
         let words = words.map(|word| word.replace("--data-dir=DATA-DIR", &data_dir));
         let words = words.map(|word| word.replace("@POINT", "@latest"));
-        // Nobody is at a terminal to be asked.
+        // There is no terminal for the confirmation.
         let words = words.chain(["--yes".to_owned()]);
         let restored = rekindle(words.collect::<Vec<_>>()).output().unwrap();
         assert!(restored.status.success(), "{command}: {}", told(&restored));
     }
-    // One is ready when the others are.
+    // Start the members concurrently, because each becomes ready only with a quorum.
     let cluster = &cluster;
     std::thread::scope(|scope| {
         (0..3).for_each(|number| _ = scope.spawn(move || cluster.member(number).start()));
     });
     let got = cluster.etcdctl_json(["get", "a"]);
-    // "before", as etcdctl writes bytes.
+    // "before" in base64.
     assert_eq!(got["kvs"][0]["value"], "YmVmb3Jl", "{got}");
 }
 
-/// What cannot be reached is left to be filled in: paper is printed before the bad day, and on it.
+/// A runbook may be printed during an outage, so unreachable details become blanks to fill in.
 #[test]
 fn what_is_away_is_left_to_be_filled_in() {
     let directory = tempfile::tempdir().unwrap();
@@ -90,9 +91,9 @@ fn what_is_away_is_left_to_be_filled_in() {
     assert!(output.status.success(), "{}", told(&output));
     let paper = String::from_utf8(output.stdout).unwrap();
     for want in [
-        "This paper is incomplete",
-        "Cluster id ____",
-        "fingerprint of its keys ____",
+        "This runbook is incomplete",
+        "Cluster ID ____",
+        "key fingerprint ____",
         "Encrypted (yes or no): ____",
         "rekindle restore s3://bucket/etcd@POINT --endpoint-url=http://127.0.0.1:1 --region=here --name=NAME",
         "--identity=IDENTITY-FILE",

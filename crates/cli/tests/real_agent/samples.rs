@@ -1,4 +1,4 @@
-//! The samples that are shipped, as they are but for addresses, paths and times.
+//! Runs the sample configurations in `dist/samples`, changing only addresses, paths and schedules.
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// A sample with other words in it; each must be there.
+/// A sample configuration with replacements applied. Each replaced text must occur in the sample.
 struct Sample(String);
 
 impl Sample {
@@ -17,13 +17,14 @@ impl Sample {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist/samples").join(name);
         let mut text = fs::read_to_string(path).unwrap();
         for (word, other) in replaced {
-            assert!(text.contains(word), "{name} has no {word}");
+            assert!(text.contains(word), "{name} does not contain {word}");
             text = text.replace(word, other);
         }
         Self(text)
     }
 
-    /// Writes it for a host, and sees that it is good there.
+    /// Writes the configuration for a host, and asserts that `agent --check` accepts it without
+    /// warnings.
     fn on(&self, place: &Place, host: &str) -> PathBuf {
         let path = PathBuf::from(place.path(&format!("{host}.yaml")));
         let head = format!("state: {}\nlisten: 127.0.0.1:0\n", place.path(host));
@@ -37,7 +38,7 @@ impl Sample {
     }
 }
 
-/// A store with TLS, an archive in it, and what a host has of both.
+/// Object storage with TLS and an encrypted archive, with the credentials that a host needs.
 struct Stored {
     _minio: Minio,
     bucket: Bucket,
@@ -52,7 +53,7 @@ impl Stored {
         let bucket = minio.bucket("backup");
         let owners = ["one", "other"].map(|name| place.path(&format!("{name}.txt")));
         let mut init = rekindle(["archive", "init", "s3://backup/etcd", "--endpoint-url"]);
-        init.arg(&bucket.endpoint_url).arg("--store-ca").arg(ca.path());
+        init.arg(&bucket.endpoint_url).arg("--store-cacert").arg(ca.path());
         owners.iter().for_each(|owner| _ = init.arg("--generate-keys").arg(owner));
         let output = init.envs(bucket.variables.clone()).output().unwrap();
         assert!(output.status.success(), "{}", told(&output));
@@ -95,11 +96,11 @@ fn one_machine() {
         ],
     );
     let mut agent = Guarding::start(&sample.on(&place, "host"));
-    agent.wait_for("writing into");
-    agent.wait_for("snapshot-minutely: done");
-    agent.wait_for("drill-main: done");
+    agent.wait_for("writing to archive");
+    agent.wait_for("snapshot-minutely: job succeeded");
+    agent.wait_for("drill-main: job succeeded");
     let said = agent.stop();
-    // All of it is on one disk.
+    // OneDestination is expected, because all backups are on one disk.
     let is_bad = |line: &String| line.contains("ALARM") && !line.contains("OneDestination");
     assert!(!said.iter().any(is_bad), "{said:#?}");
 }
@@ -146,14 +147,14 @@ fn three_machines() {
         ],
     );
     let mut first = Guarding::start(&sample.on(&place, "one"));
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     for host in ["two", "three"] {
         let mut agent = Guarding::start(&sample.on(&place, host));
         agent.wait_for("standing by");
-        agent.wait_for("snapshot-daily: done");
+        agent.wait_for("snapshot-daily: job succeeded");
         agent.stop();
     }
-    first.wait_for("files-main: done");
+    first.wait_for("files-main: job succeeded");
     first.stop();
 }
 
@@ -199,8 +200,8 @@ spec:
         ],
     );
     let mut agent = Guarding::start(&sample.on(&place, "host"));
-    agent.wait_for("writing into");
-    agent.wait_for("files-main: done");
-    agent.wait_for("snapshot-local: done");
+    agent.wait_for("writing to archive");
+    agent.wait_for("files-main: job succeeded");
+    agent.wait_for("snapshot-local: job succeeded");
     agent.stop();
 }

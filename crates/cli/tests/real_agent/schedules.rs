@@ -1,4 +1,4 @@
-//! What is done by schedule, of a cluster with TLS and users.
+//! Scheduled jobs, pauses and the job history.
 
 use crate::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-/// Each slot has one run, each run one record, and what was made can be restored.
+/// Asserts that no job has more than one record for a slot.
 #[track_caller]
 fn check_once(records: &[Value]) {
     let slots: Vec<_> =
@@ -44,18 +44,18 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
     );
     let mut agent = Guarding::start(&config);
     let address = agent.address();
-    agent.wait_for("writing into");
+    agent.wait_for("writing to archive");
     cluster.etcdctl(["put", "a", "1"]);
     for _ in 0..4 {
-        agent.wait_for("snapshot-dated: done");
+        agent.wait_for("snapshot-dated: job succeeded");
     }
-    agent.wait_for("verify-main: done");
-    agent.wait_for("prune-main: done");
+    agent.wait_for("verify-main: job succeeded");
+    agent.wait_for("prune-main: job succeeded");
     Guarding::wait_for_metric(&address, "rekindle_archive_revision{cluster=\"prod\",archive=");
     let page = Guarding::metrics(&address);
     assert!(page.contains("rekindle_capture_running{cluster=\"prod\"} 1\n"), "{page}");
     let said = agent.stop();
-    // All of it is on one disk.
+    // OneDestination is expected, because all backups are on one disk.
     let is_bad = |line: &String| line.contains("ALARM") && !line.contains("OneDestination");
     assert!(!said.iter().any(is_bad), "{said:#?}");
 
@@ -64,7 +64,7 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
         let kept = years.flat_map(|year| fs::read_dir(year).unwrap());
         kept.map(|entry| entry.unwrap().path()).collect::<Vec<_>>()
     };
-    // It may have been ended between a save and what goes for it.
+    // The agent may have stopped between a save and the following prune.
     assert!((2..=3).contains(&kept().len()), "{:?}", kept());
     let pattern = place.path("snapshots/%Y/etcd-%Y%m%dT%H%M%SZ.db");
     let two = ["prune-snapshots", &pattern, "--keep-last=2", "--yes", "-w=simple"];
@@ -74,7 +74,11 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
     done(["status".as_ref(), kept[0].as_os_str()]);
     let records = place.records();
     check_once(&records);
-    assert_eq!(records, place.records_in("agent/clusters/prod"), "here and there");
+    assert_eq!(
+        records,
+        place.records_in("agent/clusters/prod"),
+        "the local job history must match the archive's"
+    );
     let of = |job: &str| records.iter().filter(|it| it["job"] == job).collect::<Vec<_>>();
     assert!(of("snapshot-dated").len() >= 4 && of("snapshot-dated-2").len() >= 3);
     let first = of("snapshot-dated")[0];
@@ -87,7 +91,7 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
     assert_eq!(revision, Some(2), "{hash}");
 }
 
-/// While it is paused nothing is done; what somebody asks for is.
+/// A pause stops scheduled jobs, but not requested backups.
 #[test]
 fn a_pause_holds_and_a_request_is_served() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -122,37 +126,38 @@ fn a_pause_holds_and_a_request_is_served() {
     let asked = agent(&["backup-now", "--wait"]);
     assert!(asked.status.success(), "{}", told(&asked));
     assert!(told(&asked).contains("base-main: done revision 1"), "{}", told(&asked));
-    assert_eq!(place.records().len(), 1, "nothing but what was asked for");
+    assert_eq!(place.records().len(), 1, "only the requested job may run");
     let listed: Value =
         serde_json::from_str(&done(["archive", "list", &place.path("archive"), "-w=json"]))
             .unwrap();
     assert_eq!(listed["restorePoints"].as_array().unwrap().len(), 1);
-    // Whatever the file says meanwhile, it is the agent that works that is told; and it says what pauses it still.
+    // Pausing works even if the configuration file is invalid. Resuming reports a pause that the
+    // configuration still sets.
     let good = fs::read_to_string(&config).unwrap();
     fs::write(&config, format!("{good}  no: [")).unwrap();
     let more = agent(&["pause", "--reason", "moving"]);
-    assert!(more.status.success() && told(&more).contains("is not good"), "{}", told(&more));
+    assert!(more.status.success() && told(&more).contains("is invalid"), "{}", told(&more));
     fs::write(&config, format!("{good}  paused: by hand\n")).unwrap();
     let resumed = agent(&["resume"]);
     assert!(resumed.status.success(), "{}", told(&resumed));
-    assert!(told(&resumed).contains("prod stays paused: by hand"), "{}", told(&resumed));
+    assert!(told(&resumed).contains("prod is still paused: by hand"), "{}", told(&resumed));
     fs::write(&config, good).unwrap();
-    guarding.wait_for("base-main: done");
-    guarding.wait_for("base-main: done");
+    guarding.wait_for("base-main: job succeeded");
+    guarding.wait_for("base-main: job succeeded");
     guarding.stop();
     check_once(&place.records());
 }
 
-/// Somebody did it at that time.
+/// Stores a successful run of `job` for `slot` from another agent.
 fn put_done(store: &Store, job: &str, slot: Timestamp) {
-    let agent = records::Agent { id: "0".repeat(16), host: "it was".to_owned() };
+    let agent = records::Agent { id: "0".repeat(16), host: "earlier-host".to_owned() };
     let (cluster, job) = ("prod".to_owned(), job.to_owned());
     let run = records::Run { cluster, job, slot, attempt: 1 };
     let record = records::Record::new(&run, &agent, slot, slot, records::Outcome::Done);
     records::put(store, &record).unwrap();
 }
 
-/// It changes how long records are kept, and nothing else: clusters go on, and keep no more.
+/// Changing only the job history retention takes effect without restarting the cluster's tasks.
 #[test]
 fn records_are_kept_as_a_changed_configuration_says() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -171,8 +176,8 @@ fn records_are_kept_as_a_changed_configuration_says() {
         let deadline = Instant::now() + DEADLINE;
         let count = || {
             let all = records::since(&store, Some("prod"), Timestamp::UNIX_EPOCH).unwrap();
-            // The slot of these thousands of hours may be between them.
-            all.iter().filter(|it| it.host == "it was").count()
+            // Count only the seeded records, because the job itself may also run during the test.
+            all.iter().filter(|it| it.host == "earlier-host").count()
         };
         while count() != want {
             assert!(poll_again(deadline), "{} records are left", count());
@@ -182,13 +187,14 @@ fn records_are_kept_as_a_changed_configuration_says() {
     wait_for(2);
     place.configure("agent", &cluster, "keepRecords: 10d\n", fields);
     agent.signal("-HUP");
-    agent.wait_for("the configuration was read anew");
+    agent.wait_for("reloaded the configuration");
     wait_for(1);
     let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("begun anew")), "{said:#?}");
+    assert!(!said.iter().any(|line| line.contains("stopping its tasks")), "{said:#?}");
 }
 
-/// An agent that was away for a night does what was due meanwhile once; records that are too old go, everywhere.
+/// After downtime, the agent runs each missed job once. Expired job runs are deleted locally and in
+/// the archive.
 #[test]
 fn what_was_missed_is_caught_up_and_what_is_old_goes() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -216,16 +222,16 @@ fn what_was_missed_is_caught_up_and_what_is_old_goes() {
     let stores =
         [&own, &place.path("archive")].map(|path| Store::directory(path.as_ref()).unwrap());
     let put = |job: &str, slot| stores.iter().for_each(|store| put_done(store, job, slot));
-    // The first of a month lies between.
+    // The first day of this month has passed since this run.
     let monthly = "snapshot-monthly";
     put(monthly, ago(now.to_zoned(TimeZone::UTC).day().into()));
     put("snapshot-yearly", ago(1));
     put(monthly, ago(42));
-    // It was done before, longer ago than records are kept.
+    // The last success is older than the job history retention.
     put("snapshot-missed", ago(70));
     let mut guarding = Guarding::start(&config);
-    guarding.wait_for("snapshot-monthly: done");
-    guarding.wait_for("snapshot-missed: done");
+    guarding.wait_for("snapshot-monthly: job succeeded");
+    guarding.wait_for("snapshot-missed: job succeeded");
     guarding.stop();
     for store in &stores {
         let kept = records::since(store, Some("prod"), Timestamp::UNIX_EPOCH).unwrap();
@@ -235,7 +241,8 @@ fn what_was_missed_is_caught_up_and_what_is_old_goes() {
     assert!(!Path::new(&place.path("yearly.db")).exists());
 }
 
-/// Killed again and again at any time: no slot is done twice, nothing half-made is left, and it goes on.
+/// After repeated kills at different stages, no slot has run twice, no incomplete backup is
+/// visible, and the agent resumes.
 #[test]
 fn whoever_is_killed_goes_on() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -254,10 +261,10 @@ fn whoever_is_killed_goes_on() {
     );
     let waits = [
         "agent started",
-        "following from",
+        "continuous backup started",
         "saving from",
-        "verify-main: done",
-        "snapshot-often: done",
+        "verify-main: job succeeded",
+        "snapshot-often: job succeeded",
     ];
     for (round, wait) in waits.into_iter().cycle().take(8).enumerate() {
         let mut agent = Guarding::start(&config);
@@ -266,8 +273,8 @@ fn whoever_is_killed_goes_on() {
         agent.kill();
     }
     let mut agent = Guarding::start(&config);
-    agent.wait_for("writing into");
-    agent.wait_for("snapshot-often: done");
+    agent.wait_for("writing to archive");
+    agent.wait_for("snapshot-often: job succeeded");
     agent.stop();
     let records = place.records_in("agent/clusters/prod");
     let done_runs: Vec<_> = records.iter().filter(|it| it["outcome"] == "done").cloned().collect();
@@ -275,20 +282,20 @@ fn whoever_is_killed_goes_on() {
     assert!(done_runs.len() >= 3, "{records:#?}");
     for entry in fs::read_dir(place.path("snapshots")).unwrap() {
         let path = entry.unwrap().path();
-        // A part of a slot that was given up stays until the next save of that very name.
+        // A partial file of an abandoned slot stays until the next save to the same name.
         if path.extension().is_some_and(|extension| extension == "db") {
             done(["status".as_ref(), path.as_os_str()]);
         }
     }
-    let verdict = done(["archive", "verify", "--level=proven", &place.path("archive")]);
-    assert!(verdict.contains("OK"), "{verdict}");
+    let verified = done(["archive", "verify", "--level=proven", "-w=json", &place.path("archive")]);
+    assert_eq!(serde_json::from_str::<Value>(&verified).unwrap()["verdict"], "OK", "{verified}");
     let at = format!("{}@latest", place.path("archive"));
     let hash: Value = serde_json::from_str(&done(["hashkv", "-w=json", &at])).unwrap();
     let revision = hash["hashRevision"].as_i64().or(hash["revision"].as_i64());
     assert_eq!(revision, Some(9), "{hash}");
 }
 
-/// Where no record can be kept, a slot is done once all the same.
+/// A slot runs only once, even if its record cannot be saved.
 #[test]
 fn a_job_is_not_done_again_because_no_record_can_be_kept() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -305,11 +312,14 @@ fn a_job_is_not_done_again_because_no_record_can_be_kept() {
     fs::write(place.path("agent/clusters/prod/records"), "no directory").unwrap();
     let mut agent = Guarding::start(&config);
     let mut time = || {
-        let line = agent.wait_for("snapshot-often: done");
+        let line = agent.wait_for("snapshot-often: job succeeded");
         line.split(' ').next().unwrap().parse::<Timestamp>().unwrap()
     };
     let (first, second) = (time(), time());
     assert!(second.duration_since(first).as_millis() > 2000, "{first} {second}");
     let said = agent.stop();
-    assert!(said.iter().any(|line| line.contains("was not kept on this host")), "{said:#?}");
+    assert!(
+        said.iter().any(|line| line.contains("cannot save the job run in the local")),
+        "{said:#?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Two agents, as on two hosts, that share an archive.
+//! Two agents that share an archive, as on two hosts.
 
 use crate::harness::{DEADLINE, Guarding, Place};
 use rekindle_testkit::Version;
@@ -8,7 +8,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// Each job of the archive is done by one of them, the cluster is followed by one, and who is killed is replaced.
+/// Only one agent runs each shared job and the continuous backup. If it is killed, the other takes
+/// over.
 #[test]
 fn one_does_what_two_could() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -20,7 +21,7 @@ fn one_does_what_two_could() {
 ";
     let start = |name: &str| Guarding::start(&place.configure(name, &cluster, "", fields));
     let mut first = start("first");
-    first.wait_for("writing into");
+    first.wait_for("writing to archive");
     let mut second = start("second");
     second.wait_for("standing by");
     let until = |wanted: usize| {
@@ -41,7 +42,7 @@ fn one_does_what_two_could() {
     let is_done = |runs: &[&Value]| runs.iter().filter(|run| run["outcome"] == "done").count();
     assert!(slots.values().all(|runs| is_done(runs) <= 1), "{slots:#?}");
     first.kill();
-    second.wait_for("writing into");
+    second.wait_for("writing to archive");
     let count = records.len();
     until(count + 3);
     second.stop();

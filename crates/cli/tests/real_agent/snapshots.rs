@@ -1,4 +1,4 @@
-//! Scheduled snapshots: encryption, a cluster that goes back, and the warnings about a configuration.
+//! Scheduled snapshots: encryption, a cluster that is rolled back, and configuration warnings.
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_testkit::Version;
@@ -29,19 +29,19 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
     );
     let config = place.configure("agent", &cluster, "", &fields);
     let mut agent = Guarding::start(&config);
-    agent.wait_for("warning prod: archive main: prune.keep");
-    agent.wait_for("snapshot-often: done");
+    agent.wait_for("warning prod: archive main: the retention rules keep no change log");
+    agent.wait_for("snapshot-often: job succeeded");
     cluster.member(0).stop();
     fs::remove_dir_all(cluster.member(0).data_dir()).unwrap();
     cluster.member(0).start();
     agent.wait_for("AnotherHistory");
-    (0..2).for_each(|_| _ = agent.wait_for("snapshot-often: done"));
+    (0..2).for_each(|_| _ = agent.wait_for("snapshot-often: job succeeded"));
     agent.stop();
 
     let config = config.to_str().unwrap();
     let files = fs::read_dir(place.path("s")).unwrap().map(|entry| entry.unwrap().path());
     let oldest = files.filter(|file| file.extension().unwrap() == "db").min().unwrap();
-    // The configuration supplies the archive's private key, and the recipients for a save by hand.
+    // The configuration supplies the archive's private key, and the recipients for a manual save.
     let status = done(["status", oldest.to_str().unwrap(), "--config", config, "-w=json"]);
     assert_eq!(serde_json::from_str::<Value>(&status).unwrap()["revision"], 2);
     done(["save", &place.path("s/1.db"), "--config", config]);
@@ -86,5 +86,5 @@ fn check_warns_about_plain_remote_snapshots_and_a_dropped_log_window() {
         let mut prune = rekindle(["archive", "prune", &place.path("archive"), "--yes"]);
         told(&prune.args(rules).output().unwrap()).contains("warning: ")
     };
-    assert!(warns(&["--keep-daily=7"]) && !warns(&["--keep-daily=7", "--keep-log=7d"]));
+    assert!(warns(&["--keep-daily=7"]) && !warns(&["--keep-daily=7", "--pitr-window=7d"]));
 }

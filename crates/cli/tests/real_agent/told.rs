@@ -1,4 +1,4 @@
-//! Who is told what, and what a changed configuration does.
+//! Alert notifications, configuration reloads and `agent --check`.
 
 use crate::harness::{DEADLINE, Guarding, Place, done, rekindle, told as said};
 use rekindle_testkit::Version;
@@ -11,7 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 
-/// Takes every request, and tells its first line and its body.
+/// Starts an HTTP server that accepts every request. Returns its address and a channel of request
+/// lines and bodies.
 fn listener() -> (String, Receiver<(String, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -51,7 +52,7 @@ fn what_fails_is_told_until_it_is_over() {
     let more = format!(
         "webhooks: [{{url: 'http://{address}/alarms?token=canary'}}]\nheartbeat: {{url: 'http://{address}/alive', every: 1s}}\n"
     );
-    // A directory has the name of the file: that is refused until it is gone.
+    // A directory at the snapshot's path makes the job fail until it is removed.
     fs::create_dir_all(place.path("backup/snapshot.db")).unwrap();
     let config = place.configure(
         "agent",
@@ -77,14 +78,14 @@ fn what_fails_is_told_until_it_is_over() {
     assert!(alarm["summary"].to_string().contains("is a directory"), "{alarm}");
     assert!(alarm["remedy"].to_string().contains("rekindle save"), "{alarm}");
     fs::remove_dir(place.path("backup/snapshot.db")).unwrap();
-    agent.wait_for("snapshot-often: done");
+    agent.wait_for("snapshot-often: job succeeded");
     wait_for("resolved");
     wait_for("/alive");
     let said = agent.stop();
     assert!(!said.iter().any(|line| line.contains("canary")), "{said:#?}");
 }
 
-/// A changed configuration is taken when it is good, and told when it is not.
+/// A valid changed configuration is applied, and an invalid one is reported.
 #[test]
 fn a_changed_configuration_is_taken_when_it_is_good() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -95,26 +96,27 @@ fn a_changed_configuration_is_taken_when_it_is_good() {
     let config = place.configure("agent", &cluster, "", &job("one"));
     let mut agent = Guarding::start(&config);
     let address = agent.address();
-    agent.wait_for("snapshot-one: done");
+    agent.wait_for("snapshot-one: job succeeded");
     place.configure("agent", &cluster, "", &job("two").replace("schedule", "shedule"));
     agent.signal("-HUP");
-    let line = agent.wait_for("is not good");
+    let line = agent.wait_for("cannot reload the configuration");
     assert!(line.contains("did you mean schedule?"), "{line}");
     Guarding::wait_for_metric(&address, "rekindle_config_good 0");
-    agent.wait_for("snapshot-one: done");
+    agent.wait_for("snapshot-one: job succeeded");
     place.configure("agent", &cluster, "", &job("two"));
     agent.signal("-HUP");
-    agent.wait_for("snapshot-two: done");
+    agent.wait_for("snapshot-two: job succeeded");
     Guarding::wait_for_metric(&address, "rekindle_config_good 1");
     agent.stop();
-    // Another agent cannot work with the same state.
+    // A second agent cannot use the same state directory.
     let mut one = Guarding::start(&config);
     one.wait_for("agent started");
     let mut other = Guarding::start(&config);
-    other.wait_for("another agent works with");
+    other.wait_for("in use by another agent");
 }
 
-/// Its directory cannot be made: that is an alarm until it can, and the other clusters go on.
+/// If a cluster's state directory cannot be created, an alert fires until it can, and other
+/// clusters keep running.
 #[test]
 fn a_cluster_that_cannot_be_begun_harms_no_other() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -125,7 +127,7 @@ fn a_cluster_that_cannot_be_begun_harms_no_other() {
     let config = place.configure("agent", &cluster, "", &job("one"));
     let mut agent = Guarding::start(&config);
     let address = agent.address();
-    agent.wait_for("snapshot-one: done");
+    agent.wait_for("snapshot-one: job succeeded");
     let kept = place.path("agent/config.yaml");
     assert_eq!(fs::metadata(&kept).unwrap().permissions().mode() & 0o777, 0o600);
     let in_the_way = place.path("agent/clusters/other");
@@ -135,21 +137,22 @@ fn a_cluster_that_cannot_be_begun_harms_no_other() {
     place.configure("agent", &cluster, "", &(job("one") + &other));
     agent.signal("-HUP");
     let line = agent.wait_for("NotGuarded");
-    assert!(line.contains("making") && line.contains("clusters/other"), "{line}");
-    agent.wait_for("snapshot-one: done");
+    assert!(line.contains("creating") && line.contains("clusters/other"), "{line}");
+    agent.wait_for("snapshot-one: job succeeded");
     fs::remove_file(&in_the_way).unwrap();
-    agent.wait_for("NotGuarded : over");
-    agent.wait_for("snapshot-two: done");
-    // One of them is paused, the other goes on.
+    agent.wait_for("alert resolved: NotGuarded");
+    agent.wait_for("snapshot-two: job succeeded");
+    // Pausing one cluster does not affect the other.
     let words = ["--config", config.to_str().unwrap(), "agent", "pause", "--reason=moving"];
     done(words.iter().chain(&["--config-cluster=other"]));
     Guarding::wait_for_metric(&address, "rekindle_cluster_paused{cluster=\"other\"} 1");
     Guarding::wait_for_metric(&address, "rekindle_cluster_paused{cluster=\"prod\"} 0");
-    agent.wait_for("snapshot-one: done");
+    agent.wait_for("snapshot-one: job succeeded");
     agent.stop();
 }
 
-/// All that a configuration names and that is not on this host is told before anything is begun.
+/// `agent --check` reports everything that the configuration refers to and that is missing on this
+/// host.
 #[test]
 fn what_is_not_on_this_host_is_told_at_once() {
     let directory = tempfile::tempdir().unwrap();
@@ -190,7 +193,7 @@ clusters:
         assert!(said(&output).contains(want), "{want}: {}", said(&output));
     }
     assert!(!said(&output).contains("canary"));
-    // Files that are there, and do not go together.
+    // Files that exist but do not belong together.
     let ca = Ca::new("etcd-ca");
     let (one, other) =
         (ca.issue("one", &Leaf::client("one")), ca.issue("two", &Leaf::client("two")));
@@ -215,7 +218,7 @@ clusters:
     assert_eq!(empty.status.code(), Some(2), "{}", said(&empty));
 }
 
-/// What needs an identity is refused without one, before anything is begun.
+/// `agent --check` rejects jobs that need a private key if none is configured.
 #[test]
 fn an_encrypted_archive_wants_an_identity_for_what_reads_it() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -237,8 +240,8 @@ fn an_encrypted_archive_wants_an_identity_for_what_reads_it() {
     let good = check("    prune: {}\n    identities: [HERE/keys/one.txt]\n");
     assert!(good.status.success(), "{}", said(&good));
     assert!(said(&good).contains("prune-main"), "{}", said(&good));
-    assert!(check("").status.success(), "following takes public keys only");
-    // What is no archive is warned of: it may be made later.
+    assert!(check("").status.success(), "continuous backup needs only the public keys");
+    // A missing archive is only a warning, because it may be created later.
     let nothing = place.configure("agent", &cluster, "", "  archives: [{place: HERE/nothing}]\n");
     let words = ["agent", "--check", "--config", nothing.to_str().unwrap()];
     let warned = rekindle(words).output().unwrap();
