@@ -1,5 +1,5 @@
-//! Hundreds of databases that the real bbolt has written, shaped as etcd's: what we say of them and
-//! make of them against what etcdutl says and makes.
+//! Compares `status`, `hashkv` and `restore` with etcdutl on hundreds of etcd-shaped databases that
+//! the real bbolt wrote.
 
 use rekindle_bolt::Scan;
 use rekindle_etcd::{Backend, KeyValue, RecordKey, schema};
@@ -12,15 +12,15 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex, Weak};
 use tempfile::TempDir;
 
-/// Databases, each of another shape.
+/// Number of generated databases. Each has a different shape.
 const DATABASES: u64 = 300;
 
-/// One database and what was made of it.
+/// One generated database, and the directory for its test outputs.
 struct Case {
     seed: u64,
     source: PathBuf,
     directory: PathBuf,
-    /// Revisions, counts and so on, as the generator knows them.
+    /// Revisions, counts and shape, as reported by the generator.
     facts: Value,
 }
 
@@ -38,12 +38,12 @@ impl Case {
         self.facts[name].as_i64().unwrap()
     }
 
-    /// The compact revision that a server would have; 0: none.
+    /// The compact revision that a server would report; 0 if there is none.
     fn compact(&self) -> i64 {
         self.number("scheduled_compact_revision").max(self.number("finished_compact_revision"))
     }
 
-    /// Every second restore raises the revision.
+    /// Whether this case is restored with a revision bump. Every second case is.
     fn is_bumped(&self) -> bool {
         self.seed.is_multiple_of(2)
     }
@@ -54,7 +54,8 @@ struct Databases {
     _directory: TempDir,
 }
 
-/// One set for all tests that run at the same time: to write them takes longer than to look at them.
+/// The databases, shared by concurrent tests because generating them takes longer than checking
+/// them.
 fn databases() -> Arc<Databases> {
     static MADE: Mutex<Weak<Databases>> = Mutex::new(Weak::new());
     let mut made = MADE.lock().unwrap();
@@ -81,7 +82,7 @@ fn generate() -> Databases {
     Databases { cases, _directory: directory }
 }
 
-/// Runs `check` on every case, on both cores.
+/// Runs `check` on every case, on two threads.
 fn on_all<'a>(cases: &'a [Case], check: impl Fn(&'a Case) + Sync) {
     let (one, other) = cases.split_at(cases.len() / 2);
     std::thread::scope(|threads| {
@@ -95,7 +96,7 @@ fn rekindle(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rekindle")).args(args).output().unwrap()
 }
 
-/// etcdutl 3.7: that of 3.6 panics in hashkv where a record has a lease.
+/// Runs etcdutl 3.7. Version 3.6 panics in `hashkv` if a record has a lease.
 fn etcdutl(args: &[&str]) -> Output {
     Command::new(Version::V3_7.binary("etcdutl")).args(args).output().unwrap()
 }
@@ -113,7 +114,7 @@ fn status_says_what_etcdutl_says() {
     let databases = databases();
     on_all(&databases.cases, |case| {
         let ours = rekindle(&["status", text(&case.source), "-w", "json"]);
-        // A database without the records' bucket is not etcd's.
+        // A database without the `key` bucket is not an etcd database.
         if !case.has("key") {
             assert_eq!(ours.status.code(), Some(3), "seed {}", case.seed);
             return;
@@ -123,7 +124,7 @@ fn status_says_what_etcdutl_says() {
         assert_eq!(ours["records"], case.facts["records"], "seed {}", case.seed);
         let theirs = etcdutl(&["snapshot", "status", text(&case.source), "-w", "json"]);
         if !case.has("meta") {
-            // It needs that bucket for the version.
+            // etcdutl needs the `meta` bucket to read the version.
             assert!(!theirs.status.success(), "seed {}", case.seed);
             return;
         }
@@ -169,7 +170,8 @@ const MEMBERS: &[&str] = &[
     "--skip-hash-check",
 ];
 
-/// Restores a case with both; their directories, where etcdutl could.
+/// Restores a case with both tools. Returns both data directories, or `None` if the case is not
+/// restorable by both.
 fn restore(case: &Case) -> Option<(PathBuf, PathBuf)> {
     let run = |program: fn(&[&str]) -> Output, verb: &[&'static str], directory: &Path| {
         let data_dir = format!("--data-dir={}", directory.display());
@@ -201,7 +203,7 @@ fn restored_content_is_what_etcdutl_restores() {
     on_all(&databases.cases, |case| {
         if let Some((ours, theirs)) = restore(case) {
             assert_eq!(listing(&ours), listing(&theirs), "seed {}", case.seed);
-            // Six hundred logs that reserve 64 MB each are more than many a disk has.
+            // Six hundred WALs with 64 MB preallocated each would fill many disks.
             for data_dir in [&ours, &theirs] {
                 std::fs::remove_dir_all(data_dir.join("member/wal")).unwrap();
             }
@@ -254,7 +256,8 @@ fn live_records(database: &Path) -> (usize, String) {
 
 type Buckets = BTreeMap<String, Value>;
 
-/// Equal, but for what a restore should change and etcdutl leaves.
+/// Checks that both databases are equal, except for entries that we deliberately change and etcdutl
+/// keeps.
 fn check_content(case: &Case, mut ours: Buckets, mut theirs: Buckets) {
     for bucket in ["meta", "cluster", "alarm"] {
         let pairs = |dump: &mut Buckets| {
@@ -266,7 +269,7 @@ fn check_content(case: &Case, mut ours: Buckets, mut theirs: Buckets) {
         };
         assert_eq!(pairs(&mut ours), pairs(&mut theirs), "seed {}, {bucket}", case.seed);
     }
-    // A compaction may have outlived the newest records: we raise the revision above both.
+    // If the compact revision is above the newest record, we bump from the higher of the two.
     if case.is_bumped() && case.compact() >= case.number("revision") {
         ours.remove("key");
         theirs.remove("key");
@@ -290,7 +293,7 @@ fn is_changed(case: &Case, bucket: &str, key: &str) -> bool {
     }
 }
 
-/// Paths with modes and kinds.
+/// Lists each path under `directory` with its mode and file type.
 fn listing(directory: &Path) -> Vec<String> {
     let found =
         Command::new("find").args([text(directory), "-printf", "%P %m %y\n"]).output().unwrap();

@@ -1,4 +1,5 @@
-//! What was restored once is restored again: the revision goes on, and not back to where it was then.
+//! Tests repeated restores. The revision must keep increasing, and the right cluster of an archive
+//! must be selected.
 
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::digest::SnapshotDigest;
@@ -12,10 +13,11 @@ use tempfile::TempDir;
 
 /// The revision of the backup.
 const SAVED: i64 = 42;
-/// To which the cluster got after it was restored from that.
+/// The revision that the cluster reached after its first restore.
 const SEEN: i64 = 1_000_009_000;
 
-/// A database of Kubernetes' with that revision, which has applied some entries. With users it asks for passwords.
+/// Builds a Kubernetes database at `revision`, with some applied raft entries. Authentication is
+/// enabled if `users` is not empty.
 fn a_database(revision: i64, users: &[&str]) -> Vec<u8> {
     a_database_under("/registry", b"v", revision, users)
 }
@@ -81,7 +83,7 @@ fn with_digest(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// So long ago.
+/// The time `hours` hours ago.
 fn before(hours: u64) -> SystemTime {
     SystemTime::now() - Duration::from_secs(hours * 3600)
 }
@@ -100,7 +102,7 @@ impl Host {
         self.0.path().join(name)
     }
 
-    /// Runs it; what it said. It must end with this code.
+    /// Runs `rekindle`, asserts exit code `code`, and returns its standard output and error.
     #[track_caller]
     fn run(&self, code: i32, args: &[&str]) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
@@ -119,7 +121,8 @@ impl Host {
         self.run(code, &[&flags, more].concat())
     }
 
-    /// An archive with snapshots: how many hours old each is, its cluster, revision and users.
+    /// Imports snapshots into the host's archive. Each is (age in hours, cluster ID, revision,
+    /// users).
     #[track_caller]
     fn archive(&self, snapshots: &[(u64, u64, i64, &[&str])]) {
         if !self.path("archive").exists() {
@@ -135,7 +138,7 @@ impl Host {
         }
     }
 
-    /// The cluster that was restored has served.
+    /// Simulates that the restored cluster ran and reached [`SEEN`].
     fn go_on(&self) {
         fs::write(self.path("data/member/snap/db"), a_database(SEEN, &[])).unwrap();
     }
@@ -143,25 +146,26 @@ impl Host {
 
 #[track_caller]
 fn check_raised(plan: &str, by: &str) {
-    assert!(plan.contains(&format!("{SAVED}, raised by {by} to ")), "{plan}");
+    assert!(plan.contains(&format!("{SAVED}, will be bumped by {by} to ")), "{plan}");
 }
 
 #[test]
 fn a_backup_that_is_restored_again_comes_out_above_what_was_seen() {
     let host = Host::new();
     check_raised(&host.restore(0, "saved.db", &[]), "1,000,000,000");
-    // Nobody has seen anything of it yet: a restore can be done again, on one host of several, too.
+    // No client has seen the restored data yet, so a repeated restore uses the same bump.
     check_raised(&host.restore(0, "saved.db", &["--dry-run"]), "1,000,000,000");
     host.go_on();
     let asked = ["--bump-revision=1000000000", "--mark-compacted", "--dry-run"];
     let told = host.restore(0, "saved.db", &asked);
-    assert!(told.contains(&format!("was at revision {SEEN} already")), "{told}");
+    assert!(told.contains(&format!("had already reached revision {SEEN}")), "{told}");
     check_raised(&host.restore(0, "saved.db", &[]), "2,000,000,000");
-    // Done once more before anybody has started it: what clients have seen lies in a directory that was set aside by then.
+    // Restore again before starting etcd. The highest revision is now in a directory that was moved
+    // aside.
     check_raised(&host.restore(0, "saved.db", &["--dry-run"]), "2,000,000,000");
 }
 
-/// Each host would have raised it by what its own disk knows.
+/// Otherwise, each host would compute a different bump from its own disk.
 #[test]
 fn hosts_that_restore_separately_are_told_by_how_much() {
     let host = Host::new();
@@ -177,21 +181,24 @@ fn hosts_that_restore_separately_are_told_by_how_much() {
 #[test]
 fn an_archive_knows_what_was_seen_where_the_disk_is_lost() {
     let host = Host::new();
-    // What was restored is another cluster.
+    // The restored cluster has a new cluster ID.
     host.archive(&[(1, 1, SAVED, &[]), (0, 2, SEEN, &[])]);
     let told = host.restore(0, "archive@0000000000000001:latest", &[]);
     check_raised(&told, "2,000,000,000");
-    // The later one is meant where nobody names one: once every restore after a restore wanted that.
+    // Without a cluster ID, the successor is selected.
     for point in ["0000000000000002:latest", "latest"] {
         let told = host.restore(0, &format!("archive@{point}"), &["--dry-run"]);
-        assert!(told.contains("raised by 1,000,000,000 to 2000009000"), "{point}: {told}");
+        assert!(told.contains("bumped by 1,000,000,000 to 2000009000"), "{point}: {told}");
     }
     let told = host.restore(0, "archive@10m", &["--dry-run"]);
-    assert!(told.contains(&format!("{SAVED}, raised by")), "the first one was there then: {told}");
+    assert!(
+        told.contains(&format!("{SAVED}, will be bumped by")),
+        "the first one was there then: {told}"
+    );
 }
 
-/// Users were compared with those of the old cluster alone: whoever was removed after the restore came back unasked, and with
-/// `--accept-auth-from latest`, too.
+/// Users are also compared with those of successor clusters, so a user who was removed after a
+/// restore is not silently reinstated.
 #[test]
 fn a_user_who_was_removed_after_a_restore_does_not_come_back() {
     let host = Host::new();
@@ -199,7 +206,7 @@ fn a_user_who_was_removed_after_a_restore_does_not_come_back() {
     host.archive(&[(9, 1, 40, both), (8, 1, 50, both), (3, 2, 60, both), (2, 2, 70, &["root"])]);
     let told = host.restore(4, "archive@8h30m", &[]);
     assert!(told.contains("user mallory"), "{told}");
-    assert!(told.contains("in cluster 2, which came after it"), "{told}");
+    assert!(told.contains("in the later cluster 2"), "{told}");
     let has_user = |name: &str| {
         let database = fs::read(host.path("data/member/snap/db")).unwrap();
         database.windows(name.len()).any(|bytes| bytes == name.as_bytes())
@@ -210,7 +217,7 @@ fn a_user_who_was_removed_after_a_restore_does_not_come_back() {
     assert!(has_user("root") && !has_user("mallory"));
 }
 
-/// An etcd that is started on an emptied directory is another cluster, too.
+/// An etcd that is started on an empty directory also counts as a new cluster.
 #[test]
 fn a_later_cluster_without_passwords_does_not_turn_them_off() {
     let host = Host::new();
@@ -219,10 +226,10 @@ fn a_later_cluster_without_passwords_does_not_turn_them_off() {
     let told = host.restore(4, "archive@8h30m", &[]);
     assert!(told.contains("user mallory"), "{told}");
     let told = host.restore(0, "archive@8h30m", &["--accept-auth-from=latest"]);
-    assert!(told.contains("authentication is on"), "{told}");
+    assert!(told.contains("authentication is enabled"), "{told}");
 }
 
-/// Once the archive was of several clusters for good.
+/// An abandoned restore must not make the archive's default cluster ambiguous forever.
 #[test]
 fn after_a_rollback_the_first_cluster_is_meant_again() {
     let host = Host::new();
@@ -233,16 +240,20 @@ fn after_a_rollback_the_first_cluster_is_meant_again() {
     }
 }
 
-/// A clock time was taken for a cluster and a revision.
+/// A time of day such as `16:06` parses as CLUSTER:REVISION, so the error must explain both.
 #[test]
 fn a_time_without_its_date_is_no_cluster() {
     let host = Host::new();
     host.archive(&[(24, 1, 50, &[])]);
     let told = host.restore(6, "archive@16:06", &["--dry-run"]);
-    assert!(told.contains("no cluster 16") && told.contains("with its date"), "{told}");
+    assert!(
+        told.contains("no backups of cluster 16") && told.contains("include the date"),
+        "{told}"
+    );
 }
 
-/// A prune had taken the first bases of the cluster that was there then, and the one before it was restored.
+/// If the backups from the requested time were pruned, the predecessor cluster must not be restored
+/// instead.
 #[test]
 fn a_time_of_which_nothing_is_left_means_no_other_cluster() {
     let host = Host::new();
@@ -257,47 +268,49 @@ fn a_time_of_which_nothing_is_left_means_no_other_cluster() {
         }
     }
     let told = host.restore(6, "archive@47h", &["--dry-run"]);
-    assert!(told.contains("cluster 2 is meant") && told.contains("from before"), "{told}");
+    assert!(told.contains("using cluster 2") && told.contains("from before"), "{told}");
 }
 
-/// Days went without a word: of the cluster that was restored nobody had seen anything yet.
+/// A time before a successor's first base backup may already belong to the successor, so the user
+/// is warned.
 #[test]
 fn of_a_time_between_two_clusters_it_is_told_what_the_later_one_may_have_of_it() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (48, 2, 60, &[])]);
     let told = host.restore(0, "archive@49h", &["--dry-run"]);
-    for part in ["its first base has revision 60 of ", "@2:REVISION takes any "] {
+    for part in ["first base backup is at revision 60 (", "@2:REVISION to select any "] {
         assert!(told.contains(part), "{told}");
     }
     let told = host.restore(0, "archive@2:59", &["--dry-run"]);
-    assert!(told.contains("taken up to revision 59"), "{told}");
+    assert!(told.contains("read only up to revision 59"), "{told}");
 }
 
-/// It counted revisions of the old cluster only.
+/// The plan must mention later clusters, not only later revisions of the same cluster.
 #[test]
 fn a_plan_tells_that_a_later_cluster_is_left_out() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
-    let later = "all of cluster 2, which came after it: its newest base is of ";
+    let later = "all data of the later cluster 2, whose newest base backup is from ";
     for point in ["1:49", "1:latest", "30h"] {
         let told = host.restore(0, &format!("archive@{point}"), &["--dry-run"]);
-        assert!(told.contains("leaves out") && told.contains(later), "{point}: {told}");
+        assert!(told.contains("not restored") && told.contains(later), "{point}: {told}");
     }
     let told = host.restore(0, "archive", &["--dry-run"]);
-    assert!(!told.contains("leaves out"), "{told}");
+    assert!(!told.contains("not restored"), "{told}");
 }
 
-/// It was "of about" the time of that base, and left out "0s".
+/// The time of such a revision is unknown, so the plan shows neither an estimate nor a duration.
 #[test]
 fn of_a_revision_before_the_first_base_no_time_is_told() {
     let host = Host::new();
     host.archive(&[(1, 1, 40, &[])]);
     let told = host.restore(0, "archive@39", &["--dry-run"]);
-    assert!(told.contains("taken up to revision 39 of some time before "), "{told}");
-    assert!(told.contains("1 revisions: the archive has"), "{told}");
+    assert!(told.contains("read only up to revision 39 (some time before "), "{told}");
+    assert!(told.contains("1 later revision; the archive reaches"), "{told}");
 }
 
-/// Hosts that are restored one after the other must find together, though the first ones are in the archive by then.
+/// Hosts that are restored one after another must compute the same cluster ID, even if the first
+/// ones have already backed up to the archive.
 #[test]
 fn a_later_cluster_with_the_same_users_does_not_change_the_id() {
     let host = Host::new();
@@ -348,7 +361,7 @@ fn a_relative_time_is_refused_for_one_member_of_several() {
         assert_eq!(advice[1], "40");
         host.restore(0, "archive", &[&[members, "--dry-run"], &advice[..]].concat());
     }
-    // One command for all members resolves it once.
+    // A single command for all members resolves the relative time only once.
     host.run(0, &["restore", "archive@1h", "--members=all", members, "--allow-live-peers"]);
 }
 

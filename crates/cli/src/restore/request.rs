@@ -449,7 +449,7 @@ mod tests {
         check_refused("--members d", "--members requires --initial-cluster with all members");
         check_refused(
             "--initial-cluster n1=h:1",
-            "invalid --initial-cluster: initial cluster, member n1: URL \"h:1\" has no scheme",
+            "invalid --initial-cluster: invalid peer URL for member n1 in the initial cluster: URL \"h:1\" has no scheme",
         );
     }
 

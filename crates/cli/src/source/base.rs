@@ -586,9 +586,10 @@ impl ArchivedBase {
         let count = revision.get().abs_diff(self.revision().get());
         let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
         let time = if self.is_before { String::new() } else { format!(" (spanning {since:#})") };
+        let noun = if count == 1 { "revision" } else { "revisions" };
         (revision > self.revision()).then(|| {
             format!(
-                "{} later revisions{time}; the archive reaches revision {revision} ({})",
+                "{} later {noun}{time}; the archive reaches revision {revision} ({})",
                 grouped(count),
                 shown(at)
             )

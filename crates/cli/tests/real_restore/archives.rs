@@ -1,4 +1,4 @@
-//! Bases of every version, restored out of an archive.
+//! Restores base backups of every etcd version from an archive.
 
 use crate::booted::{self, ask, ask_json};
 use crate::command::{done, identity, only, refused, rekindle, restore, restore_alone};
@@ -32,7 +32,7 @@ fn json(args: &[&str], path: &Path) -> Value {
     serde_json::from_str(&printed).unwrap()
 }
 
-/// etcd's own tool restores what was exported, and etcd serves from it what was saved.
+/// etcdutl restores an exported snapshot, and etcd then serves the saved data.
 #[test]
 fn a_base_of_every_version_is_exported_for_etcdutl() {
     for version in Version::ALL {
@@ -48,7 +48,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
         assert_eq!([&status["sound"], &status["sha256"]], [&Value::from(true), &"good".into()]);
 
         let told = refused(4, export);
-        assert!(told.contains("is there already"), "{told}");
+        assert!(told.contains("already exists"), "{told}");
         std::fs::write(&exported, "in the way").unwrap();
         done(export.into_iter().chain(["--force"]));
         let site = only(&sites);
@@ -61,7 +61,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
     }
 }
 
-/// Of a base the same is told as of the snapshot that it was made of, but for what only a file has.
+/// A base backup reports the same status and hashes as its snapshot, except for file-only fields.
 #[test]
 fn a_base_is_told_of_like_its_snapshot() {
     for version in Version::ALL {
@@ -86,13 +86,13 @@ fn a_base_is_told_of_like_its_snapshot() {
         }
         assert_eq!(base, file, "{version}");
         let table = done(["status", from]);
-        assert!(table.contains("sound: no damage in records"), "{table}");
+        assert!(table.contains("OK: no corruption found in key versions"), "{table}");
     }
     let none = refused(6, ["hashkv", "/nowhere@5"]);
     assert!(none.contains("/nowhere@5"), "{none}");
 }
 
-/// Nothing is left of an export that fails, and it says which object is damaged.
+/// A failed export leaves no file behind, and names the corrupt object.
 #[test]
 fn a_damaged_base_is_not_exported() {
     let (source, directory) = (Source::of(Version::LATEST), tempfile::tempdir().unwrap());
@@ -102,7 +102,7 @@ fn a_damaged_base_is_not_exported() {
     let [from, to] = [&archive, &exported].map(|path| path.to_str().unwrap());
     for command in [&["archive", "export", from, to][..], &["hashkv", from], &["status", from]] {
         let told = refused(3, command);
-        assert!(told.contains(".pack: its body was changed"), "{told}");
+        assert!(told.contains(".pack: checksum mismatch in the object body"), "{told}");
     }
     let mut names = std::fs::read_dir(directory.path()).unwrap();
     assert!(names.all(|name| name.unwrap().file_name() == "archive"));
@@ -110,7 +110,7 @@ fn a_damaged_base_is_not_exported() {
     assert_eq!(no_archive.status.code(), Some(6));
 }
 
-/// What was forgotten is in no cluster that comes out of the archive; all else is, at its revision.
+/// A restored cluster has no erased keys, and has all other keys at their original revisions.
 #[test]
 fn a_cluster_without_what_was_forgotten() {
     for version in Version::ALL {
@@ -120,7 +120,7 @@ fn a_cluster_without_what_was_forgotten() {
         let place = archive.to_str().unwrap();
         let before = json(&["archive", "list"], &archive);
         let keys = |list: &Value| list["restorePoints"][0]["keys"].as_i64().unwrap();
-        // The last record is the node.
+        // The node key is the last record in the database.
         for (key, more, records) in [
             ("/registry/pods/default/pod-03", &["--prefix"][..], 3),
             ("/registry/minions/n1", &[], 1),
@@ -146,11 +146,11 @@ fn a_cluster_without_what_was_forgotten() {
         let table = done(["archive", "list", place]);
         assert!(table.contains("listed, erased"), "{table}");
         let verdict = done(["archive", "verify", "--level", "proven", place]);
-        assert!(verdict.contains("on demand from 1"), "{verdict}");
+        assert!(verdict.contains("1 restore points had keys erased"), "{verdict}");
         let status = rekindle(["status", place]).output().unwrap();
         assert!(status.status.success());
         let warning = String::from_utf8(status.stderr).unwrap();
-        assert!(warning.contains("4 of its records were erased on demand"), "{warning}");
+        assert!(warning.contains("4 key versions were erased"), "{warning}");
 
         done(restore_alone(&archive, &sites, &["--bump-revision=0"]));
         booted::check_databases(version, &sites, source.revision);
@@ -165,7 +165,8 @@ fn a_cluster_without_what_was_forgotten() {
     }
 }
 
-/// What a restore needs goes while it shows its plan, and another base stands for the one that it meant.
+/// The objects that a restore needs are deleted while it prints its plan. The restore then uses the
+/// base backup that replaced the original one.
 #[test]
 fn a_restore_point_that_is_replaced_meanwhile_is_planned_anew() {
     let sites = Sites::new(Members(1));
@@ -175,7 +176,7 @@ fn a_restore_point_that_is_replaced_meanwhile_is_planned_anew() {
     let forget = |key: &str| done(["archive", "forget", place, key, "--yes"]);
     forget("/registry/pods/default/pod-03");
     let old: Vec<_> = packs(&archive);
-    // It cannot show its plan before somebody makes room.
+    // A full pipe blocks the restore at its plan until the test reads from the pipe.
     let (mut plan, mut full) = std::io::pipe().unwrap();
     full.write_all(&[b' '; 64 << 10]).unwrap();
     let mut restoring = rekindle(restore_alone(&archive, &sites, &["--bump-revision=0"]));
@@ -185,7 +186,7 @@ fn a_restore_point_that_is_replaced_meanwhile_is_planned_anew() {
     let mut told = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     told.read_line(&mut line).unwrap();
-    assert!(line.contains("3 of its records were erased"), "the base was read: {line}");
+    assert!(line.contains("3 key versions were erased"), "the base was read: {line}");
     forget("/registry/pods/default/pod-04");
     old.iter().for_each(|pack| std::fs::remove_file(pack).unwrap());
     let mut shown = String::new();
@@ -193,7 +194,10 @@ fn a_restore_point_that_is_replaced_meanwhile_is_planned_anew() {
     let mut rest = String::new();
     told.read_to_string(&mut rest).unwrap();
     assert!(child.wait().unwrap().success(), "{rest}");
-    assert!(rest.contains("planned anew") && rest.contains("6 of its records"), "{rest}");
+    assert!(
+        rest.contains("planning the restore again") && rest.contains("6 key versions"),
+        "{rest}"
+    );
     booted::check_databases(Version::LATEST, &sites, source.revision);
 }
 
@@ -203,7 +207,7 @@ fn packs(archive: &Path) -> Vec<PathBuf> {
     packs
 }
 
-/// From whole to damaged, and back to whole from a copy.
+/// Verification detects corruption in an archive, and a repair from a copy fixes it.
 #[test]
 fn a_damaged_archive_is_found_out_and_repaired() {
     let (source, directory) = (Source::of(Version::LATEST), tempfile::tempdir().unwrap());
@@ -222,21 +226,21 @@ fn a_damaged_archive_is_found_out_and_repaired() {
     assert_eq!(counted, i64::try_from(objects.count()).unwrap());
     done(["archive", "stats", from]);
     done(["archive", "copy", from, to]);
-    assert!(done(["archive", "copy", from, to]).contains("nothing: all was there"));
+    assert!(done(["archive", "copy", from, to]).contains("is up to date"));
 
     let packs = damage_packs(&archive);
     let told = refused(3, ["archive", "verify", from]);
-    assert!(told.contains("of the archive's objects are lost"), "{told}");
+    assert!(told.contains("missing or corrupt"), "{told}");
     let table = rekindle(["archive", "verify", from, "--latest"]).output().unwrap().stdout;
     let table = String::from_utf8(table).unwrap();
-    for part in ["verdict         LOST", "NONE of 1", "1 restore point", "its body was changed"] {
+    for part in ["verdict         LOST", "NONE of 1", "1 restore point", "checksum mismatch"] {
         assert!(table.contains(part), "{part} in {table}");
     }
     let damaged = std::fs::read(&packs[0]).unwrap();
     let plan = done(["archive", "repair", from, "--from", to, "--dry-run"]);
     assert!(plan.contains("replace"), "{plan}");
     let asked = refused(4, ["archive", "repair", from, "--from", to]);
-    assert!(asked.contains("pass --yes"), "{asked}");
+    assert!(asked.contains("with --yes"), "{asked}");
     assert!(std::fs::read(&packs[0]).unwrap() == damaged, "a plan touches nothing");
     done(["archive", "repair", from, "--from", to, "--yes"]);
     let verdict = json(&["archive", "verify", "--level=proven"], &archive);
@@ -247,7 +251,7 @@ fn a_damaged_archive_is_found_out_and_repaired() {
     booted::check(Version::LATEST, sites, source, &[plan]);
 }
 
-/// Changes a byte of each pack, and says which they are.
+/// Flips one bit in each pack, and returns the packs' paths.
 fn damage_packs(archive: &Path) -> Vec<PathBuf> {
     let is_pack = |path: &PathBuf| path.extension().unwrap() == "pack";
     let packs: Vec<_> = files(archive).into_iter().filter(is_pack).collect();
@@ -265,7 +269,7 @@ fn kubernetes_keys_raise_the_revision_of_a_base_too() {
     let sites = Sites::new(Members(1));
     let archive = source.write_archive(sites.dir());
     let plan = done(restore_alone(&archive, &sites, &[]));
-    assert!(plan.contains("raised by 1,000,000,000"), "{plan}");
+    assert!(plan.contains("bumped by 1,000,000,000"), "{plan}");
     booted::check_databases(Version::LATEST, &sites, source.revision + 1_000_000_000);
 }
 
@@ -286,9 +290,9 @@ fn points_of_an_archive_are_found_or_refused() {
     };
     for point in ["latest", &source.revision.to_string(), "1ms"] {
         let plan = plan(point, 0);
-        assert!(plan.contains("base of an archive"), "{plan}");
+        assert!(plan.contains("base backup in an archive"), "{plan}");
     }
-    // It once gave the newest.
+    // A future time must not select the newest restore point.
     assert!(plan("2999-01-01T00:00:00Z", 2).contains("in the future"));
     let listed = done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
     let listed: Value = serde_json::from_str(&listed).unwrap();
@@ -300,27 +304,27 @@ fn points_of_an_archive_are_found_or_refused() {
         assert!(plan.contains(&format!("{name}\n")) && plan.contains(time), "{point}: {plan}");
     }
     let none = plan("1", 6);
-    assert!(none.contains("holds nothing of revision 1"), "{none}");
+    assert!(none.contains("revision 1 is not in the archive"), "{none}");
     let none = plan("2020-01-01T00:00:00Z", 6);
-    assert!(none.contains("holds no base from before 2020-01-01T00:00:00.000Z"), "{none}");
-    assert!(plan("yesterday", 2).contains("\"yesterday\" is no point in time"));
+    assert!(none.contains("no base backup from before 2020-01-01T00:00:00.000Z"), "{none}");
+    assert!(plan("someday", 2).contains("invalid time \"someday\""));
     assert!(!only(&sites).data_dir().exists(), "a plan touches nothing");
 
-    // What cannot be read may be what is meant: nothing else is taken for it in silence.
+    // An unreadable base backup could be the requested one, so no other is chosen silently.
     let bad = Path::new(object).with_file_name("later.base");
     std::fs::write(archive.join(bad), "rekindle").unwrap();
     let told = plan("latest", 3);
-    assert!(told.contains("1 of the archive's objects cannot be read"), "{told}");
-    assert!(told.contains("later.base: it ends within its header"), "{told}");
+    assert!(told.contains("cannot read 1 archive object"), "{told}");
+    assert!(told.contains("later.base: unexpected end of data in the object header"), "{told}");
     plan(name, 0);
 
-    // A file of that very name is what is meant.
+    // An existing file with exactly that name takes precedence over ARCHIVE@POINT.
     let file = format!("{}@42", archive.display());
     std::fs::write(&file, "no database").unwrap();
     assert!(plan("42", 3).contains("no database") || plan("42", 3).contains("not a bbolt"));
 }
 
-/// Packs or segments with one byte changed, or gone: the restore fails, and nothing is in place.
+/// A restore fails and creates no data directory if packs or segments are corrupt or missing.
 #[test]
 fn a_damaged_archive_is_refused_and_leaves_nothing() {
     let source = Source::of(Version::LATEST);
@@ -332,8 +336,8 @@ fn a_damaged_archive_is_refused_and_leaves_nothing() {
         told
     };
     for (kind, when_gone) in [
-        ("pack", ".pack is gone, and a base needs it"),
-        ("seg", "of the log, which no segment has"),
+        ("pack", ".pack: a base backup requires this object"),
+        ("seg", "no segment contains revision"),
     ] {
         let mut objects = files(&archive);
         objects.retain(|path| path.extension().unwrap() == kind);
@@ -344,7 +348,7 @@ fn a_damaged_archive_is_refused_and_leaves_nothing() {
             std::fs::write(path, changed).unwrap();
         }
         let told = refuse();
-        assert!(told.contains(&format!(".{kind}: its body was changed: its digest")), "{told}");
+        assert!(told.contains(&format!(".{kind}: checksum mismatch in the object body")), "{told}");
         objects.iter().for_each(|path| std::fs::remove_file(path).unwrap());
         let told = refuse();
         assert!(told.contains(when_gone), "{told}");

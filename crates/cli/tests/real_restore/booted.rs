@@ -1,4 +1,4 @@
-//! What a restored cluster is asked.
+//! Checks that run against a restored cluster.
 
 use crate::command::database;
 use crate::sources::{DELETED, KEYS, LEASED, READER, Source, revision_of};
@@ -11,31 +11,31 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A lease runs out within seconds, unless the machine is busy.
+/// Timeout for a lease to expire. Expiry takes seconds unless the machine is busy.
 const EXPIRES_WITHIN: Duration = Duration::from_secs(60);
 
-/// A HashKV as a server tells it: comparable with another of the same revision.
+/// A HashKV as a server reports it. Two values are comparable at the same revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvHash {
     pub hash: u64,
     pub compact_revision: i64,
 }
 
-/// What a member alone answers etcdctl: a token that it gives is not at once known to the others,
-/// and not every call of every etcdctl asks for another then.
+/// Runs etcdctl against a single member. Other members do not know an auth token immediately, and
+/// some etcdctl calls do not retry with a new one.
 pub fn ask(cluster: &Cluster, member: &Member, args: &[&str]) -> String {
     let output = cluster.etcdctl_for(member).args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The same of the first member, as JSON.
+/// Runs etcdctl against the first member, and parses its JSON output.
 pub fn ask_json(cluster: &Cluster, args: &[&str]) -> Value {
     let args = [&["-w", "json"], args].concat();
     serde_json::from_str(&ask(cluster, cluster.member(0), &args)).unwrap()
 }
 
-/// Every member's hash of a revision.
+/// Each member's HashKV at `revision`.
 pub fn hashes(cluster: &Cluster, revision: i64) -> Vec<KvHash> {
     let revision = format!("--rev={revision}");
     let hash = |member| {
@@ -50,8 +50,8 @@ pub fn hashes(cluster: &Cluster, revision: i64) -> Vec<KvHash> {
     cluster.members().iter().map(hash).collect()
 }
 
-/// Starts what was restored from a [`Source::of`] a version, and asks it everything. `plans` is
-/// what the restores have printed.
+/// Starts a cluster that was restored from [`Source::of`], and runs all checks on it. `plans` holds
+/// the output of each restore.
 pub fn check(version: Version, sites: Sites, source: &Source, plans: &[String]) {
     check_databases(version, &sites, source.revision);
     let cluster = Cluster::with(version).on(sites).auth_is_on().start();
@@ -60,18 +60,18 @@ pub fn check(version: Version, sites: Sites, source: &Source, plans: &[String]) 
     assert_eq!(hashes(&cluster, source.revision), vec![source.hash; members], "{version}");
     let put = ask_json(&cluster, &["put", "written", "after the restore"]);
     let beyond = revision_of(&put) - source.revision;
-    // The lease may have run out before.
+    // The lease may already have expired, which adds a revision.
     assert!((1..=2).contains(&beyond), "{version}: {beyond} revisions after the source's");
     check_keys(&cluster, source);
     check_users(&cluster);
     check_lease_expires(&cluster, source);
-    // The log that the restore has begun and etcd has gone on with is read as one.
+    // After a restart, etcd must read the restored WAL and its own later entries as one log.
     cluster.member(0).kill();
     cluster.member(0).start();
     check_keys(&cluster, source);
 }
 
-/// bbolt's checker accepts every member's database, and etcd's own tool reads it.
+/// Checks that bbolt's checker accepts every member's database, and that etcdutl reads it.
 pub fn check_databases(version: Version, sites: &Sites, revision: i64) {
     let databases: Vec<PathBuf> = sites.iter().map(|site| database(site.data_dir())).collect();
     for answer in oracle::check(databases.iter().map(PathBuf::as_path)) {
@@ -85,7 +85,7 @@ pub fn check_databases(version: Version, sites: &Sites, revision: i64) {
     }
 }
 
-/// The cluster has the sites' members and no other, with the ids that every restore has announced.
+/// Checks that the cluster has exactly the sites' members, with the IDs that every plan printed.
 pub fn check_members(cluster: &Cluster, plans: &[String]) {
     let list = ask(cluster, cluster.member(0), &["member", "list"]);
     let mut found = Vec::new();
@@ -106,7 +106,7 @@ pub fn check_members(cluster: &Cluster, plans: &[String]) {
     assert_eq!(found, wanted);
 }
 
-/// Every member has what the source had, and what was written since.
+/// Checks that every member has the source's keys and the write made after the restore.
 fn check_keys(cluster: &Cluster, source: &Source) {
     let revision = format!("--rev={}", source.revision);
     for member in cluster.members() {
@@ -120,7 +120,7 @@ fn check_keys(cluster: &Cluster, source: &Source) {
     }
 }
 
-/// Users have the passwords and the rights that they had.
+/// Checks that users keep their passwords and permissions.
 fn check_users(cluster: &Cluster) {
     let member = cluster.member(0);
     let refused = |user: &str, args: &[&str]| {
@@ -137,7 +137,7 @@ fn check_users(cluster: &Cluster) {
     assert_eq!(ask(cluster, member, &[&reader, "get", "key-06"]), "key-06\nagain\n");
 }
 
-/// The leased key goes away by itself.
+/// Checks that the leased key is deleted when its lease expires.
 fn check_lease_expires(cluster: &Cluster, source: &Source) {
     let request = WatchRequest::from_revision(source.revision + 1).keys(Keys::one(LEASED));
     let message = first_message(cluster, request).unwrap();
@@ -148,7 +148,7 @@ fn check_lease_expires(cluster: &Cluster, source: &Source) {
     assert_eq!(events, [EventType::Delete]);
 }
 
-/// The first message of a watch through the first member; none where none comes.
+/// The first message of a watch on the first member; `None` on timeout.
 pub fn first_message(
     cluster: &Cluster,
     request: WatchRequest,
@@ -162,7 +162,7 @@ pub fn first_message(
     })
 }
 
-/// Runs a call of the client to its end.
+/// Runs an async client call to completion.
 pub fn wait_for<T>(call: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(call)
 }

@@ -1,4 +1,4 @@
-//! Where a restore writes, what it leaves alone, and the way back.
+//! Tests which directories a restore writes, which it leaves alone, and how it is rolled back.
 
 use crate::booted::hashes;
 use crate::command::{done, only, refused, rekindle, restore_alone};
@@ -10,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-/// A stopped cluster of one with something in it that the snapshot does not have.
+/// A stopped single-member cluster with a key that the snapshot does not have.
 pub fn stopped(flags: &[String]) -> Cluster {
     let setup = flags.iter().fold(Cluster::with(Version::LATEST), Setup::flag);
     let cluster = setup.start();
@@ -19,14 +19,14 @@ pub fn stopped(flags: &[String]) -> Cluster {
     cluster
 }
 
-/// Kubernetes' keys, outside of every data directory.
+/// Writes a snapshot with Kubernetes keys to a temporary directory outside any data directory.
 pub fn snapshot() -> (tempfile::TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let path = Source::kubernetes().write(directory.path());
     (directory, path)
 }
 
-/// Starts the cluster, which has come up from the snapshot, and stops it.
+/// Starts the cluster, checks that it has the snapshot's data, and stops it.
 pub fn check_is_restored(cluster: &Cluster) {
     let source = Source::kubernetes();
     cluster.member(0).start();
@@ -36,7 +36,7 @@ pub fn check_is_restored(cluster: &Cluster) {
     cluster.member(0).stop();
 }
 
-/// Starts the cluster, which is what it was before.
+/// Starts the cluster, and checks that it has its data from before the restore.
 pub fn check_is_the_old_one(cluster: &Cluster) {
     cluster.member(0).start();
     assert_eq!(cluster.etcdctl(["get", "old", "--print-value-only"]), "content\n");
@@ -44,21 +44,21 @@ pub fn check_is_the_old_one(cluster: &Cluster) {
     assert_eq!(cluster.etcdctl(["get", "/registry", "--prefix"]), "");
 }
 
-/// The one thing that was set aside.
+/// The single directory that was moved aside with the suffix `word`.
 fn only_aside(directory: &Path, word: &str) -> PathBuf {
     let found = aside(directory, word);
     assert_eq!(found.len(), 1, "{found:?}");
     found.into_iter().next().unwrap()
 }
 
-/// Restores over an old directory and takes it back.
+/// Restores over an existing data directory, then rolls the restore back.
 fn check_there_and_back(cluster: &Cluster, directories: &[&Path], flags: &[&str]) {
     let (_kept, snapshot) = snapshot();
     let data_dir = cluster.member(0).data_dir();
     let before: Vec<_> = directories.iter().map(|directory| listing(directory)).collect();
     let args = restore_alone(&snapshot, cluster.sites(), &[&["--bump-revision=0"], flags].concat());
     let unasked = refused(4, &args);
-    assert!(unasked.contains("pass --yes"), "{unasked}");
+    assert!(unasked.contains("with --yes"), "{unasked}");
     let told = done(args.iter().map(String::as_str).chain(["--yes"]));
     for (directory, before) in directories.iter().zip(&before) {
         let aside = only_aside(directory, "before");
@@ -97,7 +97,7 @@ fn each_members_directory_is_set_aside() {
     let listings = || sites.iter().map(|site| listing(site.data_dir())).collect::<Vec<_>>();
     let before = listings();
     let unasked = refused(4, args);
-    assert!(unasked.contains("pass --yes"), "{unasked}");
+    assert!(unasked.contains("with --yes"), "{unasked}");
     assert_eq!(listings(), before);
     done(args.into_iter().chain(["--yes"]));
     for (site, before) in sites.iter().zip(before) {
@@ -129,7 +129,10 @@ fn a_running_etcd_is_left_alone() {
     assert!(told.contains(data_dir) && told.contains("stop etcd first"), "{told}");
     let dry_run =
         rekindle(restore_alone(&snapshot, cluster.sites(), &["--dry-run"])).output().unwrap();
-    assert!(dry_run.stdout.starts_with(b"Plan") && dry_run.status.code() == Some(4), "{dry_run:?}");
+    assert!(
+        dry_run.stdout.starts_with(b"Restore plan") && dry_run.status.code() == Some(4),
+        "{dry_run:?}"
+    );
     let data_dir_flag = format!("--data-dir={data_dir}");
     fs::create_dir(cluster.sites().dir().join("m0.before-20200101T000000Z")).unwrap();
     let told = refused(4, ["restore", "--rollback", "--yes", &data_dir_flag]);
@@ -137,7 +140,7 @@ fn a_running_etcd_is_left_alone() {
     fs::remove_dir(cluster.sites().dir().join("m0.before-20200101T000000Z")).unwrap();
     let elsewhere = Sites::new(Members(1));
     let told = refused(4, restore_alone(Path::new(data_dir), &elsewhere, &[]));
-    assert!(told.contains("an etcd is running on this data directory"), "{told}");
+    assert!(told.contains("etcd is running on this data directory"), "{told}");
     assert_eq!(names(cluster.sites().dir()), there);
     assert!(names(elsewhere.dir()).is_empty());
     cluster.etcdctl(["put", "still", "alive"]);
@@ -149,7 +152,7 @@ fn a_dry_run_says_the_same_and_touches_nothing() {
     let (_kept, snapshot) = snapshot();
     let before = listing(cluster.sites().dir());
     let plan = done(restore_alone(&snapshot, cluster.sites(), &["--dry-run"]));
-    assert!(plan.contains("what is there, at revision 2, goes to "), "{plan}");
+    assert!(plan.contains("the existing data (revision 2) will be moved to "), "{plan}");
     assert_eq!(listing(cluster.sites().dir()), before);
     let sites = Sites::new(Members(1));
     let plan = done(restore_alone(&snapshot, &sites, &["--dry-run"]));
@@ -168,7 +171,7 @@ fn owner_and_mode_of_the_old_directory_are_kept() {
     let cluster = stopped(&[]);
     let data_dir = cluster.member(0).data_dir();
     fs::set_permissions(data_dir, fs::Permissions::from_mode(0o750)).unwrap();
-    // Only root can give a directory away; for others it stays their own.
+    // Only root can change the owner. For other users, the test runs with their own.
     let _ = chown(data_dir, Some(12_345), Some(23_456));
     let owner = listing(data_dir)[0].owner;
     let (_kept, snapshot) = snapshot();
@@ -179,7 +182,7 @@ fn owner_and_mode_of_the_old_directory_are_kept() {
     check_is_restored(&cluster);
 }
 
-/// etcd has a user of its own, and could not open what root had restored for it.
+/// etcd often runs as its own user, and must be able to open a directory that root restored.
 #[test]
 fn a_new_directory_is_of_who_has_the_one_above() {
     let (sites, (_kept, snapshot)) = (Sites::new(Members(1)), snapshot());
@@ -190,7 +193,7 @@ fn a_new_directory_is_of_who_has_the_one_above() {
     assert!(restored.iter().all(|entry| entry.owner == owner), "{restored:?}");
 }
 
-/// A sound member was replaced by an older backup without a word.
+/// The plan warns before an intact member is replaced with an older backup.
 #[test]
 fn a_data_directory_that_has_more_than_the_backup_is_named() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -199,13 +202,13 @@ fn a_data_directory_that_has_more_than_the_backup_is_named() {
     let endpoints = cluster.client_urls().join(",");
     done(["save", path.to_str().unwrap(), "--endpoints", &endpoints]);
     let plan = || done(restore_alone(&path, cluster.sites(), &["--dry-run"]));
-    let newer = "has got to revision 3, and this backup to 1";
+    let newer = "is at revision 3, which is newer than this backup (revision 1)";
     cluster.etcdctl(["put", "key", "1"]);
     cluster.etcdctl(["put", "key", "2"]);
     cluster.member(0).stop();
     let told = plan();
     assert!(
-        told.contains("what is there, at revision 3, goes to") && told.contains(newer),
+        told.contains("the existing data (revision 3) will be moved to") && told.contains(newer),
         "{told}"
     );
 }
@@ -281,7 +284,7 @@ fn a_manifest_says_who_and_where() {
     ] {
         let told = refused(4, args.into_iter().chain([format!("--{flag}={given}").as_str()]));
         assert!(told.contains(&format!("--{flag} is \"{given}\", but manifest")), "{told}");
-        assert!(told.contains(&format!("says \"{listed}\"")), "{told}");
+        assert!(told.contains(&format!("sets it to \"{listed}\"")), "{told}");
     }
     assert!(names(sites.dir()).is_empty());
     done(args);
@@ -299,14 +302,14 @@ fn what_is_no_data_directory_is_not_moved_away() {
     fs::write(home.join("thesis.txt"), "all of it").unwrap();
     let before = listing(sites.dir());
     let told = refused(4, restore_alone(&snapshot, &sites, &["--yes"]));
-    assert!(told.contains("no etcd data directory") && told.contains("thesis.txt"), "{told}");
+    assert!(told.contains("not an etcd data directory") && told.contains("thesis.txt"), "{told}");
     assert_eq!(listing(sites.dir()), before);
     let args = ["restore", snapshot.to_str().unwrap(), "--yes", "--allow-live-peers"];
     let told = refused(2, args.into_iter().chain(["--data-dir=/"]));
-    assert!(told.contains("root of all files"), "{told}");
+    assert!(told.contains("must not be the root directory"), "{told}");
 }
 
-/// A rollback that left the restored log in its place made etcd panic.
+/// A rollback must also replace the separate WAL directory, or etcd panics at startup.
 #[test]
 fn directory_and_log_come_and_go_together() {
     let logs = tempfile::tempdir().unwrap();
@@ -314,7 +317,7 @@ fn directory_and_log_come_and_go_together() {
     let cluster = stopped(std::slice::from_ref(&flag));
     let (_kept, snapshot) = snapshot();
     let told = refused(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
-    assert!(told.contains("has its log in a directory of its own"), "{told}");
+    assert!(told.contains("has a separate WAL directory"), "{told}");
     assert!(told.contains("--wal-dir"), "{told}");
     done(restore_alone(&snapshot, cluster.sites(), &["--yes", &flag]));
     let data_dir = format!("--data-dir={}", cluster.member(0).data_dir().display());
@@ -331,15 +334,15 @@ fn a_rollback_says_first_what_it_brings_back() {
     for more in [&["--dry-run"][..], &[]] {
         let args = [&["restore", "--rollback", &data_dir], more].concat();
         let told = refused(6, args);
-        assert!(told.contains("no earlier directory was set aside"), "{told}");
+        assert!(told.contains("no previous data directory"), "{told}");
     }
     let (_kept, snapshot) = snapshot();
     done(restore_alone(&snapshot, cluster.sites(), &["--yes"]));
     let aside = only_aside(cluster.member(0).data_dir(), "before");
     let before = listing(cluster.sites().dir());
     let told = done(["restore", "--rollback", "--dry-run", &data_dir]);
-    assert!(told.contains(&format!("brings back {}", aside.display())), "{told}");
+    assert!(told.contains(&format!("will put back {}", aside.display())), "{told}");
     let told = refused(6, ["restore", "--resume", "--dry-run", &data_dir]);
-    assert!(told.contains("no restore was interrupted"), "{told}");
+    assert!(told.contains("no interrupted restore was found"), "{told}");
     assert_eq!(listing(cluster.sites().dir()), before);
 }

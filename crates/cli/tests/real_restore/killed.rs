@@ -1,5 +1,5 @@
-//! Restores that die on the way. Whenever that is, the old directory is whole, no etcd can start on
-//! a mixture, and there is a way on and a way back.
+//! Tests restores that are killed partway. At every point, the old directory stays intact, etcd
+//! cannot start on a mix of old and new data, and the restore can be resumed or rolled back.
 
 use crate::booted::hashes;
 use crate::command::{done, refused, rekindle, restore_alone};
@@ -12,13 +12,14 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A process that writes beyond its limit gets it.
+/// The signal that a process gets when it exceeds its file size limit.
 const SIGXFSZ: i32 = 25;
 
-/// A machine may be too busy for a kill to come in time; so often it is tried.
+/// Number of attempts to kill a restore at a given step. On a busy machine, the kill can come too
+/// late.
 const ATTEMPTS: usize = 20;
 
-/// An etcd that has stopped, and the restore that is to replace its directory.
+/// A stopped etcd, and the arguments of the restore that replaces its data directory.
 struct Scene {
     cluster: Cluster,
     old: Vec<Entry>,
@@ -47,7 +48,7 @@ impl Scene {
         self.data_dir().with_file_name(format!("{name}{suffix}"))
     }
 
-    /// A restore was interrupted and has left its journal.
+    /// Whether an interrupted restore has left its journal.
     fn is_interrupted(&self) -> bool {
         self.journal().exists()
     }
@@ -60,7 +61,7 @@ impl Scene {
         self.data_dir().is_dir() && listing(self.data_dir()) == self.old
     }
 
-    /// Wherever the old directory is, it is whole and there once.
+    /// Checks that exactly one intact copy of the old directory exists, wherever it was moved.
     fn check_old_is_whole(&self) {
         let mut places = aside(self.data_dir(), "before");
         places.extend([self.data_dir().to_owned(), self.beside(".blocked")]);
@@ -77,7 +78,8 @@ impl Scene {
         }
     }
 
-    /// The restored directory is in place, boots and is right; then the old one comes back.
+    /// Checks that the restored directory is in place and serves the right data, then rolls it
+    /// back.
     fn check_restored_and_roll_back(&self) {
         let before = aside(self.data_dir(), "before");
         assert_eq!(before.len(), 1, "{before:?}");
@@ -96,19 +98,19 @@ impl Scene {
         self.check_nothing_is_left();
     }
 
-    /// The old directory is in place, and what restores leave beside it is gone.
+    /// Checks that the old directory is in place, and that no files of a restore remain beside it.
     fn check_nothing_is_left(&self) {
         assert!(self.is_old_in_place());
         assert_eq!(names(self.cluster.sites().dir()), ["m0", "m0.log"]);
     }
 
-    /// `--resume` or `--rollback`.
+    /// Runs `restore --resume` or `restore --rollback`, as given in `verb`.
     fn end_earlier(&self, verb: &str) -> String {
         let data_dir = format!("--data-dir={}", self.data_dir().display());
         done(["restore", verb, "--yes", &data_dir])
     }
 
-    /// Runs the restore and kills it as soon as the moment has come.
+    /// Runs the restore, and kills it as soon as `reached` returns true.
     fn kill_when(&self, reached: fn(&Self) -> bool) {
         let mut command = rekindle(&self.args);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -119,7 +121,8 @@ impl Scene {
         child.wait().unwrap();
     }
 
-    /// Restores, whatever an interrupted restore has left.
+    /// Completes the restore from any interrupted state, using `way` if it cannot simply be
+    /// repeated.
     fn go_on(&self, way: &str) {
         if !self.is_interrupted() {
             if self.is_old_in_place() {
@@ -132,7 +135,7 @@ impl Scene {
             return;
         }
         let told = String::from_utf8(again.stderr).unwrap();
-        assert!(told.contains("finish it with restore --resume"), "{told}");
+        assert!(told.contains("restore --resume"), "{told}");
         self.end_earlier(way);
         if way == "--rollback" {
             assert!(self.is_old_in_place());
@@ -141,8 +144,8 @@ impl Scene {
     }
 }
 
-/// Limits of a file's size, in blocks of 512 bytes, at which writing ends: at the journal, in the
-/// database, in the room reserved for the log.
+/// File size limits in 512-byte blocks. They stop the restore while it writes the journal, writes
+/// the database, and preallocates the WAL.
 const LIMITS: [u32; 3] = [0, 8, 60_000];
 
 #[test]
@@ -162,10 +165,10 @@ fn a_restore_that_dies_while_it_builds_can_be_repeated() {
         done(&scene.args);
         scene.check_restored_and_roll_back();
         if blocks > 0 {
-            // There is a journal: it can be cleared away, too.
+            // With a journal present, --resume and --rollback must also clean up.
             die();
             let told = refused(6, ["restore", "--resume", &data_dir]);
-            assert!(told.contains("restore again"), "{told}");
+            assert!(told.contains("Run the restore again"), "{told}");
             scene.check_nothing_is_left();
             die();
             scene.end_earlier("--rollback");
@@ -174,7 +177,7 @@ fn a_restore_that_dies_while_it_builds_can_be_repeated() {
     }
 }
 
-/// What shows from outside how far a restore is.
+/// Conditions on the file system that show how far a restore has progressed.
 const MOMENTS: [fn(&Scene) -> bool; 8] = [
     Scene::is_interrupted,
     |scene| scene.beside(".part/member/snap/db").exists(),
@@ -189,8 +192,8 @@ const MOMENTS: [fn(&Scene) -> bool; 8] = [
 #[test]
 fn a_restore_killed_at_any_moment_can_be_finished_or_taken_back() {
     let scene = Scene::new();
-    // How many are met depends on the scheduler; that each has its way out, tests on a simulated
-    // disk show one by one.
+    // The scheduler decides which steps are hit. Tests on a simulated disk cover every step
+    // deterministically.
     let mut met = 0;
     for reached in MOMENTS {
         for way in ["--resume", "--rollback"] {

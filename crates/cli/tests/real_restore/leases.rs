@@ -1,4 +1,4 @@
-//! What becomes of leases.
+//! Tests the `--leases` options of a restore.
 
 use crate::booted::{ask, ask_json, first_message, hashes};
 use crate::command::{done, restore_alone};
@@ -10,7 +10,7 @@ use std::path::Path;
 
 const KEY: &str = "leased";
 
-/// A snapshot with a key whose lease lives longer than any test; its revision, and the HashKV there.
+/// Saves a snapshot with a key whose lease outlives the test. Returns its revision and HashKV.
 fn saved(version: Version, path: &Path) -> (i64, crate::booted::KvHash) {
     let cluster = Cluster::with(version).start();
     let granted = cluster.etcdctl(["lease", "grant", "6000"]);
@@ -20,7 +20,7 @@ fn saved(version: Version, path: &Path) -> (i64, crate::booted::KvHash) {
     (revision, hashes(&cluster, revision)[0])
 }
 
-/// What was restored with that fate, running, and the plan.
+/// Restores with `--leases=<fate>`, and returns the running cluster and the printed plan.
 fn restored(version: Version, snapshot: &Path, fate: &str) -> (Cluster, String) {
     let sites = Sites::new(Members(1));
     let plan = done(restore_alone(snapshot, &sites, &[&format!("--leases={fate}")]));
@@ -47,7 +47,7 @@ fn leases_expire_or_are_detached() {
         drop(cluster);
 
         let (cluster, plan) = restored(version, &snapshot, "detach");
-        assert!(plan.contains("the keys that hung on them stay"), "{plan}");
+        assert!(plan.contains("the keys attached to them will be kept"), "{plan}");
         assert_eq!(hashes(&cluster, revision), [hash], "{version}");
         for _ in 0..2 {
             assert_eq!((leases(&cluster), value(&cluster).as_str()), (0, "alive\n"), "{version}");
@@ -57,7 +57,7 @@ fn leases_expire_or_are_detached() {
         drop(cluster);
 
         let (cluster, plan) = restored(version, &snapshot, "expire");
-        assert!(plan.contains("end within seconds"), "{plan}");
+        assert!(plan.contains("will expire within seconds"), "{plan}");
         let watch = WatchRequest::from_revision(revision + 1).keys(Keys::one(KEY));
         let Some(WatchMessage::Changes(changes)) = first_message(&cluster, watch).unwrap() else {
             panic!("{version}: the key is still there");

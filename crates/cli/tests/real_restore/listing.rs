@@ -1,4 +1,4 @@
-//! What lies in directories, told so that every change shows.
+//! Directory listings that are detailed enough to detect any change.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 /// A file or directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// Below the directory that was listed; that itself is the empty path.
+    /// The path relative to the listed directory, which itself has the empty path.
     pub path: PathBuf,
     pub mode: u32,
     pub owner: (u32, u32),
-    /// Which one it is, how long, and when it was last written.
+    /// Inode number, size, and modification time in seconds and nanoseconds.
     state: (u64, u64, i64, i64),
 }
 
@@ -48,7 +48,8 @@ pub fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// What was set aside beside a directory, or put there by a rollback: `word` is its name's.
+/// The directories that a restore (`word` is `before`) or a rollback (`undone`) moved aside from
+/// `directory`.
 pub fn aside(directory: &Path, word: &str) -> Vec<PathBuf> {
     let prefix = format!("{}.{word}-", directory.file_name().unwrap().to_str().unwrap());
     let parent = directory.parent().unwrap();

@@ -1,7 +1,7 @@
-//! Restores by the built binary, on real etcd servers.
+//! Tests restores with the built binary and real etcd servers.
 //!
-//! Whatever is restored here boots and is asked: a directory that no etcd has started on is not
-//! shown to be one. bbolt's own checker sees every database before that.
+//! Restored data directories are started and queried, because only a running etcd shows that they
+//! are valid. bbolt's own checker inspects each database first.
 
 mod archives;
 mod booted;

@@ -7,7 +7,7 @@ use rekindle_client::{Alarm, AlarmKind, Client, Config};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 
-/// All members' directories by one command.
+/// Restores all members' directories with one command.
 fn restore_together(source: &Source, sites: &Sites) -> Vec<String> {
     let snapshot = source.write(sites.dir());
     let plan = done([
@@ -19,8 +19,8 @@ fn restore_together(source: &Source, sites: &Sites) -> Vec<String> {
     vec![plan]
 }
 
-/// Each member's directory by a command of its own, from a copy of its own, as on so many hosts.
-/// Only the restores' agreement on cluster and ids lets the members find together.
+/// Restores each member with its own command and its own copy of the snapshot, as on separate
+/// hosts. The members form a cluster only if all restores compute the same cluster and member IDs.
 fn restore_host_by_host(source: &Source, sites: &Sites) -> Vec<String> {
     let restore_on = |site| {
         let host = tempfile::tempdir().unwrap();
@@ -76,8 +76,8 @@ fn three_members_with_an_alarm_become_one_without() {
     let endpoints = source.client_urls().join(",");
     done(["save", snapshot.to_str().unwrap(), "--endpoints", &endpoints]);
     let plan = done(restore_alone(&snapshot, &sites, &[]));
-    assert!(plan.contains("alarm NOSPACE of the source will be cleared"), "{plan}");
-    assert!(plan.contains("the source's cluster was m0, m1, m2, the new one is m0"), "{plan}");
+    assert!(plan.contains("NOSPACE alarm will be cleared"), "{plan}");
+    assert!(plan.contains("from m0, m1, m2 (in the backup) to m0;"), "{plan}");
     let cluster = Cluster::with(Version::V3_6).on(sites).start();
     booted::check_members(&cluster, &[plan]);
     assert_eq!(cluster.etcdctl(["alarm", "list"]), "");

@@ -6,8 +6,8 @@ use crate::listing::{aside, names};
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs `rekindle` where these directories are mount points, as they are on a host that keeps
-/// etcd's files on disks of their own. Outside they are directories like any other.
+/// Runs `rekindle` in a mount namespace in which `directories` are mount points, as on a host with
+/// dedicated disks for etcd. Outside the namespace, they are ordinary directories.
 fn with_mounts(directories: &[&Path], args: impl IntoIterator<Item = String>) -> Output {
     let command = rekindle(args);
     let script =
@@ -35,7 +35,7 @@ fn what_is_in_a_mount_point_is_exchanged_and_comes_back() {
     let flags = ["--bump-revision=0", "--yes", &wal_flag];
     let output = with_mounts(&mounts, restore_alone(&snapshot, cluster.sites(), &flags));
     check_done(&output);
-    // Nothing stands beside a mount point: another file system may be there.
+    // Nothing is moved next to a mount point, because its parent may be on another file system.
     assert!(aside(&data_dir, "before").is_empty() && aside(&wal_dir, "before").is_empty());
     let members = names(&data_dir);
     assert!(members.len() == 2 && members[1].starts_with("member.before-"), "{members:?}");

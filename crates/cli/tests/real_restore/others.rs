@@ -1,4 +1,4 @@
-//! Backups that other tools have made are restored as they are, and imported into archives.
+//! Tests direct restores and imports of other tools' backups.
 
 use crate::booted::{self, KvHash, hashes};
 use crate::command::{done, refused, rekindle, restore_alone};
@@ -15,14 +15,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-/// When the first change was noted, in seconds since 1970.
+/// The base time of the generated changes, in seconds since the Unix epoch.
 const BEGAN: i64 = 1_790_000_000;
 
-/// What etcdbrctl leaves: a snapshot, and the changes since as it notes them, in three objects that overlap.
+/// A backup in etcdbrctl's format: a full snapshot and three overlapping delta snapshots.
 pub struct Druid {
     directory: tempfile::TempDir,
     hashes: BTreeMap<i64, KvHash>,
-    /// What the snapshot's name says. It was asked for before it was streamed, and has more.
+    /// The revision in the full snapshot's name. etcdbrctl reads it before streaming, so the
+    /// snapshot itself is newer.
     named: i64,
     last: i64,
 }
@@ -50,7 +51,7 @@ impl Druid {
         fs::remove_file(snapshot).unwrap();
         let events = events(&cluster, named + 1, last);
         let third = (last - full) / 3;
-        // The second begins with what the first has, too.
+        // The second delta snapshot overlaps the first.
         this.changes(&events, named + 1, full + third, "", <[u8]>::to_vec);
         this.changes(&events, full + third - 1, full + 2 * third, ".gz", gzip);
         this.changes(&events, full + 2 * third + 1, last, ".zlib", |bytes| {
@@ -69,7 +70,7 @@ impl Druid {
         fs::write(self.path().join("v2").join(name), bytes).unwrap();
     }
 
-    /// Writes an object with the changes from one revision to another.
+    /// Writes a delta snapshot with the changes from revision `from` to revision `to`.
     fn changes(&self, all: &[Value], from: i64, to: i64, end: &str, pack: fn(&[u8]) -> Vec<u8>) {
         let revision = |event: &Value| event["kv"]["mod_revision"].as_i64().unwrap();
         let within = all.iter().filter(|event| (from..=to).contains(&revision(event)));
@@ -83,7 +84,7 @@ impl Druid {
         self.put(&format!("Incr-{from:08}-{to:08}-{}{end}", BEGAN + to), &pack(&bytes));
     }
 
-    /// The object that begins with the `place`th changes.
+    /// The path of the delta snapshot at index `place`, in revision order.
     fn object(&self, place: usize) -> PathBuf {
         let entries = fs::read_dir(self.path().join("v2")).unwrap().map(|it| it.unwrap().path());
         let mut deltas: Vec<_> =
@@ -93,7 +94,7 @@ impl Druid {
     }
 }
 
-/// Puts, deletes and a lease, several in a transaction; the last revision.
+/// Writes puts, deletes, transactions and a lease. Returns the last revision.
 fn work(cluster: &Cluster, rounds: usize) -> i64 {
     let granted = cluster.etcdctl(["lease", "grant", "600"]);
     let lease = format!("--lease={}", granted.split(' ').nth(1).unwrap());
@@ -105,7 +106,8 @@ fn work(cluster: &Cluster, rounds: usize) -> i64 {
     revision_of(&cluster.etcdctl_json(["del", "gone"]))
 }
 
-/// What a watch of the whole keyspace says, as Go writes etcd's events: as etcdbrctl notes them.
+/// Watches the whole keyspace, and returns the events in Go's JSON encoding, as etcdbrctl stores
+/// them.
 fn events(cluster: &Cluster, from: i64, to: i64) -> Vec<Value> {
     let mut watch = cluster.etcdctl_command();
     watch.args(["watch", "--prefix", "", &format!("--rev={from}"), "-w", "json"]);
@@ -148,8 +150,8 @@ fn a_backup_of_etcdbrctl_is_restored_as_it_is() {
             let output = rekindle(restore_alone(druid.path(), &sites, &flags)).output().unwrap();
             let told = String::from_utf8(output.stderr).unwrap();
             assert!(output.status.success(), "{version}: {told}");
-            // The changes name leases, and never say how long these last.
-            assert!(told.contains("do not say how long"), "{version}: {told}");
+            // The changes refer to leases, but do not record their TTLs.
+            assert!(told.contains("do not record the TTL"), "{version}: {told}");
             let revision = to.unwrap_or(druid.last);
             booted::check_databases(version, &sites, revision);
             let cluster = Cluster::with(version).on(sites).start();
@@ -166,9 +168,9 @@ fn a_backup_of_etcdbrctl_becomes_history_of_an_archive() {
     done(["archive", "init", "--unencrypted", archive]);
     let plan = rekindle(["archive", "import", from, archive, "--dry-run"]).output().unwrap();
     let plan = String::from_utf8(plan.stderr).unwrap();
-    assert!(plan.contains(&format!("a snapshot of revision {}", druid.named)), "{plan}");
+    assert!(plan.contains(&format!("full snapshot at revision {}", druid.named)), "{plan}");
     refused(6, ["hashkv", &format!("{archive}@latest")]);
-    // What comes later, or after an interruption, goes on from what is there.
+    // A later or repeated import resumes after what the archive already has.
     let (third, hidden) = (druid.object(2), druid.path().join("hidden"));
     fs::rename(&third, &hidden).unwrap();
     done(["archive", "import", from, archive]);
@@ -178,19 +180,19 @@ fn a_backup_of_etcdbrctl_becomes_history_of_an_archive() {
     for (revision, hash) in &druid.hashes {
         assert_eq!(hash_of(&[&format!("{archive}@{revision}")]), *hash, "{revision}");
     }
-    // Moments are those that were noted.
+    // Times resolve by the timestamps that etcdbrctl recorded.
     let at = jiff::Timestamp::from_second(BEGAN + druid.last - 1).unwrap();
     let told = done(["status", &format!("{archive}@{at}")]);
     assert!(told.contains(&(druid.last - 1).to_string()), "{told}");
-    // Once more, nothing is there twice.
+    // Importing again adds no duplicates.
     let before = fs::read_dir(Path::new(archive)).unwrap().count();
     let told = done(["archive", "import", from, archive]);
-    assert!(told.contains("has all of it already"), "{told}");
+    assert!(told.contains("already contains all these backups"), "{told}");
     assert_eq!(fs::read_dir(Path::new(archive)).unwrap().count(), before);
     done(["archive", "verify", archive, "--level", "read"]);
 }
 
-/// What is missing or damaged is named, with what can be brought back nevertheless.
+/// Errors name the missing or corrupt snapshot, and the data before it stays restorable.
 #[test]
 fn a_backup_of_etcdbrctl_that_is_not_whole() {
     let druid = Druid::of(Version::V3_5);
@@ -200,7 +202,8 @@ fn a_backup_of_etcdbrctl_that_is_not_whole() {
     fs::write(&second, &good[..good.len() / 2]).unwrap();
     let told = refused(3, ["hashkv", from]);
     assert!(told.contains(second.file_name().unwrap().to_str().unwrap()), "{told}");
-    // What came before it can be had, and what is too early is said to be.
+    // Earlier revisions can still be imported. A point before the first snapshot is reported as
+    // such.
     let archive = druid.path().join("archive");
     let archive = archive.to_str().unwrap();
     done(["archive", "init", "--unencrypted", archive]);
@@ -209,8 +212,8 @@ fn a_backup_of_etcdbrctl_that_is_not_whole() {
     done(["archive", "import", from, archive, "--to-revision", &until]);
     let sites = Sites::new(Members(1));
     for (to, want) in [
-        ("--to-revision=1", format!("the first one has {}", druid.named)),
-        ("--to-time=2020-01-01T00:00:00Z", "the first full snapshot is of".to_owned()),
+        ("--to-revision=1", format!("the oldest is at revision {}", druid.named)),
+        ("--to-time=2020-01-01T00:00:00Z", "the oldest full snapshot is from".to_owned()),
     ] {
         let told = refused(6, restore_alone(druid.path(), &sites, &[to]));
         assert!(told.contains(&want), "{told}");
@@ -219,11 +222,11 @@ fn a_backup_of_etcdbrctl_that_is_not_whole() {
     let spool = druid.path().join("spool");
     let output = rekindle(["status", from, "--spool", spool.to_str().unwrap()]).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && told.contains("cannot be reached"), "{told}");
+    assert!(output.status.success() && told.contains("cannot be restored"), "{told}");
     assert_eq!(fs::read_dir(spool).unwrap().count(), 0, "nothing is left there");
     let to = format!("--to-revision={}", druid.last);
     let told = refused(6, restore_alone(druid.path(), &sites, &[&to]));
-    assert!(told.contains("cannot be reached"), "{told}");
+    assert!(told.contains("cannot restore revision"), "{told}");
 }
 
 /// k3s zips its snapshots, others compress them.
@@ -240,7 +243,8 @@ fn packed_snapshots_are_restored_as_they_are() {
     assert!(told.contains("unpacking"), "{told}");
 }
 
-/// What a cron job leaves in a directory: each snapshot becomes a restore point, and what is none is named.
+/// Each snapshot in a cron job's directory becomes a restore point, and unusable files are
+/// reported.
 #[test]
 fn snapshots_of_a_cron_job_become_restore_points() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -266,24 +270,24 @@ fn snapshots_of_a_cron_job_become_restore_points() {
     let plan = rekindle(["archive", "import", from, archive, "--dry-run"]).output().unwrap();
     assert!(String::from_utf8(plan.stderr).unwrap().contains("3 snapshots"));
     let told = done(["archive", "import", from, archive]);
-    assert!(told.contains("3 restore points, 3 of them new"), "{told}");
+    assert!(told.contains("3 restore points (3 new)"), "{told}");
     for (revision, hash) in &known {
         assert_eq!(hash_of(&[&format!("{archive}@{revision}")]), *hash, "{revision}");
     }
     done(["archive", "verify", archive, "--level", "proven"]);
-    // Once more, with one that was cut off, and one from before all of them.
+    // Import again, with a truncated snapshot and one that is older than the archive's data.
     let whole = fs::read(path("etcd-2.db")).unwrap();
     fs::write(path("etcd-3.db"), &whole[..whole.len() / 2]).unwrap();
     fs::copy(path("etcd-0.db"), path("etcd-4.db")).unwrap();
     let output = rekindle(["archive", "import", from, archive]).output().unwrap();
     let told = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(3), "{told}");
-    assert!(told.contains("3 restore points, 0 of them new"), "{told}");
-    assert!(told.contains("left out") && told.contains("etcd-3.db: "), "{told}");
-    assert!(told.contains("etcd-4.db: ") && told.contains("forwards only"), "{told}");
+    assert!(told.contains("3 restore points (0 new)"), "{told}");
+    assert!(told.contains("skipped") && told.contains("etcd-3.db: "), "{told}");
+    assert!(told.contains("etcd-4.db: ") && told.contains("an older backup"), "{told}");
 }
 
-/// OpenShift's backup has two files: the second brings its static pods back.
+/// An OpenShift backup has two files: the snapshot, and a tar file with the static pod resources.
 #[test]
 fn both_files_of_openshift_come_into_an_archive() {
     let source = crate::sources::Source::of(Version::LATEST);
@@ -315,7 +319,7 @@ fn both_files_of_openshift_come_into_an_archive() {
     assert_eq!(hash_of(&[&at, &identity]), source.hash);
 }
 
-/// talos-backup compresses them, and seals them with age.
+/// talos-backup compresses snapshots and encrypts them with age.
 #[test]
 fn snapshots_that_age_has_sealed_are_opened() {
     let source = crate::sources::Source::of(Version::LATEST);
@@ -331,7 +335,7 @@ fn snapshots_that_age_has_sealed_are_opened() {
     out.write_all(&gzip(&plain)).unwrap();
     out.finish().unwrap();
     let told = refused(2, ["hashkv", &sealed]);
-    assert!(told.contains("no identity was given"), "{told}");
+    assert!(told.contains("no private key was given"), "{told}");
     let write_key = |name: &str, key: &age::x25519::Identity| {
         use age::secrecy::ExposeSecret;
         use std::os::unix::fs::PermissionsExt;
@@ -343,17 +347,17 @@ fn snapshots_that_age_has_sealed_are_opened() {
         (write_key("own", &key), write_key("other", &age::x25519::Identity::generate()));
     assert_eq!(hash_of(&[&sealed, &own]), source.hash);
     let told = refused(3, ["hashkv", &sealed, &other]);
-    assert!(told.contains("sealed to others"), "{told}");
+    assert!(told.contains("none of the private keys"), "{told}");
     let archive = path("archive");
     done(["archive", "init", "--unencrypted", &archive]);
-    // What the environment names is for something else.
+    // --identity overrides the unrelated key in the environment.
     let mut import = rekindle(["archive", "import", &path("old"), &archive, &own]);
     let imported = import.env("REKINDLE_IDENTITY", path("other")).output().unwrap();
     assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stdout));
     assert_eq!(hash_of(&[&format!("{archive}@{}", source.revision)]), source.hash);
 }
 
-/// Each host puts the backups together for itself, and the members that come of it are one cluster.
+/// Each host imports the backups separately, and all must compute the same cluster ID.
 #[test]
 fn hosts_that_restore_the_same_backups_make_one_cluster() {
     let druid = Druid::of(Version::LATEST);

@@ -1,4 +1,4 @@
-//! Whoever serves at the peer URLs of a restored cluster.
+//! Tests restores while other servers are running at the new cluster's peer URLs.
 
 use crate::command::{done, refused, restore, restore_alone};
 use crate::sources::Source;
@@ -12,7 +12,7 @@ fn a_cluster_that_still_runs_is_not_restored_over() {
     let snapshot = old.sites().dir().join("snapshot.db");
     done(["save", snapshot.to_str().unwrap(), "--endpoints", old.member(0).client_url()]);
     let elsewhere = old.sites().dir().join("elsewhere");
-    // Not over the running member's own directory, which is locked anyway.
+    // Use another data directory, because the running member's own is locked.
     let mut args = restore_alone(&snapshot, old.sites(), &[]);
     args.retain(|arg| !arg.starts_with("--data-dir"));
     args.push(format!("--data-dir={}", elsewhere.display()));
@@ -21,9 +21,9 @@ fn a_cluster_that_still_runs_is_not_restored_over() {
     for dry_run in [Some("--dry-run"), None] {
         let told = refused(4, args.iter().map(String::as_str).chain(dry_run));
         let url = old.member(0).peer_url();
-        assert!(told.contains(&format!("peer URL {url} is to be member m0 of cluster ")), "{told}");
+        assert!(told.contains(&format!("peer URL {url} is in use: member m0 ")), "{told}");
         assert!(
-            told.contains(&format!("but a member of cluster {old_id:x} serves there")),
+            told.contains(&format!("a member of cluster {old_id:x} is running there")),
             "{told}"
         );
         assert!(told.contains("--allow-live-peers"), "{told}");
@@ -44,20 +44,22 @@ fn members_of_the_same_restore_may_run_already() {
     let cluster = Cluster::with(Version::LATEST).on(sites).auth_is_on().start();
     cluster.member(2).stop();
 
-    // It has taken part: made anew, it would not know what it has acknowledged.
+    // The member has already run, so restoring it again would lose acknowledged writes.
     let sites = cluster.sites();
     let third = sites.iter().nth(2).unwrap();
     let args = restore(&snapshot, sites, third);
     let told = refused(4, args.iter().map(String::as_str).chain(["--yes"]));
-    assert!(told.contains("has taken part in it"), "{told}");
+    assert!(told.contains("which this restore would create"), "{told}");
 
-    // Nor where its disk was lost: the others know that it had started.
+    // The restore is also refused after a disk loss, because the other members know that it had
+    // started.
     std::fs::rename(third.data_dir(), sites.dir().join("lost")).unwrap();
     let told = refused(4, &args);
     assert!(told.contains("rekindle replace"), "{told}");
 }
 
-/// A third host on which nothing is and never was: the others serve the cluster that it is restored for.
+/// A member that never started can be restored while the other members of the new cluster are
+/// running.
 #[test]
 fn a_member_that_never_started_is_restored_later() {
     let source = Source::of(Version::LATEST);
@@ -72,18 +74,19 @@ fn a_member_that_never_started_is_restored_later() {
     let mut args = restore(&snapshot, sites, sites.iter().nth(2).unwrap());
     args.push("--dry-run".to_owned());
     done(&args);
-    // For another cluster they are in the way.
+    // With another token, the running members belong to a different cluster and block the restore.
     args.push("--initial-cluster-token=another".to_owned());
     let told = refused(4, &args);
     let serves = |index: usize| {
         let url = cluster.member(index).peer_url();
-        told.contains(&format!("peer URL {url} is to be member m{index} of cluster "))
+        told.contains(&format!("peer URL {url} is in use: member m{index} "))
     };
     assert!(serves(0) || serves(1), "{told}");
     assert!(told.contains("but a member of cluster "), "{told}");
 }
 
-/// Two hosts took an age, or the newest point, for different revisions, and became members of one cluster all the same.
+/// If `latest` selects different revisions on two hosts, their members must not join one cluster,
+/// even with the same token.
 #[test]
 fn other_points_of_an_archive_make_other_clusters() {
     let place = tempfile::tempdir().unwrap();
@@ -105,7 +108,8 @@ fn other_points_of_an_archive_make_other_clusters() {
     assert_ne!(ids[0], ids[1]);
 }
 
-/// The first two are in the archive by the time the third one is restored, and theirs is the newest cluster there.
+/// The first two members back up to the archive before the third is restored, which makes their
+/// cluster the newest one there.
 #[test]
 fn a_host_that_is_restored_later_is_told_from_which_cluster() {
     let place = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Points between the bases of an archive: a cluster as it was at any revision that the log has.
+//! Tests restore points between the base backups of an archive.
 
 use crate::booted::{self, KvHash, ask, hashes};
 use crate::command::{done, only, refused, rekindle, restore, restore_alone};
@@ -9,13 +9,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// An archive with two bases of a cluster, and what its member said of revisions between them.
+/// An archive with two base backups, and the member's HashKV for revisions between them.
 struct Between {
     directory: tempfile::TempDir,
     hashes: BTreeMap<i64, KvHash>,
-    /// Revisions of the bases.
+    /// Revisions of the two base backups.
     bases: [i64; 2],
-    /// The id of a lease that was granted between them.
+    /// The ID of a lease that was granted between the base backups.
     lease: String,
 }
 
@@ -71,6 +71,12 @@ impl Between {
     }
 }
 
+/// Whether the `revision` row of a restore plan shows exactly `revision`.
+fn plans_revision(plan: &str, revision: i64) -> bool {
+    let revision = revision.to_string();
+    plan.lines().any(|line| line.split_whitespace().eq(["revision", revision.as_str()]))
+}
+
 fn hash_of(path: &str) -> KvHash {
     let told: Value = serde_json::from_str(&done(["hashkv", "-w=json", path])).unwrap();
     let number = |field: &str| told[field].as_i64().unwrap();
@@ -86,10 +92,10 @@ fn each_revision_has_the_hash_that_the_member_gave() {
         for (revision, hash) in &between.hashes {
             assert_eq!(hash_of(&between.at(revision)), *hash, "{version}, revision {revision}");
         }
-        // Up to where it was compacted before the first base, and behind the last.
+        // Try a revision that was compacted before the first base backup, and one after the last.
         for beyond in [2, between.bases[1] + 1] {
             let told = refused(6, ["hashkv", &between.at(beyond)]);
-            assert!(told.contains(&format!("nothing of revision {beyond}")), "{told}");
+            assert!(told.contains(&format!("revision {beyond} is not in the archive")), "{told}");
         }
     }
 }
@@ -98,13 +104,13 @@ fn each_revision_has_the_hash_that_the_member_gave() {
 fn a_cluster_as_it_was_between_two_bases() {
     for version in Version::ALL {
         let between = Between::of(version);
-        // Amid a transaction of several changes nothing ends: this one deletes, and puts anew.
+        // Pick a revision that follows a transaction with several deletes and puts.
         let (revision, hash) = between.hashes.iter().nth(17).unwrap();
         let to = format!("--to-revision={revision}");
         let sites = Sites::new(Members(1));
         let plan = done(restore_alone(&between.archive(), &sites, &[&to]));
-        assert!(plan.contains("base of an archive and its log"), "{plan}");
-        assert!(plan.contains(&format!("to revision {revision} of about ")), "{plan}");
+        assert!(plan.contains("plus the change log"), "{plan}");
+        assert!(plan.contains(&format!("up to revision {revision} (about ")), "{plan}");
         booted::check_databases(version, &sites, *revision);
         let exported = between.directory.path().join("exported.db");
         let (archive, file) = (between.archive(), exported.to_str().unwrap());
@@ -116,7 +122,7 @@ fn a_cluster_as_it_was_between_two_bases() {
         assert_eq!(status["revision"], *revision);
         let cluster = Cluster::with(version).on(sites).start();
         assert_eq!(hashes(&cluster, *revision), [*hash], "{version}");
-        // The lease was granted after the first base, and is in the second.
+        // The lease was granted after the first base backup, and is recorded in the second.
         let leases = ask(&cluster, cluster.member(0), &["lease", "list"]);
         assert!(leases.contains(&between.lease), "{version}: {leases}");
         let told = ["lease", "timetolive", &between.lease, "--keys"];
@@ -130,7 +136,7 @@ fn a_cluster_as_it_was_between_two_bases() {
     }
 }
 
-/// One damaged base kept everybody from revisions that another one has, too, and the remedy named one from after them.
+/// A corrupt base backup must not block revisions that another base backup also provides.
 #[test]
 fn a_damaged_base_is_passed_over_where_another_has_the_revision() {
     let between = Between::of(Version::LATEST);
@@ -149,7 +155,7 @@ fn a_damaged_base_is_passed_over_where_another_has_the_revision() {
     }
 }
 
-/// What is asked for by the clock, and what cannot be meant.
+/// Selects restore points by time, and rejects invalid or contradictory flags.
 #[test]
 fn points_are_named_by_flags() {
     let between = Between::of(Version::LATEST);
@@ -171,36 +177,37 @@ fn points_are_named_by_flags() {
     let middle = time(0) + time(1).duration_since(time(0)) / 2;
     let (code, told) = plan(&archive, &[&format!("--to-time={middle}")]);
     assert_eq!(code, 0, "{told}");
-    // Of those between nobody saw when they came, and the mistake may be one of them.
-    let certain =
-        format!("the archive has revision {}, at which the cluster was ", between.bases[0]);
-    assert!(told.contains("asked for ") && told.contains(&certain), "{told}");
-    let others = format!("revisions {} to {} came", between.bases[0] + 1, between.bases[1]);
-    assert!(told.contains("it is not certain when") && told.contains(&others), "{told}");
-    let goes_to = format!("the archive has the cluster up to revision {} of", between.bases[1]);
-    assert!(told.contains("leaves out") && told.contains(&goes_to), "{told}");
+    // The revisions in between have no exact timestamps, and one of them may be the mistake to
+    // undo.
+    let certain = format!("selected revision {}, ", between.bases[0]);
+    assert!(told.contains("requested time ") && told.contains(&certain), "{told}");
+    let others =
+        format!("revisions {} to {} are uncertain", between.bases[0] + 1, between.bases[1]);
+    assert!(told.contains("warning: the timestamps of") && told.contains(&others), "{told}");
+    let goes_to = format!("the archive reaches revision {} (", between.bases[1]);
+    assert!(told.contains("not restored") && told.contains(&goes_to), "{told}");
     let (code, told) = plan(&archive, &["--latest"]);
-    assert!(code == 0 && told.contains(&format!("revision  {}", between.bases[1])), "{told}");
-    assert!(!told.contains("leaves out"), "{told}");
-    assert!(told.contains("reads     ") && told.contains(" of the archive, "), "{told}");
+    assert!(code == 0 && plans_revision(&told, between.bases[1]), "{told}");
+    assert!(!told.contains("not restored"), "{told}");
+    assert!(told.contains("download  ") && told.contains(" from the archive, "), "{told}");
     let at = PathBuf::from(between.at(between.bases[1]));
-    // Whoever was asked for the cluster adds its id, and leaves the rest as it was.
+    // A user who is asked for the cluster ID can add it and keep the other flags.
     let cluster = list["restorePoints"][0]["cluster"].as_str().unwrap();
     let of_it = PathBuf::from(format!("{}@{cluster}", archive.display()));
     let (code, told) = plan(&of_it, &[&format!("--to-revision={}", between.bases[0])]);
-    assert!(code == 0 && told.contains(&format!("revision    {}\n", between.bases[0])), "{told}");
+    assert!(code == 0 && plans_revision(&told, between.bases[0]), "{told}");
     let newest = PathBuf::from(format!("{}:latest", of_it.display()));
     let other = PathBuf::from(format!("{}@0123456789abcdef", archive.display()));
     for (path, flags, code, want) in [
-        (&newest, &["--latest"][..], 2, "names a point, and so does a flag"),
-        (&other, &["--latest"], 6, "the archive has no cluster 123456789abcdef"),
-        (&at, &["--latest"], 2, "names a point, and so does a flag"),
-        (&archive, &["--to-revision=0x5"], 2, "--to-revision 0x5 is not valid"),
-        (&archive, &["--to-revision=10m"], 2, "--to-revision 10m is not valid"),
-        (&archive, &["--to-time=latest"], 2, "--to-time latest is not valid"),
-        (&archive, &["--to-time=2026-11-20"], 2, "--to-time 2026-11-20 is not valid"),
-        (&archive, &["--to-time=9999d"], 6, "holds no base from before"),
-        (&archive, &["--to-revision=1"], 6, "nothing of revision 1"),
+        (&newest, &["--latest"][..], 2, "specified twice"),
+        (&other, &["--latest"], 6, "no backups of cluster 123456789abcdef"),
+        (&at, &["--latest"], 2, "specified twice"),
+        (&archive, &["--to-revision=0x5"], 2, "invalid revision for --to-revision: \"0x5\""),
+        (&archive, &["--to-revision=10m"], 2, "invalid revision for --to-revision: \"10m\""),
+        (&archive, &["--to-time=latest"], 2, "invalid time \"latest\""),
+        (&archive, &["--to-time=2026-02-30"], 2, "invalid time \"2026-02-30\""),
+        (&archive, &["--to-time=9999d"], 6, "no base backup from before"),
+        (&archive, &["--to-revision=1"], 6, "revision 1 is not in the archive"),
     ] {
         let (got, told) = plan(path, flags);
         assert!(got == code && told.contains(want), "{got}: {told}");
@@ -210,21 +217,21 @@ fn points_are_named_by_flags() {
     let skipped = restore_alone(&archive, &sites, &["--to-time=2026-03-29T02:30:00"]);
     let output = rekindle(skipped).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3").output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains("not once, but twice or never"), "{told}");
+    assert!(told.contains("twice or not at all"), "{told}");
     let file = between.directory.path().join("file");
     std::fs::write(&file, "no archive").unwrap();
     let (code, told) = plan(&file, &["--to-revision=5"]);
-    assert!(code == 2 && told.contains("is no archive, and holds one point only"), "{told}");
-    // Once the base before that time was pruned, the later one has what it was made of.
+    assert!(code == 2 && told.contains("it is not an archive"), "{told}");
+    // After the earlier base backup is pruned, the later one still provides the revision.
     let first = list["restorePoints"][0]["object"].as_str().unwrap();
     std::fs::remove_file(archive.join(first)).unwrap();
     let (code, told) = plan(&archive, &[&format!("--to-time={middle}")]);
-    assert!(code == 0 && told.contains("taken up to revision"), "{told}");
-    assert!(told.contains(&certain) && !told.contains("knows no"), "{told}");
+    assert!(code == 0 && told.contains("read only up to revision"), "{told}");
+    assert!(told.contains(&certain) && !told.contains("the archive has no"), "{told}");
     assert!(!only(&sites).data_dir().exists());
 }
 
-/// An hour that came twice, with the offset that says which of the two is meant, was refused for having come twice.
+/// A local time that occurred twice is ambiguous, but is accepted with an explicit offset.
 #[test]
 fn a_time_with_its_offset_came_once() {
     let directory = tempfile::tempdir().unwrap();
@@ -236,11 +243,12 @@ fn a_time_with_its_offset_came_once() {
         let output = rekindle(args).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3").output().unwrap();
         let told = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{told}");
-        assert_eq!(told.contains("twice or never"), code == 2, "{told}");
+        assert_eq!(told.contains("twice or not at all"), code == 2, "{told}");
     }
 }
 
-/// Of two bases of one revision the next host was told to take the other one, and became another cluster.
+/// If two base backups have the same revision, the next host must be directed to the same one, or
+/// it would form another cluster.
 #[test]
 fn other_hosts_are_told_of_the_very_same_base() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -253,25 +261,25 @@ fn other_hosts_are_told_of_the_very_same_base() {
     let save = ["save", place, "--endpoints", client, "--spool", spool.to_str().unwrap()];
     done(save);
     let between = jiff::Timestamp::now();
-    // Its lease is in the second base only.
+    // This lease is only in the second base backup.
     cluster.etcdctl(["lease", "grant", "600"]);
     done(save);
     let sites = Sites::new(Members(2));
     let restored = |source: &Path, site, more: &[String]| {
         let told = done(restore(source, &sites, site).into_iter().chain(more.iter().cloned()));
-        let line = told.lines().find(|line| line.starts_with("next: restore ")).unwrap().to_owned();
-        line.strip_prefix("next: restore ").unwrap().to_owned()
+        let line = told.lines().find(|line| line.starts_with("next: ")).unwrap();
+        line.split_once(", restore ").unwrap().1.to_owned()
     };
     let [first, second] = sites.iter().collect::<Vec<_>>()[..] else { panic!("two") };
     let next = restored(&archive, first, &[format!("--to-time={between}")]);
-    let (point, rest) = next.split_once(", in the place").unwrap();
-    let wanted = rest.split_once("must say cluster ").unwrap().1.split_once(' ').unwrap().0;
+    let (point, rest) = next.split_once(" (use this").unwrap();
+    let wanted = rest.split_once("shows cluster ").unwrap().1.split_once(';').unwrap().0;
     let other = restored(Path::new(point), second, &[]);
-    assert!(other.contains(&format!("must say cluster {wanted} ")), "{next}\n{other}");
+    assert!(other.contains(&format!("shows cluster {wanted};")), "{next}\n{other}");
 }
 
-/// No log leads to revisions behind a compaction that came between two saves; the later base has them. They were
-/// refused.
+/// A compaction between two saves leaves a gap in the change log. The later base backup still
+/// provides the revisions after the compaction.
 #[test]
 fn revisions_that_only_a_later_base_has() {
     for version in Version::ALL {
@@ -301,18 +309,21 @@ fn revisions_that_only_a_later_base_has() {
             assert_eq!(hash_of(&at(revision)), hash, "{version}, revision {revision}");
         }
         let told = refused(6, ["hashkv", &at(lost)]);
-        assert!(told.contains(&format!("nothing of revision {lost}")), "{told}");
+        assert!(told.contains(&format!("revision {lost} is not in the archive")), "{told}");
         let exported = directory.path().join("exported.db");
         let told = done(["archive", "export", &at(found), exported.to_str().unwrap()]);
-        assert!(told.contains("nobody has asked a member"), "{told}");
+        assert!(told.contains("no member hash was recorded"), "{told}");
 
-        // Of the revision up to which it was compacted nothing is missing yet.
+        // The compact revision itself is still complete.
         for (revision, then) in [(compact, "lost\n"), (found, "found\n")] {
             let sites = Sites::new(Members(1));
             let to = format!("--to-revision={revision}");
             let plan = done(restore_alone(&archive, &sites, &[&to]));
-            assert!(plan.contains(&format!("taken up to revision {revision} of about ")), "{plan}");
-            assert!(plan.contains("leaves out"), "{plan}");
+            assert!(
+                plan.contains(&format!("read only up to revision {revision} (about ")),
+                "{plan}"
+            );
+            assert!(plan.contains("not restored"), "{plan}");
             booted::check_databases(version, &sites, revision);
             let restored = Cluster::with(version).on(sites).start();
             let value =

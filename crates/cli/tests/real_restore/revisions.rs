@@ -1,4 +1,5 @@
-//! Raised revisions: no client that remembers the lost cluster may take the restored past for news.
+//! Tests revision bumps, which keep clients of the lost cluster from treating restored data as
+//! current.
 
 use crate::booted::{self, ask, ask_json, first_message, hashes};
 use crate::command::{done, refused, restore_alone};
@@ -7,10 +8,10 @@ use rekindle_client::{Error, WatchRequest};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 
-/// What a Kubernetes keyspace gets unless told otherwise.
+/// The default revision bump for a Kubernetes keyspace.
 const DEFAULT_AMOUNT: i64 = 1_000_000_000;
 
-/// Restores Kubernetes' keys into a cluster of one, with more flags.
+/// Restores Kubernetes keys into a single-member cluster, with the extra flags `more`.
 fn restored(more: &[&str]) -> (Sites, String) {
     let sites = Sites::new(Members(1));
     let snapshot = Source::kubernetes().write(sites.dir());
@@ -18,7 +19,7 @@ fn restored(more: &[&str]) -> (Sites, String) {
     (sites, plan)
 }
 
-/// The revision has been raised by so much, and everything before is gone for good.
+/// Checks that the revision was bumped by `amount`, and that all earlier revisions are compacted.
 fn check_raised(cluster: &Cluster, amount: i64) {
     let source = Source::kubernetes();
     let raised = source.revision + amount;
@@ -46,7 +47,7 @@ fn a_raised_revision_on_every_version() {
     for version in Version::ALL {
         let (sites, plan) = restored(&["--bump-revision=1000", "--mark-compacted"]);
         let from = Source::kubernetes().revision;
-        let announced = format!("{from}, raised by 1,000 to {}", from + 1000);
+        let announced = format!("{from}, will be bumped by 1,000 to {}", from + 1000);
         assert!(plan.contains(&announced), "{plan}");
         check_raised(&Cluster::with(version).on(sites).start(), 1000);
     }
@@ -62,7 +63,7 @@ fn kubernetes_gets_a_raised_revision_unasked() {
         &format!("--members={}", sites.dir().display()),
         &format!("--initial-cluster={}", sites.initial_cluster()),
     ]);
-    assert!(plan.contains("so that Kubernetes' caches start anew"), "{plan}");
+    assert!(plan.contains("so that Kubernetes clients reload their caches"), "{plan}");
     booted::check_databases(
         Version::LATEST,
         &sites,
@@ -88,15 +89,16 @@ fn raising_and_compacting_go_together() {
     let sites = Sites::new(Members(1));
     let snapshot = Source::kubernetes().write(sites.dir());
     for (flag, want) in [
-        ("--bump-revision=1000", "error: --bump-revision needs --mark-compacted\n"),
-        ("--mark-compacted", "error: --mark-compacted needs --bump-revision above 0\n"),
+        ("--bump-revision=1000", "error: --bump-revision requires --mark-compacted\n"),
+        ("--mark-compacted", "error: --mark-compacted requires a --bump-revision greater than 0\n"),
     ] {
         assert_eq!(refused(2, restore_alone(&snapshot, &sites, &[flag])), want);
     }
     assert!(!sites.iter().any(|site| site.data_dir().exists()));
 }
 
-/// The wrong point, taken back, and then the right one: the API servers had seen more meanwhile than came back.
+/// After a rollback, the next bump must exceed the revisions that clients saw from the rolled-back
+/// restore.
 #[test]
 fn what_a_restore_that_was_taken_back_had_reached_counts() {
     let (sites, _) = restored(&[]);
@@ -108,5 +110,5 @@ fn what_a_restore_that_was_taken_back_had_reached_counts() {
     let data_dir = format!("--data-dir={}", cluster.member(0).data_dir().display());
     done(["restore", "--rollback", "--yes", &data_dir]);
     let plan = done(restore_alone(&snapshot, cluster.sites(), &["--yes"]));
-    assert!(plan.contains("raised by 2,000,000,000"), "{plan}");
+    assert!(plan.contains("bumped by 2,000,000,000"), "{plan}");
 }

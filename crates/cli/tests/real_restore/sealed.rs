@@ -1,4 +1,5 @@
-//! Encrypted archives of a real etcd, restored by their owners and by nobody else.
+//! Tests that an encrypted archive of a real etcd can be restored only with a recipient's private
+//! key.
 
 use crate::booted::{self, hashes};
 use crate::command::{done, only, refused, rekindle, restore_alone};
@@ -11,10 +12,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-/// Stands in values of the keyspace.
+/// A marker in the keyspace's values, which must never appear in plain text on disk.
 const CANARY: &str = "canary-in-the-keyspace";
 
-/// An archive with two owners and a signing key, and what its users have.
+/// An archive with two recipients and a signing key, together with the key files.
 struct Sealed {
     dir: tempfile::TempDir,
     told: String,
@@ -47,7 +48,7 @@ impl Sealed {
         format!("--{flag}={}", self.path(name).display())
     }
 
-    /// The line of a file behind its comments.
+    /// The secret in a key file: its first line that is not a comment.
     fn secret(&self, name: &str) -> String {
         let text = std::fs::read_to_string(self.path(name)).unwrap();
         text.lines().find(|line| !line.starts_with('#')).unwrap().to_owned()
@@ -75,7 +76,7 @@ impl Sealed {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Neither the keyspace nor a secret lies in the archive or the spool.
+    /// Checks that the archive and the spool contain no plain-text values or secrets.
     fn check_closed(&self) {
         let secrets = ["one", "other", "signing"].map(|name| self.secret(name));
         let canaries: Vec<_> = secrets.iter().map(String::as_str).chain([CANARY]).collect();
@@ -88,7 +89,7 @@ impl Sealed {
         }
     }
 
-    /// No secret is in what was printed.
+    /// Checks that the output `told` contains no secret.
     fn check_silent(&self, told: &str) {
         for secret in ["one", "other", "signing"].map(|name| self.secret(name)) {
             assert!(!told.contains(&secret[21..]), "{told}");
@@ -112,12 +113,12 @@ fn given_cluster() -> Cluster {
 #[test]
 fn what_is_sealed_and_signed_comes_back_with_an_identity() {
     let (cluster, sealed) = (given_cluster(), Sealed::init());
-    for said in ["fingerprint", "copy at least one off this machine", "signed by", "age1"] {
+    for said in ["fingerprint", "Copy at least one private key", "signed by", "age1"] {
         assert!(sealed.told.contains(said), "{}", sealed.told);
     }
     sealed.check_silent(&sealed.told);
     ["one", "other", "signing"].iter().for_each(|name| check_private(&sealed.path(name)));
-    // One that signs, and needs no identity.
+    // Saving needs the signing key, but no private key.
     sealed.saved(&cluster);
     sealed.check_closed();
     let revision = 21;
@@ -144,18 +145,18 @@ fn who_may_not_read_is_told_why() {
         assert!(told.contains("what to do: "), "{told}");
         told
     };
-    assert!(told(2, &[]).contains("is encrypted, and no identity was given"));
+    assert!(told(2, &[]).contains("is encrypted, but no private key was given"));
     let foreign = told(4, &[&other.flag("identity", "one")]);
-    assert!(foreign.contains("none of the identities given opens"), "{foreign}");
+    assert!(foreign.contains("none of the private keys"), "{foreign}");
     let signing = told(2, &[&sealed.flag("identity", "signing")]);
-    assert!(signing.contains("line 2 is no secret key of age"), "{signing}");
+    assert!(signing.contains("line 2 is not a valid age private key"), "{signing}");
     let zeros = format!("--fingerprint={}", "0".repeat(64));
     let other_keys = told(4, &[&sealed.flag("identity", "one"), &zeros]);
     assert!(other_keys.contains(&sealed.fingerprint()), "{other_keys}");
     let open = Permissions::from_mode(0o644);
     std::fs::set_permissions(sealed.path("one"), open).unwrap();
     let open = told(4, &[&sealed.flag("identity", "one")]);
-    assert!(open.contains("its mode is 0644") && open.contains("chmod 600"), "{open}");
+    assert!(open.contains("mode 0644") && open.contains("chmod 600"), "{open}");
 
     let [key] = &files(&sealed.path("archive/keys"))[..] else { panic!() };
     let whole = std::fs::read(key).unwrap();
@@ -169,7 +170,7 @@ fn who_may_not_read_is_told_why() {
     bytes[300] ^= 1;
     std::fs::write(pack, bytes).unwrap();
     let forged = told(3, &[&sealed.flag("identity", "other")]);
-    assert!(forged.contains("not by one whom the archive names as a signer"), "{forged}");
+    assert!(forged.contains("not signed by any of the archive's signers"), "{forged}");
     assert!(!only(&sites).data_dir().exists(), "nothing was put in place");
 }
 
@@ -183,24 +184,20 @@ fn saving_wants_the_keys_that_it_knows() {
         assert!(told.contains(want) && told.contains("what to do: "), "{told}");
         sealed.check_silent(&told);
     };
-    refused(2, &[], "takes only what is signed, and no signing key was given");
+    refused(2, &[], "signing key required");
     let foreign = format!("--signing-key={}", other.path("signing").display());
-    refused(4, &[foreign], "as one of its signers");
+    refused(4, &[foreign], "is not a signer of archive");
     let signing = sealed.flag("signing-key", "signing");
     let zeros = format!("--fingerprint={}", "0".repeat(64));
-    refused(4, &[signing.clone(), zeros], "should have the fingerprint 000");
+    refused(4, &[signing.clone(), zeros], "expected 000");
     sealed.saved(&cluster);
     sealed.saved(&cluster);
 
-    // Somebody puts another archive there; one that is his, or not encrypted at all.
+    // An attacker replaces the archive with an unencrypted one.
     let (place, aside) = (sealed.path("archive"), sealed.path("aside"));
     std::fs::rename(&place, &aside).unwrap();
     done(["archive", "init", "--unencrypted", &sealed.archive()]);
-    refused(
-        4,
-        std::slice::from_ref(&signing),
-        "Nobody who held the keys of before has endorsed these",
-    );
+    refused(4, std::slice::from_ref(&signing), "was not authorized");
     std::fs::remove_dir_all(&place).unwrap();
     std::fs::rename(&aside, &place).unwrap();
     sealed.saved(&cluster);
@@ -219,13 +216,13 @@ fn a_removed_owner_reads_what_was_and_no_more() {
     };
     let before = sealed.fingerprint();
     let plan = done(rekey(&[&removed, "--dry-run"]));
-    for said in ["generation 2 begins", "This does not take back what was readable"] {
+    for said in ["generation 2 will start", "can still decrypt all existing base backups"] {
         assert!(plan.contains(said), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");
     let told = refused(4, rekey(&[&removed]));
     assert!(told.contains("--yes"), "{told}");
-    assert!(refused(2, rekey(&["--yes"])).contains("nothing says who is to be added"));
+    assert!(refused(2, rekey(&["--yes"])).contains("nothing to change"));
     let told = done(rekey(&[&removed, "--yes"]));
     let after = sealed.fingerprint();
     assert!(before != after && told.contains(&format!("--fingerprint {after}")), "{told}");
@@ -234,7 +231,7 @@ fn a_removed_owner_reads_what_was_and_no_more() {
     let output = sealed.save(&cluster, std::slice::from_ref(&signing));
     let told = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(4), "{told}");
-    assert!(told.contains("Somebody who holds the keys of before has begun these"), "{told}");
+    assert!(told.contains("was authorized by a holder of the previous keys"), "{told}");
     let output = sealed.save(&cluster, &[signing, format!("--fingerprint={after}")]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     sealed.saved(&cluster);
@@ -252,6 +249,6 @@ fn a_removed_owner_reads_what_was_and_no_more() {
     done(of(object, "other"));
     done(of("latest", "one"));
     let told = refused(4, of("latest", "other"));
-    assert!(told.contains("sealed to generation 2 of the archive's keys"), "{told}");
-    assert!(told.contains("that identity was removed before this was saved"), "{told}");
+    assert!(told.contains("(key generation 2)"), "{told}");
+    assert!(told.contains("was removed before this backup was written"), "{told}");
 }

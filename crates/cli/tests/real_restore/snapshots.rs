@@ -1,4 +1,4 @@
-//! Snapshots of each version, restored for each later one, and those that may not go back.
+//! Restores snapshots of each etcd version on each later version, and checks a refused downgrade.
 
 use crate::booted;
 use crate::command::{done, restore_alone};
@@ -6,7 +6,7 @@ use crate::sources::Source;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 
-/// Restores a snapshot of one version into a cluster of one of another.
+/// Restores a snapshot of version `from` into a single-member cluster, without starting it.
 fn restored(from: Version) -> (Sites, String) {
     let sites = Sites::new(Members(1));
     let snapshot = Source::of(from).write(sites.dir());
@@ -14,7 +14,7 @@ fn restored(from: Version) -> (Sites, String) {
     (sites, plan)
 }
 
-/// What the plan says of the etcds that the restored directory boots on.
+/// Checks the plan's line about the etcd versions that can start on the restored directory.
 fn check_plan(from: Version, want: &str) {
     let (_, plan) = restored(from);
     let line = plan.lines().find(|line| line.starts_with("etcd ")).unwrap();
@@ -30,28 +30,28 @@ fn check_boots_on(from: Version, later: &[Version]) {
 
 #[test]
 fn of_etcd_3_4_on_each_later_one() {
-    check_plan(Version::V3_4, "3.4; comes up on 3.4, 3.5, 3.6, 3.7");
+    check_plan(Version::V3_4, "written by 3.4; starts on 3.4, 3.5, 3.6, 3.7");
     check_boots_on(Version::V3_4, &[Version::V3_5, Version::V3_6, Version::V3_7]);
 }
 
 #[test]
 fn of_etcd_3_5_on_each_later_one() {
-    check_plan(Version::V3_5, "3.5; comes up on 3.5, 3.6, 3.7");
+    check_plan(Version::V3_5, "written by 3.5; starts on 3.5, 3.6, 3.7");
     check_boots_on(Version::V3_5, &[Version::V3_6, Version::V3_7]);
 }
 
 #[test]
 fn of_etcd_3_6_on_the_later_one() {
-    check_plan(Version::V3_6, "3.6; comes up on 3.6, 3.7");
+    check_plan(Version::V3_6, "written by 3.6; starts on 3.6, 3.7");
     check_boots_on(Version::V3_6, &[Version::V3_7]);
 }
 
 #[test]
 fn of_etcd_3_7_is_refused_by_the_one_before_as_announced() {
-    check_plan(Version::V3_7, "3.7; comes up on 3.7; refused by 3.6");
+    check_plan(Version::V3_7, "written by 3.7; starts on 3.7; does not start on 3.6");
     let (sites, _) = restored(Version::V3_7);
     let reason = Cluster::with(Version::V3_6).on(sites).start_in_vain();
-    // By the storage's version; or by the cluster's, where the storage's was not yet written.
+    // etcd rejects the storage version or, if that was not written yet, the cluster version.
     let reasons = ["is not supported", "invalid downgrade"];
     assert!(reasons.iter().any(|text| reason.contains(text)), "{reason}");
 }

@@ -14,28 +14,28 @@ use std::sync::OnceLock;
 /// A user who may read keys that begin with [`KEYS`], and nothing else.
 pub const READER: &str = "reader:only-looking";
 pub const KEYS: &str = "key-";
-/// Deleted at the revision up to which the source is compacted.
+/// A key that was deleted at the source's compact revision.
 pub const DELETED: &str = "key-03";
 /// The key that a lease is attached to.
 pub const LEASED: &str = "leased";
 
-/// How long the lease lives, in seconds: a machine too slow to save within the first gets another.
+/// Lease TTLs to try, in seconds. If the lease expires before the save, the next TTL is used.
 const LEASES_S: [u32; 4] = [2, 6, 30, 120];
 
-/// Cheap passwords: their hashes keep the cost they were made with.
+/// Speeds up authentication. Password hashes keep their bcrypt cost after a restore.
 const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
 
-/// A snapshot, and what the server said of it.
+/// A snapshot and an archive, with the revision and HashKV that the server reported.
 pub struct Source {
     bytes: Vec<u8>,
-    /// Files of an archive with a base of the same revision.
+    /// The files of an archive whose newest base backup has the same revision.
     archive: Vec<(PathBuf, Vec<u8>)>,
     pub revision: i64,
     pub hash: KvHash,
 }
 
 impl Source {
-    /// Keys with history, users, and a lease.
+    /// A source with key history, users and a lease.
     pub fn of(version: Version) -> &'static Self {
         static SOURCES: [OnceLock<Source>; Version::ALL.len()] =
             [const { OnceLock::new() }; Version::ALL.len()];
@@ -43,7 +43,8 @@ impl Source {
         SOURCES[index].get_or_init(|| save_history(version))
     }
 
-    /// Kubernetes' keys, without users, by the oldest version: it boots on all.
+    /// A source with Kubernetes keys and no users. It is saved from the oldest version, so all
+    /// versions start on it.
     pub fn kubernetes() -> &'static Self {
         static SOURCE: OnceLock<Source> = OnceLock::new();
         SOURCE.get_or_init(|| {
@@ -57,14 +58,14 @@ impl Source {
         })
     }
 
-    /// Puts the snapshot into a directory.
+    /// Writes the snapshot into `directory`, and returns its path.
     pub fn write(&self, directory: &Path) -> PathBuf {
         let path = directory.join("snapshot.db");
         std::fs::write(&path, &self.bytes).unwrap();
         path
     }
 
-    /// Puts the archive into a directory.
+    /// Writes the archive into `directory`, and returns its path.
     pub fn write_archive(&self, directory: &Path) -> PathBuf {
         let root = directory.join("archive");
         for (name, bytes) in &self.archive {
@@ -75,7 +76,7 @@ impl Source {
         root
     }
 
-    /// Saves a snapshot and one base more; none where their revision is not this one.
+    /// Saves a snapshot and another base backup; `None` if either is not at `revision`.
     fn save(cluster: &Cluster, revision: i64, bases: &Bases) -> Option<Self> {
         let [hash] = hashes(cluster, revision)[..] else { panic!("it has one member") };
         let directory = tempfile::tempdir().unwrap();
@@ -118,7 +119,7 @@ impl Bases {
         serde_json::from_slice(&told).unwrap()
     }
 
-    /// Saves a base that goes on from the one before.
+    /// Saves an incremental base backup, and checks its numbers of known and new key versions.
     fn go_on(&self, cluster: &Cluster, known: i64, new: i64) {
         let told = self.save(cluster);
         assert_eq!(told["comparison"], "agreed", "{told}");
@@ -168,8 +169,8 @@ fn save_history(version: Version) -> Source {
     saved.expect("a snapshot in which the lease lives")
 }
 
-/// Several versions of keys, several changes in one revision, a key deleted for good and one made
-/// anew, compacted up to a tombstone; with bases on the way.
+/// Writes a varied history, with base backups along the way: several versions per key, several
+/// changes in one revision, a deleted key, a recreated key, and a compaction up to a tombstone.
 fn write_history(cluster: &Cluster, bases: &Bases) {
     for round in 0..4 {
         let filler = "v".repeat(200);
@@ -182,7 +183,7 @@ fn write_history(cluster: &Cluster, bases: &Bases) {
     transaction(cluster, &format!("del {KEYS}05\nput {KEYS}06 again\nput other mine\n"));
     cluster.etcdctl(["put", &format!("{KEYS}05"), "anew"]);
     cluster.etcdctl(["compact", "--physical", &deleted.to_string()]);
-    // Ten keys, of which one is gone: its tombstone stays or not, by version.
+    // One of the ten keys is deleted. Whether its tombstone survives depends on the etcd version.
     let living = bases.save(cluster);
     assert_eq!(living["comparison"], "agreed", "{living}");
     cluster.etcdctl(["user", "add", READER]);
@@ -192,11 +193,11 @@ fn write_history(cluster: &Cluster, bases: &Bases) {
     cluster.etcdctl(["user", "grant-role", reader, "readers"]);
 }
 
-/// All of it in one revision.
+/// Applies `changes` in one transaction, and so in one revision.
 pub fn transaction(cluster: &Cluster, changes: &str) {
     let mut command = cluster.etcdctl_command();
     let mut child = command.arg("txn").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    // No conditions; the changes; nothing else to be done.
+    // The input has three parts: no conditions, the changes, and no failure branch.
     write!(child.stdin.take().unwrap(), "\n{changes}\n\n").unwrap();
     assert!(child.wait().unwrap().success());
 }

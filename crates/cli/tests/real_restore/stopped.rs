@@ -7,7 +7,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use std::path::Path;
 
-/// Restores into a cluster of one; what was said, and the cluster.
+/// Restores into a single-member cluster, and returns the output and the running cluster.
 fn restored(source: &Path, more: &[&str]) -> (String, Cluster) {
     let sites = Sites::new(Members(1));
     let plan = done(restore_alone(source, &sites, more));
@@ -41,10 +41,10 @@ fn entries_that_the_database_lacks_are_announced() {
     }
     source.member(0).kill();
     let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
-    let announced = "entries are in the member's log but not in its database: they will be lost";
+    let announced = "entries are in the member's WAL but not in its database. They will be lost";
     assert!(plan.contains(announced), "{plan}");
     assert_eq!(cluster.etcdctl(["get", "a"]), "");
-    // Its own etcd applies them.
+    // The source's own etcd applies these entries at startup.
     source.member(0).start();
     assert_eq!(source.etcdctl(["get", "a", "--print-value-only"]), "3\n");
 }
@@ -59,9 +59,9 @@ fn a_bare_database_is_a_source_with_a_warning() {
     let copy = copies.path().join("db");
     std::fs::copy(database(source.member(0).data_dir()), &copy).unwrap();
     let told = refused(3, restore_alone(&copy, &Sites::new(Members(1)), &[]));
-    assert!(told.contains("pass --skip-hash-check"), "{told}");
+    assert!(told.contains("add --skip-hash-check"), "{told}");
     let (plan, cluster) = restored(&copy, &["--skip-hash-check"]);
-    let warning = "nothing proves that the db file is whole and unchanged";
+    let warning = "integrity cannot be verified";
     assert!(plan.contains(warning), "{plan}");
     assert_eq!(hashes(&cluster, 2), wanted);
     cluster.etcdctl(["put", "written", "after the restore"]);
@@ -81,7 +81,7 @@ fn a_log_that_is_elsewhere_is_missed() {
         let flags = [&["--dry-run"], more].concat();
         done(restore_alone(source.member(0).data_dir(), &Sites::new(Members(1)), &flags))
     };
-    assert!(plan(&[]).contains("the member's log was not found"));
+    assert!(plan(&[]).contains("the member's WAL is missing"));
     let told = plan(&[&format!("--source-wal-dir={}", wal_dir.display())]);
-    assert!(told.contains("they will be lost") && !told.contains("was not found"), "{told}");
+    assert!(told.contains("They will be lost") && !told.contains("WAL is missing"), "{told}");
 }

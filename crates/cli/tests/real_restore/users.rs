@@ -1,4 +1,5 @@
-//! Going back to before there were passwords, or to what users might do before, wants a word.
+//! Tests that restoring revoked access, or a state without authentication, requires an explicit
+//! choice.
 
 use crate::command::{done, only, refused, rekindle, restore_alone};
 use rekindle_testkit::Version;
@@ -7,8 +8,8 @@ use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// An archive of a cluster before and after it began to ask for passwords, and after a role was taken from a
-/// user; the three revisions.
+/// Creates an archive with three base backups: before authentication, after enabling it, and after
+/// revoking a user's role. Returns its path and the three revisions.
 fn archived(place: &Path) -> (PathBuf, [i64; 3]) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let archive = place.join("archive");
@@ -45,7 +46,8 @@ fn archived(place: &Path) -> (PathBuf, [i64; 3]) {
     (archive, [open, closed, revoked])
 }
 
-/// After a restore a cluster is another one: what came before it was brought back without a question, open to everybody.
+/// A restore creates a new cluster ID. If that successor enabled authentication, restoring its
+/// predecessor must not silently disable it.
 #[test]
 fn a_cluster_that_another_one_with_passwords_came_after_is_not_opened_unasked() {
     let place = tempfile::tempdir().unwrap();
@@ -78,14 +80,14 @@ fn a_cluster_that_another_one_with_passwords_came_after_is_not_opened_unasked() 
     save(&after, &[&root]);
     let told = refused(4, restore(&[]));
     assert!(
-        told.contains("asked nobody for a password") && told.contains("came after it"),
+        told.contains("authentication was disabled") && told.contains("in the later cluster"),
         "{told}"
     );
-    // Of its own cluster nothing later has any users: once this was refused.
+    // The users must come from the successor, because this cluster's own backups have none.
     let plan = done(restore(&["--accept-auth-from=latest"]));
-    assert!(plan.contains("authentication is on"), "{plan}");
+    assert!(plan.contains("authentication is enabled"), "{plan}");
     let plan = done(restore(&["--accept-auth-from=point"]));
-    assert!(!plan.contains("authentication is on"), "{plan}");
+    assert!(!plan.contains("authentication is enabled"), "{plan}");
 }
 
 #[test]
@@ -99,7 +101,7 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
     };
     let sites = Sites::new(Members(1));
     let told = refused(4, restore(&sites, open, &[]));
-    assert!(told.contains("asked nobody for a password"), "{told}");
+    assert!(told.contains("authentication was disabled"), "{told}");
     assert!(told.contains("--accept-auth-from latest"), "{told}");
     let told = refused(4, restore(&sites, closed, &[]));
     assert!(told.contains("user eve"), "{told}");
@@ -107,7 +109,7 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
     done(restore(&Sites::new(Members(1)), revoked, &[]));
 
     let plan = done(restore(&sites, open, &["--accept-auth-from=latest"]));
-    assert!(plan.contains("with roles and passwords as of "), "{plan}");
+    assert!(plan.contains("roles and passwords will be restored as of "), "{plan}");
     let restored = Cluster::with(Version::LATEST).on(sites).auth_is_on().start();
     let mut anybody = Command::new(Version::LATEST.binary("etcdctl"));
     anybody.env_clear().arg(format!("--endpoints={}", restored.client_urls().join(",")));
@@ -116,7 +118,7 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
     assert!(told.contains("user name is empty"), "{told}");
     assert_eq!(restored.etcdctl(["get", "key", "--print-value-only"]), "before\n");
 
-    // A snapshot for etcd's own tools: as it was, with a word about it, or with the users of now.
+    // An export keeps the restore point's users and warns, or uses the latest users on request.
     let export = |name: &str, more: &[&str]| {
         let (file, to) = (place.path().join(name), format!("--to-revision={open}"));
         let args = ["archive", "export", archive.to_str().unwrap(), file.to_str().unwrap(), &to];
@@ -127,17 +129,17 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
         (String::from_utf8(output.stderr).unwrap(), sites)
     };
     let (told, sites) = export("point.db", &[]);
-    assert!(told.contains("asked nobody for a password"), "{told}");
+    assert!(told.contains("authentication was disabled"), "{told}");
     let exported = Cluster::with(Version::LATEST).on(sites).start();
     assert_eq!(exported.etcdctl(["get", "key", "--print-value-only"]), "before\n");
     let (told, sites) = export("latest.db", &["--accept-auth-from=latest"]);
-    assert!(!told.contains("password"), "{told}");
+    assert!(!told.contains("password") && !told.contains("authentication"), "{told}");
     let exported = Cluster::with(Version::LATEST).on(sites).auth_is_on().start();
     assert_eq!(exported.etcdctl(["get", "key", "--print-value-only"]), "before\n");
 
     let sites = Sites::new(Members(1));
     let other = done(restore(&sites, open, &["--accept-auth-from=point"]));
-    // Hosts that do not say the same must not find together.
+    // Hosts that choose different users must not form one cluster.
     let cluster_of = |plan: &str| {
         let line = plan.lines().find(|line| line.contains("with token")).unwrap();
         line.split_whitespace().nth(1).unwrap().to_owned()
@@ -147,7 +149,8 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
     assert_eq!(restored.etcdctl(["get", "key", "--print-value-only"]), "before\n");
 }
 
-/// A revision that only the newest base has came back open to everybody, without a question.
+/// A revision that only the newest base backup provides is also checked against that backup's
+/// users.
 #[test]
 fn users_of_the_base_that_a_point_is_taken_of_count_as_later_ones() {
     let place = tempfile::tempdir().unwrap();
@@ -171,13 +174,13 @@ fn users_of_the_base_that_a_point_is_taken_of_count_as_later_ones() {
     let restore =
         |more: &[&str]| restore_alone(&archive, &sites, &[&[&*to, "--dry-run"], more].concat());
     let told = refused(4, restore(&[]));
-    assert!(told.contains("asked nobody for a password"), "{told}");
+    assert!(told.contains("authentication was disabled"), "{told}");
     let plan = done(restore(&["--accept-auth-from=latest"]));
-    assert!(plan.contains("authentication is on"), "{plan}");
+    assert!(plan.contains("authentication is enabled"), "{plan}");
     let plan = done(restore(&["--accept-auth-from=point"]));
-    assert!(!plan.contains("authentication is on") && plan.contains("as of "), "{plan}");
+    assert!(!plan.contains("authentication is enabled") && plan.contains("as of "), "{plan}");
 
-    // What brings a whole cluster back once named a flag that it had not.
+    // `recover` must accept the flag that the error suggests.
     let folder = place.path().join("members");
     let recover = |more: &[&str]| {
         let members = ["--members", folder.to_str().unwrap(), "--initial-cluster"];
@@ -190,7 +193,8 @@ fn users_of_the_base_that_a_point_is_taken_of_count_as_later_ones() {
     assert!(folder.join("m1/member/snap/db").exists());
 }
 
-/// It once restored with the users of the point, and only warned.
+/// If the newest base backup is unreadable, `--accept-auth-from latest` fails instead of using the
+/// restore point's users.
 #[test]
 fn users_of_the_latest_base_are_not_replaced_where_that_cannot_be_read() {
     let place = tempfile::tempdir().unwrap();
@@ -206,7 +210,7 @@ fn users_of_the_latest_base_are_not_replaced_where_that_cannot_be_read() {
     let to = format!("--to-revision={closed}");
     refused(3, restore_alone(&archive, &sites, &[&to, "--accept-auth-from=latest"]));
     assert!(!only(&sites).data_dir().exists());
-    // Nobody knows what was taken from whom since.
+    // Without the newest base backup, revoked access cannot be ruled out.
     let told = refused(4, restore_alone(&archive, &sites, &[&to]));
     assert!(told.contains("--accept-auth-from point"), "{told}");
     assert!(!only(&sites).data_dir().exists());
@@ -221,5 +225,5 @@ fn a_plain_snapshot_has_users_of_one_time() {
     done(["save", snapshot.to_str().unwrap(), "--endpoints", &cluster.client_urls().join(",")]);
     let sites = Sites::new(Members(1));
     let told = refused(2, restore_alone(&snapshot, &sites, &["--accept-auth-from=latest"]));
-    assert!(told.contains("leave --accept-auth-from out"), "{told}");
+    assert!(told.contains("remove --accept-auth-from"), "{told}");
 }
