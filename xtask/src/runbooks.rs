@@ -35,11 +35,12 @@ fn commands_in(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The line for the recovery that has said this.
+/// Replaces the word `ID` in a command with the recovery ID that the output `said` reports.
 pub fn of_recovery(line: &str, said: &str) -> Result<String> {
     let id = said.split_once("*.fenced-").and_then(|(_, rest)| rest.split_whitespace().next());
-    let id = id.with_context(|| format!("it has said no id:\n{said}"))?;
-    Ok(line.replace("--id ID", &format!("--id {id}")))
+    let id = id.with_context(|| format!("the output has no recovery ID:\n{said}"))?;
+    let words = line.split(' ').map(|word| if word == "ID" { id } else { word });
+    Ok(words.collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]
@@ -61,8 +62,9 @@ mod tests {
 
     #[test]
     fn a_recovery_is_known_by_what_it_has_set_aside() {
-        let said = "3 of 3 members serve; what was there is set aside as *.fenced-r1\nproven\n";
-        assert_eq!(of_recovery("x --id ID --undo", said).unwrap(), "x --id r1 --undo");
+        let said = "Any replaced data was moved to *.fenced-r1\nverified\n";
+        let line = of_recovery("x --resume ID --rollback", said).unwrap();
+        assert_eq!(line, "x --resume r1 --rollback");
         assert!(of_recovery("x", "nothing").is_err());
     }
 }

@@ -88,28 +88,39 @@ fn check_damage(change: impl FnOnce(&mut Vec<u8>), want: &str) {
 fn metas() {
     check_damage(
         |b| put(b, META, &[0]),
-        "page 0 at offset 0: meta has magic 0xed0cda00, not 0xed0cdaed",
+        "page 0 at offset 0: invalid magic number in the meta page: found 0xed0cda00, expected \
+         0xed0cdaed",
     );
     check_damage(
         |b| put(b, PAGE + META + 4, &[3]),
-        "page 1 at offset 1024: meta has version 3, not 2",
+        "page 1 at offset 1024: unsupported bbolt version in the meta page: found 3, expected 2",
     );
     check_damage(
         |b| put(b, META + 16, &[99]),
-        "page 0 at offset 0: meta has checksum 0xb9491029eb9d1efc, its bytes give 0x17261bc1aaa982f9",
+        "page 0 at offset 0: checksum mismatch in the meta page: stored 0xb9491029eb9d1efc, \
+         computed 0x17261bc1aaa982f9",
     );
-    check_damage(|b| put(b, 8, &[2]), "page 0 at offset 0: page flags 0x0002, want meta (0x0004)");
-    check_damage(|b| put(b, PAGE, &[5]), "page 1 at offset 1024: the page calls itself page 5");
+    check_damage(
+        |b| put(b, 8, &[2]),
+        "page 0 at offset 0: unexpected page type: found flags 0x0002, expected meta (0x0004)",
+    );
+    check_damage(
+        |b| put(b, PAGE, &[5]),
+        "page 1 at offset 1024: page ID mismatch: the page header has ID 5",
+    );
     check_damage(
         |b| put_in_metas(b, 8, &1000_u32.to_le_bytes()),
-        "not a bbolt database: page 0 at offset 0: meta says page size 1000, which cannot be; \
-         the second meta was looked for at every page size",
+        "not a bbolt database: page 0 at offset 0: invalid page size in the meta page: 1000; \
+         no valid second meta page was found at any page size",
     );
     check_damage(
         |b| put_in_metas(b, 8, &4096_u32.to_le_bytes()),
-        "page 1 at offset 4096: meta has magic 0x00000000, not 0xed0cdaed\n\
-         page 1 at offset 7168: the file ends after 7168 bytes, the page needs 28672\n\
-         page 6 at offset 24576: the file ends after 7168 bytes, the page needs 28672",
+        "page 1 at offset 4096: invalid magic number in the meta page: found 0x00000000, expected \
+         0xed0cdaed\n\
+         page 1 at offset 7168: unexpected end of file: the file has 7168 bytes, but the page \
+         requires 28672\n\
+         page 6 at offset 24576: unexpected end of file: the file has 7168 bytes, but the page \
+         requires 28672",
     );
 }
 
@@ -117,32 +128,37 @@ fn metas() {
 fn the_root() {
     check_damage(
         |b| put_in_metas(b, 16, &77_u64.to_le_bytes()),
-        "page 77 at offset 78848: reference to page 77, outside 2..7",
+        "page 77 at offset 78848: reference to page 77 is outside the valid range 2..7",
     );
     check_damage(
         |b| put_in_metas(b, 16, &1_u64.to_le_bytes()),
-        "page 1 at offset 1024: reference to page 1, outside 2..7",
+        "page 1 at offset 1024: reference to page 1 is outside the valid range 2..7",
     );
     check_damage(
         |b| put(b, 6 * PAGE + 16, &[0]),
-        "page 6 at offset 6144: element 0: a plain value in the root bucket, which may hold only buckets",
+        "page 6 at offset 6144: element 0 is a plain value, but the root bucket may contain only \
+         buckets",
     );
 }
 
 #[test]
 fn page_headers() {
-    check_damage(|b| put(b, 3 * PAGE, &[9]), "page 3 at offset 3072: the page calls itself page 9");
+    check_damage(
+        |b| put(b, 3 * PAGE, &[9]),
+        "page 3 at offset 3072: page ID mismatch: the page header has ID 9",
+    );
     check_damage(
         |b| put(b, 3 * PAGE + 8, &[0x10]),
-        "page 3 at offset 3072: page flags 0x0010, want branch (0x0001) or leaf (0x0002)",
+        "page 3 at offset 3072: unexpected page type: found flags 0x0010, expected branch \
+         (0x0001) or leaf (0x0002)",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 10, &[0]),
-        "page 3 at offset 3072: leaf page without keys below a branch",
+        "page 3 at offset 3072: the leaf page has no keys, but is not the root of a bucket",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 10, &[0xff, 0xff]),
-        "page 3 at offset 3082: 65535 elements do not fit into 1008 bytes",
+        "page 3 at offset 3082: invalid element count: 65535 elements do not fit into 1008 bytes",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 12, &[1]),
@@ -150,43 +166,56 @@ fn page_headers() {
     );
     check_damage(
         |b| put(b, 3 * PAGE + 12, &[0xff; 4]),
-        "page 3 at offset 3072: 4294967295 overflow pages do not fit below page 7",
+        "page 3 at offset 3072: invalid overflow count: 4294967295 overflow pages do not fit into \
+         a database of 7 pages",
     );
     check_damage(
         |b| put(b, 5 * PAGE + 10, &[0]),
-        "page 5 at offset 5130: branch page without children",
+        "page 5 at offset 5130: the branch page has no children",
     );
 }
 
 #[test]
 fn elements() {
     let element = |index: usize| 3 * PAGE + 16 + index * 16;
-    check_damage(|b| put(b, element(1), &[4]), "page 3 at offset 3104: element 1: flags 0x4");
+    check_damage(
+        |b| put(b, element(1), &[4]),
+        "page 3 at offset 3104: element 1 has invalid flags 0x4",
+    );
     check_damage(
         |b| put(b, element(1) + 4, &[0xff, 0xff]),
-        "page 3 at offset 3104: element 1: 302 bytes at 65567 lie outside the page or over another element",
+        "page 3 at offset 3104: element 1 (302 bytes at position 65567) is outside the page or \
+         overlaps another element",
     );
     check_damage(
         |b| put(b, element(1) + 4, &[0; 4]),
-        "page 3 at offset 3104: element 1: 302 bytes at 32 lie outside the page or over another element",
+        "page 3 at offset 3104: element 1 (302 bytes at position 32) is outside the page or \
+         overlaps another element",
     );
-    check_damage(|b| put(b, element(1) + 8, &[0]), "page 3 at offset 3104: element 1: empty key");
+    check_damage(
+        |b| put(b, element(1) + 8, &[0]),
+        "page 3 at offset 3104: element 1 has an empty key",
+    );
     check_damage(
         |b| put(b, element(2) + 12, &[0xff; 4]),
-        "page 3 at offset 3120: element 2: 4294967297 bytes at 668 lie outside the page or over another element",
+        "page 3 at offset 3120: element 2 (4294967297 bytes at position 668) is outside the page \
+         or overlaps another element",
     );
     // The keys of page 3 are k3, k4, k5 at 64, 366, 668.
     check_damage(
         |b| put(b, 3 * PAGE + 366 + 1, &[9]),
-        "page 3 at offset 3120: element 2: its key is not above the one before",
+        "page 3 at offset 3120: keys out of order: the key of element 2 is not greater than the \
+         previous key",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 64 + 1, &[2]),
-        "page 3 at offset 3088: its first key is below the separator in its parent",
+        "page 3 at offset 3088: keys out of order: the page's first key is less than its \
+         separator key in the parent page",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 668 + 1, &[6]),
-        "page 3 at offset 3072: its last key is not below the next separator in its parent",
+        "page 3 at offset 3072: keys out of order: the page's last key is not less than the next \
+         separator key in the parent page",
     );
 }
 
@@ -197,11 +226,11 @@ fn trees() {
     check_damage(|b| put(b, child(1), &[5]), "page 5 at offset 5120: the page is referenced twice");
     check_damage(
         |b| put(b, child(1), &[0x40]),
-        "page 5 at offset 5120: reference to page 64, outside 2..7",
+        "page 5 at offset 5120: reference to page 64 is outside the valid range 2..7",
     );
     check_damage(
         |b| put(b, child(1), &[0]),
-        "page 5 at offset 5120: reference to page 0, outside 2..7",
+        "page 5 at offset 5120: reference to page 0 is outside the valid range 2..7",
     );
 }
 
@@ -212,19 +241,22 @@ fn buckets() {
     let value = 6 * PAGE + 16 + 2 * 16 + 3 + 16 + 3;
     check_damage(
         |b| put(b, 6 * PAGE + 16 + 16 + 12, &[15]),
-        "page 6 at offset 6176: element 1: a bucket of 15 bytes, shorter than its header",
+        "page 6 at offset 6176: element 1 is a bucket of 15 bytes, which is shorter than a bucket \
+         header",
     );
     check_damage(
         |b| put(b, value + 16 + 8, &[1]),
-        "page 6 at offset 6144: inline bucket: page flags 0x0001, want leaf (0x0002)",
+        "page 6 at offset 6144: corrupt inline bucket: unexpected page type: found flags 0x0001, \
+         expected leaf (0x0002)",
     );
     check_damage(
         |b| put(b, value + 16, &[1]),
-        "page 6 at offset 6144: inline bucket: the page calls itself page 1",
+        "page 6 at offset 6144: corrupt inline bucket: page ID mismatch: the page header has ID 1",
     );
     check_damage(
         |b| put(b, value + 16 + 10, &[200]),
-        "page 6 at offset 6144: inline bucket: 200 elements do not fit into 40 bytes",
+        "page 6 at offset 6144: corrupt inline bucket: invalid element count: 200 elements do not \
+         fit into 40 bytes",
     );
     // A plain value made a bucket that has page 4 as its root.
     check_damage(
@@ -251,23 +283,24 @@ fn freelists() {
             add_blank_pages(b, 1);
             add_freelist(b, &[]);
         },
-        "page 7 at offset 7168: the page is neither in use nor free",
+        "page 7 at offset 7168: the page is unreachable: it is neither in use nor on the freelist",
     );
     check_damage(
         |b| add_freelist(b, &[4]),
-        "page 4 at offset 4096: the page is in use and on the freelist",
+        "page 4 at offset 4096: the page is in use, but is also on the freelist",
     );
     check_damage(
         |b| {
             add_blank_pages(b, 2);
             add_freelist(b, &[8, 7]);
         },
-        "page 9 at offset 9240: freelist entry 1 names page 7, not above the one before\n\
-         page 7 at offset 7168: the page is neither in use nor free",
+        "page 9 at offset 9240: freelist out of order: entry 1 (page 7) is not greater than the \
+         previous entry\n\
+         page 7 at offset 7168: the page is unreachable: it is neither in use nor on the freelist",
     );
     check_damage(
         |b| add_freelist(b, &[800]),
-        "page 7 at offset 7184: reference to page 800, outside 2..8",
+        "page 7 at offset 7184: reference to page 800 is outside the valid range 2..8",
     );
     check_damage(
         |b| {
@@ -275,18 +308,21 @@ fn freelists() {
             put(b, 7 * PAGE + 10, &[0xff, 0xff, 0, 0, 0, 0]);
             put(b, 7 * PAGE + 16, &[0xff; 8]);
         },
-        "page 7 at offset 7168: 18446744073709551615 elements do not fit into 1000 bytes",
+        "page 7 at offset 7168: invalid element count: 18446744073709551615 elements do not fit \
+         into 1000 bytes",
     );
     check_damage(
         |b| {
             add_freelist(b, &[]);
             put(b, 7 * PAGE + 8, &[2]);
         },
-        "page 7 at offset 7168: page flags 0x0002, want freelist (0x0010)",
+        "page 7 at offset 7168: unexpected page type: found flags 0x0002, expected freelist \
+         (0x0010)",
     );
     check_damage(
         |b| put_in_metas(b, 32, &5_u64.to_le_bytes()),
-        "page 5 at offset 5120: page flags 0x0001, want freelist (0x0010)",
+        "page 5 at offset 5120: unexpected page type: found flags 0x0001, expected freelist \
+         (0x0010)",
     );
 }
 
@@ -299,8 +335,10 @@ fn truncated_anywhere() {
     }
     check_damage(
         |b| b.truncate(6 * PAGE + 17),
-        "page 6 at offset 6161: the file ends after 6161 bytes, the page needs 7168\n\
-         page 6 at offset 6144: the file ends after 6161 bytes, the page needs 7168",
+        "page 6 at offset 6161: unexpected end of file: the file has 6161 bytes, but the page \
+         requires 7168\n\
+         page 6 at offset 6144: unexpected end of file: the file has 6161 bytes, but the page \
+         requires 7168",
     );
 }
 
@@ -310,18 +348,16 @@ fn files_that_are_no_database() {
     assert_eq!(says(b""), "the file is empty");
     let long = |head: &[u8]| [head, &[7; 4000]].concat();
     for (bytes, want) in [
-        (long(b"\x1f\x8b\x08"), "it looks like gzip (decompress it first)"),
-        (long(b"\x28\xb5\x2f\xfd"), "it looks like zstd (decompress it first)"),
-        (long(b"PK\x03\x04"), "it looks like a zip archive (unpack it first)"),
-        (b"hello, this is a note\n".repeat(300), "it looks like text"),
-        (vec![0; 5000], "it looks like a file of zeros"),
-        (b"x".to_vec(), "it looks like text"),
+        (long(b"\x1f\x8b\x08"), "a gzip file (decompress it first)"),
+        (long(b"\x28\xb5\x2f\xfd"), "a zstd file (decompress it first)"),
+        (long(b"PK\x03\x04"), "a zip archive (unpack it first)"),
+        (b"hello, this is a note\n".repeat(300), "a text file"),
+        (vec![0; 5000], "a file that is filled with zeros"),
+        (b"x".to_vec(), "a text file"),
     ] {
         let said = says(&bytes);
-        assert!(
-            said.starts_with(&format!("not a bbolt database: {want}; page 0 at offset 0: ")),
-            "{said}"
-        );
+        let start = format!("not a bbolt database: this looks like {want}; page 0 at offset 0: ");
+        assert!(said.starts_with(&start), "{said}");
     }
 }
 

@@ -210,18 +210,17 @@ fn refuses_what_bbolt_could_not_read() {
     let writer = BulkWriter::new(Vec::new(), Layout::new(4096, 4096).unwrap()).unwrap();
     let mut bucket = writer.bucket(b"b").unwrap();
     bucket.put(b"k", b"").unwrap();
-    let refused = |result: Result<(), BulkError>| result.unwrap_err().to_string();
-    assert_eq!(refused(bucket.put(b"k", b"")), "key 6b does not come after the one before");
-    assert_eq!(refused(bucket.put(b"a", b"")), "key 61 does not come after the one before");
-    assert_eq!(refused(bucket.put(b"", b"")), "a key of 0 bytes, where 1 to 32768 are possible");
+    let refused = |result: Result<(), BulkError>, want: &str| {
+        let error = result.unwrap_err().to_string();
+        assert!(error.starts_with(want), "{error}");
+    };
+    refused(bucket.put(b"k", b""), "key 6b is out of order");
+    refused(bucket.put(b"a", b""), "key 61 is out of order");
+    refused(bucket.put(b"", b""), "invalid key size: 0 bytes (bbolt allows 1 to 32768)");
     let long = vec![0xff; 32769];
-    assert_eq!(
-        refused(bucket.put(&long, b"")),
-        "a key of 32769 bytes, where 1 to 32768 are possible"
-    );
+    refused(bucket.put(&long, b""), "invalid key size: 32769 bytes (bbolt allows 1 to 32768)");
     let writer = bucket.finish().unwrap();
-    let error = writer.bucket(b"b").map(drop).unwrap_err().to_string();
-    assert_eq!(error, "bucket 62 does not come after the one before");
+    refused(writer.bucket(b"b").map(drop), "bucket 62 is out of order");
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn what_is_no_database_is_said_to_be_what_it_is() {
     let gzip = [&[0x1f, 0x8b, 8, 0][..], &[7; 5000]].concat();
     for (bytes, want) in [
         (&b""[..], "bad.db: the file is empty"),
-        (b"once upon a time\n", "it looks like text"),
+        (b"once upon a time\n", "looks like a text file"),
         (&gzip, "unpacking bad.db: "),
         (&[0; 9000], "not a bbolt database"),
     ] {
@@ -135,12 +135,12 @@ fn a_file_that_was_cut_is_refused_wherever_that_was() {
     // Without its end it might be a database that was copied: one has to say so.
     let output = scene.restore(&whole, &[]);
     assert_eq!(output.status.code(), Some(3));
-    assert!(stderr(&output).contains("has no SHA-256 at its end"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("has no SHA-256 checksum"), "{}", stderr(&output));
     scene.check_untouched("no digest");
     let output = scene.restore(&whole[..content], &["--skip-hash-check"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let stdout = String::from_utf8(output.stdout).unwrap();
-    assert!(stdout.contains("cost no data"), "{stdout}");
+    assert!(stdout.contains("no data loss"), "{stdout}");
 }
 
 /// A leaf in the middle of the records.
@@ -179,7 +179,7 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
     scene.check_untouched("a wrong digest");
     // What it should be is said.
     let told = stderr(&output);
-    let (_, right) = told.split_once("the bytes before it give ").unwrap();
+    let (_, right) = told.split_once("computed SHA-256 is ").unwrap();
     let digits = &right.as_bytes()[..64];
     let text = |pair: &[u8]| String::from_utf8(pair.to_vec()).unwrap();
     let digest = digits.chunks(2).map(|pair| u8::from_str_radix(&text(pair), 16).unwrap());
@@ -206,13 +206,13 @@ fn a_snapshot_that_was_cut_within_its_digest_is_named_so() {
         let bytes = [&whole[..], &vec![0; more]].concat();
         let output = scene.run(&["status", "bad.db"], &bytes);
         assert_eq!(output.status.code(), Some(3), "{more}: {}", stderr(&output));
-        assert!(stderr(&output).contains("the file was cut"), "{more}: {}", stderr(&output));
+        assert!(stderr(&output).contains("the file is truncated"), "{more}: {}", stderr(&output));
         assert!(stderr(&output).contains("do not rely on this one"), "{}", stderr(&output));
         let stdout = String::from_utf8(output.stdout).unwrap();
-        assert!(stdout.contains("snapshot or db file that was cut"), "{stdout}");
+        assert!(stdout.contains("truncated snapshot or db file"), "{stdout}");
         let output = scene.run(&["hashkv", "bad.db"], &bytes);
         assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-        assert!(stderr(&output).contains("warning: bad.db: the file was cut"), "{more}");
+        assert!(stderr(&output).contains("warning: bad.db: the file is truncated"), "{more}");
     }
     for args in [["status", "bad.db"], ["hashkv", "bad.db"]] {
         let output = scene.run(&args, &whole);
@@ -237,7 +237,8 @@ fn of_a_raft_log_that_lies_elsewhere_nothing_is_claimed() {
         let output = scene.run(&["status", "data"], b"");
         assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
         let stdout = String::from_utf8(output.stdout).unwrap();
-        assert!(stdout.contains("raft log   not in this directory: give --wal-dir"), "{stdout}");
+        let wal = stdout.lines().find(|line| line.starts_with("WAL ")).expect(&stdout);
+        assert!(wal.contains("not found") && wal.contains("--wal-dir"), "{stdout}");
         let output = scene.run(&["status", "data", "-w=json"], b"");
         let stdout = String::from_utf8(output.stdout).unwrap();
         for field in ["walSegments", "walTerm", "walCommit", "walBeyond"] {
@@ -257,7 +258,7 @@ fn a_database_that_is_locked_is_not_read() {
     for command in ["status", "hashkv"] {
         let output = read(command);
         assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
-        assert!(stderr(&output).contains("locked by a process"), "{}", stderr(&output));
+        assert!(stderr(&output).contains("locked by a running process"), "{}", stderr(&output));
         assert!(stderr(&output).contains("rekindle save"), "{}", stderr(&output));
     }
     held.unlock().unwrap();
@@ -293,18 +294,18 @@ fn a_bit_that_was_turned_is_found_or_does_no_harm() {
 fn a_capture_that_makes_no_sense_is_refused() {
     let spool = tempfile::tempdir().unwrap();
     let archive = spool.path().join("none").display().to_string();
-    for (flags, want) in [
-        (&["--flush-interval", "500ms"][..], "--flush-interval of 0.5 s: at least 1 s makes sense"),
-        (&["--base-interval", "30s"], "--base-interval of 30 s: at least 60 s makes sense"),
-        (&["--journal", "5KiB"], "--journal of 5120 bytes: at least 16MiB makes sense"),
-        (&["--witness-interval", "x"], "no length of time"),
+    for (flag, value, want) in [
+        ("--flush-interval", "500ms", "got 0.5 s, the minimum is 1 s"),
+        ("--base-interval", "30s", "got 30 s, the minimum is 60 s"),
+        ("--journal", "5KiB", "got 5120 bytes, the minimum is 16MiB"),
+        ("--hash-check-interval", "x", "invalid duration"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command.args(["capture", "--archive", &archive]).args(flags);
+        command.args(["capture", "--archive", &archive, flag, value]);
         let output = command.env_clear().output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{told}");
-        assert!(told.contains(want), "{told}");
+        assert!(told.contains(flag) && told.contains(want), "{told}");
     }
 }
 
@@ -317,7 +318,7 @@ fn a_spool_within_the_archive_is_refused() {
     command.args(["capture", "--archive", ".", "--spool", "spool"]).current_dir(&archive);
     let output = command.env_clear().output().unwrap();
     let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(2) && told.contains("is not encrypted"), "{told}");
+    assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
 }
 
 /// Paths were compared as they were spelt.
@@ -332,7 +333,7 @@ fn a_spool_within_the_archive_is_refused_behind_a_link_too() {
         command.args(["capture", "--archive", archive, "--spool", spool]).current_dir(&folder);
         let output = command.env_clear().output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(2) && told.contains("is not encrypted"), "{told}");
+        assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
     }
 }
 
@@ -351,17 +352,17 @@ fn names_that_cannot_mean_an_archive_are_told_apart() {
         assert_eq!(code, 0, "{told}");
     }
     let (code, told) = run(&["save", "one@latest", "--spool", "spool"]);
-    assert!(code == 2 && told.contains("a point of the archive one"), "{code}: {told}");
+    assert!(code == 2 && told.contains("restore point of archive one"), "{code}: {told}");
     assert!(!directory.path().join("one@latest").exists());
     let (code, told) = run(&["archive", "repair", "one", "--from", "other"]);
-    assert!(code == 4 && told.contains("are two archives"), "{code}: {told}");
+    assert!(code == 4 && told.contains("are different archives"), "{code}: {told}");
     let (code, told) = run(&["archive", "copy", "one", "other"]);
-    assert!(code == 4 && told.contains("other is another archive"), "{code}: {told}");
+    assert!(code == 4 && told.contains("other is a different archive"), "{code}: {told}");
     fs::create_dir(directory.path().join("one/timelines")).unwrap();
     fs::write(directory.path().join("one/timelines/x"), "").unwrap();
     fs::remove_file(directory.path().join("one/archive.json")).unwrap();
     let (code, told) = run(&["archive", "list", "one"]);
-    assert!(code == 6 && told.contains("has lost its archive.json"), "{code}: {told}");
+    assert!(code == 6 && told.contains("archive.json is missing"), "{code}: {told}");
 }
 
 /// `rekindle ... 2>&1 | head`: what is being done goes on, and ends as it would.

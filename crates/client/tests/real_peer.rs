@@ -69,7 +69,7 @@ async fn what_is_no_member_is_told_from_nobody() {
     let url = format!("http://{}", mute.local_addr().expect("an address"));
     let timeouts = Timeouts { command: Duration::from_millis(100), ..Timeouts::default() };
     let found = at_peer_url(&url, TlsFiles::default(), &timeouts).await.expect("a valid URL");
-    assert_eq!(found, AtPeerUrl::Unknown("no answer within 100ms".to_owned()));
+    assert_eq!(found, AtPeerUrl::Unknown("the request timed out after 100ms".to_owned()));
 
     // The port for clients is a mistake that is easily made.
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -77,7 +77,7 @@ async fn what_is_no_member_is_told_from_nobody() {
     else {
         panic!("clients are not told the cluster's id")
     };
-    assert_eq!(why, "it answers 404 Not Found and names no cluster");
+    assert_eq!(why, "the server returned HTTP 404 Not Found without an etcd cluster ID");
     let error = at_peer_url("ftp://h:1", TlsFiles::default(), &timeouts).await.unwrap_err();
     assert!(matches!(error, Error::Endpoint { .. }), "{error}");
 }

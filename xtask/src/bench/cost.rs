@@ -101,13 +101,13 @@ impl Bench<'_> {
         self.init_anew(&archive)?;
         measure::settle()?;
         let (began, capture) = (Instant::now(), self.capture(&stage.followed, &archive, &[])?);
-        let first_base = self.until_it_says(stage, &capture, "writing into")?;
+        let first_base = self.until_it_says(stage, &capture, "writing to archive")?;
         measure::settle()?;
         let tail = (0..TAIL_TURNS).map(|_| self.pair(stage, &stage.followed, &capture));
         let tail = tail.collect::<Result<_>>()?;
         thread::sleep(SNAPSHOTS_APART.saturating_sub(began.elapsed()));
         capture.signal("-USR1")?;
-        let later_base = self.until_it_says(stage, &capture, "equal to what was there")?;
+        let later_base = self.until_it_says(stage, &capture, "consistent with the archive")?;
         drop(capture);
         measure::settle()?;
         Ok([tail, first_base, later_base, self.beside_snapshot(stage)?, self.beside_hash(stage)?])

@@ -229,7 +229,7 @@ impl Bench<'_> {
         let mut load = self.puts_together(&server, rate, together, BUSY_SECONDS)?;
         let used = measure::watch(follower.pid(), || load.has_ended())?;
         let load = Load::parse(&load.said()?)?;
-        let given_up = follower.said()?.matches("the watch was ended").count();
+        let given_up = follower.said()?.matches("catching up from a snapshot").count();
         if given_up == 0 {
             follower.stop()?;
             let last = self.newest_of("busy")?;
@@ -301,10 +301,10 @@ impl Bench<'_> {
         let behind = self.revision(&server)? - before;
         let (began, busy) = (Instant::now(), measure::busy()?);
         follower.signal("-CONT")?;
-        follower.wait_for("the watch was ended", self.runner.interrupt)?;
+        follower.wait_for("catching up from a snapshot", self.runner.interrupt)?;
         let noticed = began.elapsed().as_secs_f64();
         // The first base was made before the stall.
-        follower.wait_for("equal to what was there", self.runner.interrupt)?;
+        follower.wait_for("consistent with the archive", self.runner.interrupt)?;
         let resumed = began.elapsed().as_secs_f64();
         // As long as it would take if no core ever waited.
         let work = (measure::busy()? - busy) / thread::available_parallelism()?.get() as f64;
@@ -373,7 +373,7 @@ impl Bench<'_> {
             self.runner.interrupt.check()?;
             let mut follower =
                 self.capture(&server, &archive, &["--flush-interval=1s", "-w=json"])?;
-            follower.wait_for("writing into", self.runner.interrupt)?;
+            follower.wait_for("writing to archive", self.runner.interrupt)?;
             self.wait_until_it_has("loss", self.revision(&server)?)?;
             let load = self.puts(&server, STEADY_RATE, 60)?;
             // Not always at the same place between two flushes.
@@ -412,7 +412,7 @@ impl Bench<'_> {
         self.init_anew(&archive)?;
         let flags = ["--flush-interval=1s"];
         let mut writer = self.capture(&server, &archive, &flags)?;
-        writer.wait_for("writing into", self.runner.interrupt)?;
+        writer.wait_for("writing to archive", self.runner.interrupt)?;
         let _load = self.puts(&server, TAKEOVER_RATE, 600)?;
         let mut seconds = Vec::new();
         for round in 0..self.runner.runs as u64 {
@@ -443,7 +443,7 @@ impl Bench<'_> {
         let archive = self.store.kept(name);
         self.init_anew(&archive)?;
         let mut follower = self.capture(server, &archive, flags)?;
-        follower.wait_for("writing into", self.runner.interrupt)?;
+        follower.wait_for("writing to archive", self.runner.interrupt)?;
         Ok(follower)
     }
 
@@ -471,7 +471,7 @@ impl Bench<'_> {
         let mut command: Command = etcd::command(&[&self.programs.rekindle, "capture"]);
         command.args(["--endpoints", &server.endpoint()]).arg("--archive").arg(archive);
         command.arg("--spool").arg(beside(host, "-spool"));
-        command.args(["--witness-interval", "0s"]).args(flags);
+        command.args(["--hash-check-interval", "0s"]).args(flags);
         Background::start(command, &beside(host, ".log"))
     }
 

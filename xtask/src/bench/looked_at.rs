@@ -51,7 +51,7 @@ impl Bench<'_> {
         let line = agent.wait_for("the dashboard is at ", self.runner.interrupt)?;
         let url = line.split("the dashboard is at ").nth(1).unwrap_or_default();
         let url = url.split('/').take(3).collect::<Vec<_>>().join("/");
-        agent.wait_for("following from revision", self.runner.interrupt)?;
+        agent.wait_for("continuous backup started", self.runner.interrupt)?;
         let mut lags = [const { Vec::new() }; 2];
         for _ in 0..self.runner.runs {
             lags[0].push(self.lag(&server, &url)?);

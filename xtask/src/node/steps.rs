@@ -147,7 +147,7 @@ impl Trial {
         said(&mut self.rekindle(&["archive", "init", &self.archive(), "--unencrypted"]))?;
         self.start(self.rekindle(&["agent"]), "agent.log")?;
         self.interrupt.until("the agent follows etcd", WITHIN, || {
-            Ok(self.said().contains("following from revision").then_some(()))
+            Ok(self.said().contains("continuous backup started").then_some(()))
         })?;
         Ok("the agent follows the etcd of the manifest".to_owned())
     }
@@ -208,7 +208,7 @@ impl Trial {
         let [check, doctor, ..] = self.page()?;
         let Output { stdout, stderr, .. } = self.typed(&check)?.output()?;
         let (printed, told) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-        ensure!(printed.contains("1 of 1 voting members serve"), "{printed}\n{told}");
+        ensure!(printed.contains("1 of 1 voting members are available"), "{printed}\n{told}");
         let Output { status, stdout, stderr } = self.typed(&doctor)?.output()?;
         let (printed, told) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
         ensure!(status.code() == Some(10), "{status}:\n{printed}\n{told}");
@@ -239,7 +239,10 @@ impl Trial {
         let began = Instant::now();
         let Output { status, stderr, .. } = self.recover()?;
         let told = String::from_utf8_lossy(&stderr).into_owned();
-        ensure!(!status.success() && told.contains("all was taken back"), "{status}: {told}");
+        ensure!(
+            !status.success() && told.contains("all hosts were rolled back"),
+            "{status}: {told}"
+        );
         let after = fs::read_to_string(&manifest).context("the manifest is not back")?;
         ensure!(after == wrong, "the manifest has changed:\n{after}");
         fs::write(&manifest, good)?;
@@ -257,12 +260,12 @@ impl Trial {
     fn recovers(&self) -> Result<String> {
         let [_, _, _, plan, _, undo, _] = self.page()?;
         let planned = said(&mut self.typed(&plan)?)?;
-        ensure!(planned.contains("All are restored from the backup"), "{planned}");
+        ensure!(planned.contains("All members will be restored"), "{planned}");
         let began = Instant::now();
         let Output { status, stdout, stderr } = self.recover()?;
         let (printed, told) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
         ensure!(status.success(), "{status}:\n{printed}\n{told}");
-        ensure!(printed.contains("members answer with this HashKV"), "{printed}");
+        ensure!(printed.contains("members report this HashKV"), "{printed}");
         let took = began.elapsed();
         self.interrupt.until("kube-apiserver is ready", WITHIN, || {
             Ok(self.node.kubectl(&["get", "--raw", "/readyz"]).ok())
@@ -270,9 +273,9 @@ impl Trial {
         let (took, ready) = (took.as_secs_f64(), began.elapsed().as_secs_f64());
         let undo = runbooks::of_recovery(&undo, &printed)?;
         let planned = said(&mut self.typed(&format!("{undo} --dry-run"))?)?;
-        ensure!(planned.contains("what was set aside is put back"), "{planned}");
+        ensure!(planned.contains("will move the old data back"), "{planned}");
         let line = |name: &str| printed.lines().find(|it| it.starts_with(name)).unwrap_or_default();
-        Ok(format!("in {took:.1} s, kube-apiserver ready after {ready:.1} s; {}", line("proven")))
+        Ok(format!("in {took:.1} s, kube-apiserver ready after {ready:.1} s; {}", line("verified")))
     }
 
     fn every_object_is_as_it_was(&self) -> Result<String> {
@@ -336,7 +339,7 @@ impl Trial {
             found.with_context(|| format!("the manifest has no {name}"))
         };
         let key = self.node.path("host.key").display().to_string();
-        let public = said(&mut self.rekindle(&["unattended", "--make-key", &key]))?;
+        let public = said(&mut self.rekindle(&["unattended", "--generate-key", &key]))?;
         let (name, url) = (flag("- --name=")?, flag("- --initial-advertise-peer-urls=")?);
         let unattended = json!({
             "signingKey": key, "afterBoot": "0s",
@@ -377,8 +380,8 @@ impl Trial {
         said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
         let began = Instant::now();
         self.interrupt.until("it is back", 2 * WITHIN, || {
-            let is_new = self.said().contains("its etcd is started in the new cluster")
-                && self.said().contains("its etcd had begun with nothing");
+            let is_new = self.said().contains("started etcd in the restored cluster")
+                && self.said().contains("started on an empty data directory");
             let web = || self.node.kubectl(&["-n", "shop", "get", "deploy/web"]);
             Ok((is_new && web().is_ok()).then_some(()))
         })?;

@@ -87,8 +87,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "another history keeps the journal of the one before",
         file: MACHINE,
-        right: "        self.end_watch(Duration::ZERO);\n        self.actions.push_back(Action::ClearJournal);\n        // Until",
-        wrong: "        self.end_watch(Duration::ZERO);\n        // Until",
+        right: "        self.end_watch(Duration::ZERO);\n        self.actions.push_back(Action::ClearJournal);\n",
+        wrong: "        self.end_watch(Duration::ZERO);\n",
         tests: FOLLOWED,
     },
     Bug {

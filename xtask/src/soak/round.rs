@@ -196,7 +196,9 @@ impl Round {
                 let end = |way| self.rekindle(&["restore", way, "--data-dir", &member, "--yes"]);
                 match end(way) {
                     // A first restore that lacks only its last step has nothing to bring back, and says what ends it.
-                    Err(told) if is_first && told.to_string().contains("--resume ends it") => {
+                    Err(told)
+                        if is_first && told.to_string().contains("no previous one exists") =>
+                    {
                         end("--resume")?
                     }
                     ended => ended?,

@@ -50,19 +50,19 @@ impl Trial {
         }
         self.machine.run(&["systemctl", "stop", UNIT])?;
         let planned = self.typed(&site, &plan)?;
-        ensure!(planned.contains("nothing is lost"), "{planned}");
+        ensure!(planned.contains("no data will be lost"), "{planned}");
         self.typed(&site, &format!("{recover} --yes"))?;
         ensure!(self.count(&site)? == KEPT + LOST, "it was not started with what it had");
         self.lose_data()?;
         let printed =
-            self.on_member(&site, &["recover", BACKUP, "--yes", "--although-it-serves"])?;
+            self.on_member(&site, &["recover", BACKUP, "--yes", "--allow-healthy-cluster"])?;
         self.has_come_back(&site, &printed)?;
         self.lose_data()?;
-        let printed = self.typed(&site, &format!("{recover} --yes --although-it-serves"))?;
+        let printed = self.typed(&site, &format!("{recover} --yes --allow-healthy-cluster"))?;
         self.has_come_back(&site, &printed)?;
         let undo = runbooks::of_recovery(&undo, &printed)?;
         let planned = self.typed(&site, &format!("{undo} --dry-run"))?;
-        ensure!(planned.contains("what was set aside is put back"), "{planned}");
+        ensure!(planned.contains("will move the old data back"), "{planned}");
         Ok(format!("a unit's etcd came back from {BACKUP} with {KEPT} keys, and starts again so"))
     }
 
@@ -75,7 +75,7 @@ impl Trial {
 
     /// With what the backup has, and its unit is what it was.
     fn has_come_back(&self, site: &Site, printed: &str) -> Result<()> {
-        ensure!(printed.contains("1 of 1 members answer with this HashKV"), "{printed}");
+        ensure!(printed.contains("1 of 1 members report this HashKV"), "{printed}");
         ensure!(self.count(site)? == KEPT, "it has not what the backup has");
         ensure!(printed.contains("+ ExecStart=/usr/local/bin/etcd"), "{printed}");
         ensure!(!self.machine.path(SETTINGS).exists(), "its unit is not what it was");
@@ -103,11 +103,11 @@ impl Trial {
             fs::remove_dir_all(self.machine.path(&data_of(site)))?;
         }
         let planned = self.typed(&sites[0], &plan)?;
-        ensure!(planned.contains("All are restored from the backup"), "{planned}");
+        ensure!(planned.contains("All members will be restored"), "{planned}");
         let printed = self.typed(&sites[0], &format!("{recover} --yes"))?;
-        ensure!(printed.contains("3 of 3 members answer with this HashKV"), "{printed}");
+        ensure!(printed.contains("3 of 3 members report this HashKV"), "{printed}");
         let differs =
-            "--quota-backend-bytes is not the same everywhere: m1 etcd's default, m2 4294967296";
+            "--quota-backend-bytes differs between the hosts: m1 etcd's default, m2 4294967296";
         ensure!(printed.contains(differs), "{printed}");
         for site in &sites {
             self.is_as_it_was(site)?;
@@ -132,9 +132,9 @@ impl Trial {
         let [plan, back] = [plan, back].map(|line| line.replace(runbooks::TIME, now.trim()));
         self.put(first, KEPT..KEPT + LOST)?;
         let planned = self.typed(first, &plan)?;
-        ensure!(planned.contains("All are restored from the backup"), "{planned}");
+        ensure!(planned.contains("All members will be restored"), "{planned}");
         let printed = self.typed(first, &format!("{back} --yes"))?;
-        ensure!(printed.contains("3 of 3 members answer with this HashKV"), "{printed}");
+        ensure!(printed.contains("3 of 3 members report this HashKV"), "{printed}");
         ensure!(self.count(other)? == KEPT, "it has not what it had then");
         let undo = runbooks::of_recovery(undo, &printed)?;
         self.typed(first, &format!("{undo} --yes"))?;
@@ -152,7 +152,7 @@ impl Trial {
         self.machine.run(&["systemctl", "stop", &unit_of(site)])?;
         fs::remove_dir_all(self.machine.path(&data_of(site)).join("member"))?;
         let seen = self.typed(first, &format!("{check} || test $? = 10"))?;
-        ensure!(seen.contains("degraded: 2 of 3 voting members serve"), "{seen}");
+        ensure!(seen.contains("degraded: 2 of 3 voting members are available"), "{seen}");
         self.refuses_units_that_cannot_join(first, site, replace)?;
         let planned = self.typed(site, plan)?;
         ensure!(planned.contains("as a learner"), "{planned}");

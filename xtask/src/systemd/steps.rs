@@ -230,7 +230,7 @@ impl Trial {
             WITHIN,
             |machine| Ok(machine.path(SNAPSHOT).is_file().then_some(())),
         )?;
-        let line = "the configuration was read anew";
+        let line = "reloaded the configuration";
         ensure!(self.journal()?.contains(line), "the journal does not say \"{line}\"");
         let now = self.property("MainPID")?;
         ensure!(now == pid, "the agent was process {pid}, and is {now}");

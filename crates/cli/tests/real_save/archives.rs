@@ -37,15 +37,16 @@ fn bases_are_listed_with_what_they_hold() {
     done(&mut archive(&["init", "--unencrypted"], &place));
     assert_eq!(fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o700);
     let (nothing, _) = done(&mut archive(&["list"], &place));
-    assert_eq!(nothing, "nothing has been saved into it\n");
+    assert_eq!(nothing, "The archive contains no backups.\n");
 
     cluster.etcdctl(["put", "a", "1"]);
     done(&mut save(&cluster, &place, &spool));
     cluster.etcdctl(["put", "b", "2"]);
     cluster.etcdctl(["del", "a"]);
     let (told, _) = done(&mut save(&cluster, &place, &spool));
-    assert!(told.contains("base of revision 4 into"), "{told}");
-    assert!(told.contains("with the base of revision 2: equal; 1 records were there, 2"), "{told}");
+    assert!(told.contains("base backup of revision 4 to"), "{told}");
+    assert!(told.contains("consistent with the base backup of revision 2;"), "{told}");
+    assert!(told.contains("; 1 key versions already stored, 2 new"), "{told}");
     let points = listed(&place);
     let numbers =
         |field: &str| points.iter().map(|point| point[field].as_i64().unwrap()).collect::<Vec<_>>();
@@ -74,16 +75,16 @@ fn bases_are_listed_with_what_they_hold() {
     let mut copy = rekindle();
     copy.args(["archive", "copy", "archive", "copied", "--storage-provider=Local", &local]);
     let told = failed(2, &mut copy);
-    assert!(told.contains("--storage-provider names one place, and here are two"), "{told}");
+    assert!(told.contains("--storage-provider cannot be used"), "{told}");
     // Where the archive was, no plain snapshot is written: a mount may be missing.
     let gone = target.dir().join("gone");
     fs::rename(&place, &gone).unwrap();
     let told = failed(4, &mut save(&cluster, &place, &spool));
-    assert!(told.contains("was an archive when this host last saved"), "{told}");
+    assert!(told.contains("this host has saved backups to an archive there"), "{told}");
     assert!(!place.exists());
     fs::rename(&gone, &place).unwrap();
     let (told, _) = done(save(&cluster, &place, &spool).arg("--full"));
-    assert!(told.contains("written in full: that was asked for"), "{told}");
+    assert!(told.contains("written in full: a full backup was requested"), "{told}");
 }
 
 #[test]
@@ -91,9 +92,9 @@ fn what_is_no_archive_is_refused_with_both_remedies() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let told = failed(2, &mut save(&cluster, target.dir(), target.dir()));
-    assert!(told.contains("is a directory, and no archive"), "{told}");
+    assert!(told.contains("is a directory, but not an archive"), "{told}");
     assert!(told.contains("rekindle archive init"), "{told}");
-    assert!(told.contains("name a file in it"), "{told}");
+    assert!(told.contains("specify a file name"), "{told}");
 
     let place = target.dir().join("archive");
     let told = failed(2, &mut archive(&["init"], &place));
@@ -103,19 +104,19 @@ fn what_is_no_archive_is_refused_with_both_remedies() {
     assert!(!place.exists(), "nothing initialises itself");
     done(&mut archive(&["init", "--unencrypted"], &place));
     let told = failed(4, &mut archive(&["init", "--unencrypted"], &place));
-    assert!(told.contains("holds an archive already"), "{told}");
+    assert!(told.contains("an archive already exists"), "{told}");
     let told = failed(4, &mut archive(&["init", "--unencrypted"], target.dir()));
     assert!(told.contains("is not empty"), "{told}");
     let told = failed(6, &mut archive(&["list"], &target.dir().join("missing")));
     assert!(told.contains("No such file or directory"), "{told}");
     let told = failed(6, &mut archive(&["list"], target.dir()));
-    assert!(told.contains("holds no archive"), "{told}");
+    assert!(told.contains("no archive found"), "{told}");
 
     fs::write(place.join("archive.json"), "{\"format\": 9}").unwrap();
     let told = failed(4, &mut save(&cluster, &place, target.dir()));
-    assert!(told.contains("format version 9, and this rekindle knows those up to 1"), "{told}");
+    assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
     let told = failed(4, rekindle().arg("status").arg(&place));
-    assert!(told.contains("format version 9, and this rekindle knows those up to 1"), "{told}");
+    assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
 }
 
 /// A damaged archive once made every member send its snapshot, one after the other; and a damaged
@@ -176,7 +177,7 @@ fn an_unreadable_base_is_named_and_the_others_are_listed() {
     assert_eq!(json["restorePoints"].as_array().unwrap().len(), 1);
     assert_eq!(json["restorePoints"][0]["revision"], 3);
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains(&format!("{object}: it ends within its header")), "{told}");
+    assert!(told.contains(&format!("{object}: unexpected end of data")), "{told}");
 }
 
 /// Where a restore point cannot be brought back, its user is told of one that can.
@@ -210,8 +211,8 @@ fn damage_names_a_restore_point_that_it_spares() {
     export.args(["archive", "export", latest]).arg(target.dir().join("exported.db"));
     for command in [&mut restore(latest), &mut export] {
         let told = failed(3, command);
-        assert!(told.contains("1 of 1 other restore points of the cluster have no part"), "{told}");
-        assert!(told.contains("the nearest is revision 2 of "), "{told}");
+        assert!(told.contains("1 of the cluster's 1 other restore points are intact"), "{told}");
+        assert!(told.contains("this one is revision 2 from "), "{told}");
         assert!(told.contains(&format!("rekindle archive repair {latest} --from")), "{told}");
     }
     let told = failed(3, &mut restore(latest));
@@ -221,7 +222,7 @@ fn damage_names_a_restore_point_that_it_spares() {
     fs::remove_dir_all(target.dir().join("restored")).unwrap();
     damage("pack");
     let told = failed(3, &mut restore(latest));
-    assert!(told.contains("no other restore point of cluster "), "{told}");
+    assert!(told.contains("has no other intact restore point"), "{told}");
 }
 
 #[test]
@@ -237,9 +238,9 @@ fn old_restore_points_go_when_somebody_has_agreed() {
     let before = files(&place);
     let rules = ["prune", "--keep-last=1"];
     let (plan, _) = done(archive(&rules, &place).arg("--dry-run"));
-    assert!(plan.contains("the newest") && plan.contains("no rule keeps it"), "{plan}");
+    assert!(plan.contains("newest backup") && plan.contains("matches no retention rule"), "{plan}");
     let told = failed(4, &mut archive(&rules, &place));
-    assert!(told.contains("nobody is here to be asked"), "{told}");
+    assert!(told.contains("confirmation is required"), "{told}");
     assert_eq!(files(&place), before, "a plan touches nothing");
 
     let (json, _) = done(archive(&rules, &place).args(["--yes", "-w=json"]));
@@ -252,17 +253,19 @@ fn old_restore_points_go_when_somebody_has_agreed() {
     done(&mut archive(&["verify", "--level=proven"], &place));
     cluster.etcdctl(["put", "a", "4"]);
     let (told, _) = done(&mut save(&cluster, &place, &spool));
-    assert!(told.contains("with the base of revision 4: equal"), "{told}");
+    assert!(told.contains("consistent with the base backup of revision 4;"), "{told}");
     // By no rule nothing goes; by this one, one of a day stays.
-    let (told, warned) = done(archive(&["prune"], &place).arg("--yes"));
-    assert!(told.contains("removed    0 restore points"), "{told}");
-    assert!(warned.contains("no rule was given"), "{warned}");
+    let prune = |words: &[&str]| {
+        let (json, warned) = done(archive(words, &place).args(["--yes", "-w=json"]));
+        (serde_json::from_str::<Value>(&json).unwrap()["removed"].clone(), warned)
+    };
+    let (removed, warned) = prune(&["prune"]);
+    assert_eq!(removed, 0);
+    assert!(warned.contains("no retention rule limits"), "{warned}");
     let daily = ["prune", "--keep-daily=7"];
-    let (told, _) = done(archive(&daily, &place).arg("--yes"));
-    assert!(told.contains("removed    0 restore points"), "the older one was proven: {told}");
+    assert_eq!(prune(&daily).0, 0, "the older backup is the newest verified one");
     done(&mut archive(&["verify", "--level=proven"], &place));
-    let (told, _) = done(archive(&daily, &place).arg("--yes"));
-    assert!(told.contains("removed    1 restore points"), "{told}");
+    assert_eq!(prune(&daily).0, 1);
     let told = failed(2, archive(&["prune", "--keep-within=soon"], &place).arg("--yes"));
-    assert!(told.contains("is no length of time"), "{told}");
+    assert!(told.contains("invalid duration"), "{told}");
 }

@@ -77,7 +77,7 @@ fn with_client_certificates_and_a_password() {
                 .env("ETCDCTL_KEY", &client.key)
                 .env("ETCDCTL_USER", format!("{ROOT_USER}:{ROOT_PASSWORD}")),
         );
-        assert!(stdout.contains("sound: no damage in pages and records"), "{stdout}");
+        assert!(stdout.contains("no corruption found"), "{stdout}");
         assert!(!format!("{stdout}{stderr}").contains(ROOT_PASSWORD));
         assert_eq!(target.names(), ["snap.db"]);
     }
@@ -127,7 +127,7 @@ fn a_bit_turned_in_a_value_is_found_by_the_digest_and_no_more_is_claimed() {
         command
     };
     let (told, _) = done(&mut status(&[]));
-    assert!(told.contains("only --verify-hash proves the bytes of values"), "{told}");
+    assert!(told.contains("verified only with --verify-hash"), "{told}");
     let (told, _) = done(&mut status(&["-w=json"]));
     let told: Value = serde_json::from_str(&told).unwrap();
     assert_eq!((&told["sound"], &told["sha256Compared"]), (&true.into(), &false.into()));
@@ -169,7 +169,7 @@ fn a_corrupt_follower_is_never_asked() {
             Ok(member_id)
         });
         let (second, stderr) = save();
-        let warning = format!("warning: member {member_id:x} has raised the alarm CORRUPT\n");
+        let warning = format!("warning: member {member_id:x} has an active CORRUPT alarm\n");
         assert!(stderr.contains(&warning), "{version}: {stderr}");
         assert_ne!(second["endpoint"], first["endpoint"], "{version}");
     }
@@ -201,12 +201,12 @@ fn without_a_quorum_only_when_told_so() {
     let target = Target::new();
     let url = cluster.member(0).client_url();
     let stderr = failed(5, target.save(url).arg("--command-timeout=1s"));
-    assert!(stderr.contains("look whether the cluster has a leader"), "{stderr}");
-    assert!(stderr.contains("rekindle save --without-quorum"), "{stderr}");
+    assert!(stderr.contains("check that the cluster has a leader"), "{stderr}");
+    assert!(stderr.contains("rekindle save --allow-no-quorum"), "{stderr}");
     assert!(target.names().is_empty());
     let command = &mut target.save(url);
-    let (stdout, stderr) = done(command.args(["--command-timeout=1s", "--without-quorum"]));
-    assert!(stderr.contains("warning: no linearizable read"), "{stderr}");
+    let (stdout, stderr) = done(command.args(["--command-timeout=1s", "--allow-no-quorum"]));
+    assert!(stderr.contains("warning: the snapshot may be out of date"), "{stderr}");
     assert!(stdout.contains("revision"), "{stdout}");
 }
 
@@ -222,10 +222,10 @@ fn the_name_gets_a_date_and_missing_directories_are_made() {
     };
     let told = save();
     let made: Vec<_> =
-        told.lines().filter_map(|line| line.strip_prefix("made directory ")).collect();
+        told.lines().filter_map(|line| line.strip_prefix("created directory ")).collect();
     let etcd = target.dir().join("etcd");
     assert_eq!(made, [etcd.to_str().unwrap(), daily.to_str().unwrap()], "{told}");
-    assert!(!save().contains("made directory"));
+    assert!(!save().contains("created directory"));
     let found: Vec<_> = fs::read_dir(&daily).unwrap().collect();
     let name = found[0].as_ref().unwrap().file_name().into_string().unwrap();
     assert!(name.starts_with("etcd-20") && found.len() == 1, "{name}");

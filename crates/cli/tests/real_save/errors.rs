@@ -38,7 +38,7 @@ fn nobody_there() {
     let sites = Sites::new(Members(1));
     let silent = sites.iter().next().unwrap().client_url();
     let target = Target::new();
-    check(5, &target, &mut target.save(&silent), &[&silent, "refused", "etcd is running there"]);
+    check(5, &target, &mut target.save(&silent), &[&silent, "refused", "that etcd is running"]);
     check(2, &target, &mut target.save("ftp://h:1"), &["ftp", "--endpoints"]);
 }
 
@@ -104,7 +104,7 @@ fn users() {
     let stderr = failed(1, save().arg(&wrong));
     assert!(!stderr.contains(ROOT_PASSWORD), "{stderr}");
     check(1, &target, save().arg(&wrong), &["--user", "--password"]);
-    check(1, &target, save().arg("--user=reader:pw"), &["permission denied", "role root"]);
+    check(1, &target, save().arg("--user=reader:pw"), &["permission denied", "root role"]);
     check(2, &target, save().arg("--user=reader"), &["ETCDCTL_PASSWORD"]);
 }
 
@@ -122,39 +122,39 @@ fn names_that_cannot_be_a_file() {
     check(2, &target, &mut save(&directory), &["is a directory", "%Y"]);
     check(2, &target, &mut save("ftp://bucket/x"), &["ftp://", "s3://BUCKET"]);
     for nothing in ["", "-"] {
-        check(2, &target, &mut save(nothing), &["names no file", "name a file"]);
+        check(2, &target, &mut save(nothing), &["invalid snapshot file name", "specify a file"]);
     }
-    check(2, &target, &mut save("%!.db"), &["%!", "%% for a percent sign"]);
+    check(2, &target, &mut save("%!.db"), &["%!", "write %%"]);
 }
 
 #[test]
 fn what_is_no_file_or_is_at_work_is_not_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
-    let save = |path: &Path| {
+    let refused = |path: &Path, reason: &str, remedy: &str| {
         let mut command = crate::command::rekindle();
         command.arg("save").arg(path).arg(format!("--endpoints={}", endpoints(&cluster)));
         let stderr = failed(4, &mut command);
-        assert!(stderr.contains("what to do: name"), "{stderr}");
-        stderr
+        assert!(stderr.contains(reason), "{stderr}");
+        assert!(stderr.contains(&format!("what to do: {remedy}")), "{stderr}");
     };
     let fifo = target.dir().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    assert!(save(&fifo).contains("no regular file"));
-    assert!(save(Path::new("/dev/null")).contains("no regular file"));
+    refused(&fifo, "not a regular file", "specify a regular file");
+    refused(Path::new("/dev/null"), "not a regular file", "specify a regular file");
     // Also one that leads nowhere.
     let link = target.dir().join("link");
     std::os::unix::fs::symlink("nowhere", &link).unwrap();
-    assert!(save(&link).contains("the file itself"));
+    refused(&link, "symbolic link", "specify the link's target");
     // It once cost somebody the identity of an archive.
     let key = target.dir().join("key");
     fs::write(&key, "AGE-SECRET-KEY-1").unwrap();
-    assert!(save(&key).contains("neither a snapshot nor empty"));
+    refused(&key, "not an etcd snapshot", "choose another file name");
     assert_eq!(fs::read(&key).unwrap(), b"AGE-SECRET-KEY-1");
     fs::remove_file(&key).unwrap();
     let database = cluster.member(0).data_dir().join("member/snap/db");
     let before = fs::metadata(&database).unwrap().ino();
-    assert!(save(&database).contains("locked"));
+    refused(&database, "locked", "choose another file name");
     assert_eq!(fs::metadata(&database).unwrap().ino(), before);
     assert_eq!(target.names(), ["fifo", "link"]);
     assert!(fs::metadata(&fifo).unwrap().file_type().is_fifo());

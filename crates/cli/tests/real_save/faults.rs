@@ -48,7 +48,7 @@ fn a_stream_that_stalls_ends_or_is_changed_leaves_what_was_there() {
     for (fault, want) in [
         (Fault::StallAfter(MIDST), "--stall-timeout"),
         (Fault::CutAfter(MIDST), "Snapshot"),
-        (Fault::FlipAfter(MIDST), "the snapshot came damaged or not whole"),
+        (Fault::FlipAfter(MIDST), "snapshot is corrupt or incomplete"),
     ] {
         let proxy = Proxy::start(cluster.member(0).client_url(), fault);
         let stderr = failed(5, target.save(&proxy.url()).arg("--stall-timeout=1s"));
@@ -143,8 +143,8 @@ fn save_on(mount_options: &str, target: &Target, cluster: &Cluster) -> Command {
 fn a_full_or_read_only_file_system_is_named_and_nothing_stays() {
     let cluster = full_cluster();
     for (options, want, remedy) in [
-        ("size=8m", "No space left on device", "make room"),
-        ("ro", "Read-only file system", "not mounted read-only"),
+        ("size=8m", "No space left on device", "free up"),
+        ("ro", "Read-only file system", "writable file system"),
     ] {
         let target = Target::new();
         let output = save_on(options, &target, &cluster).output().unwrap();
@@ -175,7 +175,7 @@ fn an_archive_on_a_full_file_system_holds_nothing_of_the_base() {
     let output = command.arg("--spool").arg(spool.path()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(stderr.contains("No space left") && stderr.contains("make room"), "{stderr}");
+    assert!(stderr.contains("No space left") && stderr.contains("free up"), "{stderr}");
     let left = String::from_utf8(output.stdout).unwrap();
     assert!(left.lines().all(|name| name.ends_with(".json")), "{left}");
     assert_eq!(fs::read_dir(spool.path()).unwrap().count(), 1, "only what init printed");
@@ -195,7 +195,7 @@ fn a_copy_onto_a_full_file_system_ends_with_that() {
     command.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]).arg(target.dir());
     command.arg(env!("CARGO_BIN_EXE_rekindle")).args(["archive", "copy", &from, &to]);
     let told = failed(1, &mut command);
-    assert!(told.contains("No space left") && told.contains("make room"), "{told}");
+    assert!(told.contains("No space left") && told.contains("free up"), "{told}");
     done(rekindle().args(["archive", "copy", &from, &to]));
     done(rekindle().args(["archive", "verify", &to]));
 }
@@ -220,7 +220,7 @@ fn a_member_whose_database_is_damaged_gives_no_backup() {
     damage(&cluster);
     let target = Target::new();
     let stderr = failed(3, &mut target.save(&endpoints(&cluster)));
-    assert!(stderr.contains("the member's database is damaged"), "{stderr}");
-    assert!(stderr.contains("page flags 0x0004"), "{stderr}");
+    assert!(stderr.contains("the member's database is corrupt"), "{stderr}");
+    assert!(stderr.contains("found flags 0x0004"), "{stderr}");
     assert!(target.names().is_empty());
 }
