@@ -88,8 +88,8 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
     let carry_out = || plan.carry_out(&archive, &request);
     let forgot = terminal::watching("erasing", None, position, carry_out).map_err(|error| {
         Failure::from(error).and(
-            "each restore point is either unchanged or fully erased of the key; run the \
-                  command again to finish",
+            "the erasure is incomplete: each restore point is either unchanged or no longer \
+             contains the key; run the command again to finish",
         )
     })?;
     output_of_done(&forgot, points).print(args.output.format())?;
