@@ -9,6 +9,7 @@ use crate::connect::{Env, variable};
 use crate::defragment::DefragmentArgs;
 use crate::doctor::DoctorArgs;
 use crate::drill::DrillArgs;
+use crate::etcdctl::{AlarmCommand, DefragArgs, EndpointCommand, MemberCommand, SnapshotCommand};
 use crate::host::{RestoreFilesArgs, SaveFilesArgs};
 use crate::import::{ConvertArgs, ImportArgs};
 use crate::manual::{CompletionArgs, ManualArgs};
@@ -28,14 +29,14 @@ use std::time::Duration;
 
 /// Backup, point-in-time recovery and disaster recovery for etcd.
 #[derive(Debug, Parser)]
-#[command(version, about, disable_help_subcommand = true, max_term_width = 100)]
+#[command(version, disable_help_subcommand = true, max_term_width = 100)]
 #[command(
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 corrupt data, 4 refused for \
                   safety, 5 temporary failure (try again), 6 not found, 130 interrupted."
 )]
 pub(crate) struct Args {
-    /// Agent configuration file. It supplies the endpoints, certificates, archive, storage settings
-    /// and keys that flags do not give.
+    /// Agent configuration file. It supplies the endpoints, certificates, storage settings and keys
+    /// that flags do not give. The archive argument can then be left out, or shortened to @POINT.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Configuration")]
     pub config: Option<PathBuf>,
     /// Cluster to use, if the configuration has more than one.
@@ -78,6 +79,21 @@ pub(crate) enum Command {
     Operator(Box<OperatorArgs>),
     Records(RecordsArgs),
     PruneSnapshots(Box<PruneSnapshotsArgs>),
+    /// Save, check or restore a snapshot: the same as rekindle save, status and restore.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// List the members of a cluster, as etcdctl does.
+    #[command(subcommand)]
+    Member(MemberCommand),
+    /// Query the status, health or HashKV of endpoints, as etcdctl does.
+    #[command(subcommand)]
+    Endpoint(EndpointCommand),
+    /// List the alarms of a cluster, as etcdctl does.
+    #[command(subcommand)]
+    Alarm(AlarmCommand),
+    Defrag(Box<DefragArgs>),
+    /// Print the version.
+    Version,
     Completion(CompletionArgs),
     #[command(hide = true)]
     Manual(ManualArgs),
@@ -284,6 +300,8 @@ pub(crate) struct InitArgs {
     pub store: StoreArgs,
     #[command(flatten)]
     pub protect: ProtectArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// Test whether a storage location is suitable for an archive.
@@ -305,6 +323,9 @@ pub(crate) struct ProbeArgs {
 /// List the restore points of an archive.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ListArgs {
+    /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
+    #[arg(long, value_name = "FINGERPRINT", value_parser = crate::archive::parse_fingerprint)]
+    pub fingerprint: Option<rekindle_archive::format::Fingerprint>,
     /// Archive directory or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
@@ -484,12 +505,17 @@ impl OutputArgs {
     /// The format from the flag or the environment. A format in the environment that only etcdctl
     /// has is ignored.
     pub(crate) fn format(&self) -> Format {
-        self.format_with(&crate::connect::environment)
+        self.format_or(Format::default())
     }
 
-    fn format_with(&self, env: Env<'_>) -> Format {
+    /// [`OutputArgs::format`] with another default.
+    pub(crate) fn format_or(&self, default: Format) -> Format {
+        self.format_with(&crate::connect::environment).unwrap_or(default)
+    }
+
+    fn format_with(&self, env: Env<'_>) -> Option<Format> {
         let named = || Format::from_str(&variable(env, "WRITE_OUT")?, false).ok();
-        self.format.or_else(named).unwrap_or_default()
+        self.format.or_else(named)
     }
 }
 
@@ -521,8 +547,9 @@ pub(crate) struct ConnectArgs {
     #[arg(long)]
     pub password: Option<String>,
     /// Do not verify the servers' certificates. Only for tests.
-    #[arg(long)]
-    pub insecure_skip_tls_verify: bool,
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          value_name = "BOOL", value_parser = switch)]
+    pub insecure_skip_tls_verify: Option<bool>,
     /// Timeout for connecting to an endpoint [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
     pub dial_timeout: Option<Duration>,
@@ -544,7 +571,7 @@ pub(crate) struct ConnectArgs {
           default_missing_value = crate::manifest::KUBEADM)]
     pub from_manifest: Option<PathBuf>,
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
-    #[arg(long, hide = true, num_args = 0..=1, require_equals = true)]
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = switch)]
     pub insecure_transport: Option<Option<bool>>,
     /// Accepted for etcdctl's sake.
     #[arg(long, hide = true)]
@@ -552,6 +579,10 @@ pub(crate) struct ConnectArgs {
     /// Not supported. Defined so that the error can name an alternative.
     #[arg(short = 'd', long, hide = true)]
     pub discovery_srv: Option<String>,
+}
+
+fn switch(text: &str) -> Result<bool, &'static str> {
+    crate::command_line::parse_switch(text).ok_or("expected true or false")
 }
 
 /// The variables that [`crate::connect`] reads.
@@ -770,13 +801,13 @@ mod tests {
     fn the_format_comes_from_the_environment_too() {
         let format = |flag: Option<Format>, value: &str| {
             let env = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| value.to_owned());
-            OutputArgs { format: flag }.format_with(&env)
+            OutputArgs { format: flag }.format_with(&env).unwrap_or_default()
         };
         assert_eq!(format(None, "json"), Format::Json);
         assert_eq!(format(Some(Format::Fields), "json"), Format::Fields);
         // A format that only etcdctl has.
         assert_eq!(format(None, "protobuf"), Format::Table);
-        assert_eq!(OutputArgs { format: None }.format_with(&|_| None), Format::Table);
+        assert_eq!(OutputArgs { format: None }.format_with(&|_| None), None);
     }
 
     #[test]

@@ -19,19 +19,27 @@ static FILE: OnceLock<PathBuf> = OnceLock::new();
 /// Loads the configuration and selects a cluster.
 pub(crate) fn load(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
     let config = read(path)?;
-    let Some(found) = config.cluster(cluster) else {
+    let name = select(&config, path, cluster)?.name.clone();
+    let _ = CONFIGURED.set((config, name));
+    let _ = FILE.set(path.to_owned());
+    Ok(())
+}
+
+/// The named cluster of the configuration read from `path`, or its only cluster.
+pub(crate) fn select<'a>(
+    config: &'a Config,
+    path: &Path,
+    cluster: Option<&str>,
+) -> Result<&'a Cluster, Failure> {
+    config.cluster(cluster).ok_or_else(|| {
         let names: Vec<_> = config.clusters.iter().map(|it| &*it.name).collect();
         let what = match cluster {
             Some(name) => format!("{} has no cluster named {name}", path.display()),
             None => format!("{} has more than one cluster", path.display()),
         };
         let remedy = format!("select a cluster with --config-cluster: {}", names.join(", "));
-        return Err(Failure::usage(what).remedy(remedy));
-    };
-    let name = found.name.clone();
-    let _ = CONFIGURED.set((config, name));
-    let _ = FILE.set(path.to_owned());
-    Ok(())
+        Failure::usage(what).remedy(remedy)
+    })
 }
 
 /// Reads a configuration. The error lists every problem.

@@ -2,6 +2,7 @@
 //! environment, then the manifest, then etcdctl's defaults.
 
 use crate::args::ConnectArgs;
+use crate::command_line::parse_switch;
 use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::manifest::{KUBEADM, Manifest};
@@ -15,7 +16,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// A configured client for one cluster.
 pub(crate) struct Connection {
@@ -133,8 +134,10 @@ fn config(
         ca_cert: path(&args.cacert, files.ca_cert, "CACERT", "trusted-ca-file"),
         cert: path(&args.cert, files.cert, "CERT", "cert-file"),
         key: path(&args.key, files.key, "KEY", "key-file"),
-        insecure_skip_verify: args.insecure_skip_tls_verify
-            || variable(env, "INSECURE_SKIP_TLS_VERIFY").is_some_and(|value| value == "true"),
+        insecure_skip_verify: args
+            .insecure_skip_tls_verify
+            .or_else(|| parse_switch(&variable(env, "INSECURE_SKIP_TLS_VERIFY")?))
+            .unwrap_or(false),
     };
     let has_tls = tls.ca_cert.is_some() || tls.cert.is_some() || tls.insecure_skip_verify;
     let credentials = match configured.filter(|_| args.user.is_none()) {

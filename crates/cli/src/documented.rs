@@ -1,7 +1,6 @@
 //! Checks that every command in the documentation parses.
 
-use crate::args::Args;
-use clap::Parser;
+use crate::command_line::check_syntax;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,12 +14,6 @@ fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
             found.push(path);
         }
     }
-}
-
-/// Splits a command line, up to the first shell operator. `...` is a placeholder and is dropped.
-fn words(line: &str) -> Vec<&str> {
-    let is_for_shell = |word: &&str| !["|", ">", "#", "&&", "\\"].contains(word);
-    line.split_whitespace().take_while(is_for_shell).filter(|word| *word != "...").collect()
 }
 
 /// The `rekindle` commands in a page's code blocks, including blocks that are indented in a list.
@@ -39,7 +32,7 @@ fn every_command_of_the_documentation_is_one() {
         let text = fs::read_to_string(&page).unwrap().replace("\\\n", " ");
         for line in commands(&text) {
             count += 1;
-            if let Err(error) = Args::try_parse_from(words(line)) {
+            if let Err(error) = check_syntax(line) {
                 wrong.push(format!("{}: {line}\n{error}", page.display()));
             }
         }

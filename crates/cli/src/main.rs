@@ -25,6 +25,7 @@ mod args;
 mod browse;
 mod capture;
 mod check;
+mod command_line;
 #[cfg(test)]
 mod compatibility;
 mod configured;
@@ -36,6 +37,7 @@ mod doctor;
 #[cfg(test)]
 mod documented;
 mod drill;
+mod etcdctl;
 mod failure;
 mod fetch;
 mod hashkv;
@@ -64,7 +66,7 @@ mod top;
 mod unattended;
 
 use args::{Args, Command};
-use clap::Parser;
+use command_line::Rejected;
 use failure::{Code, Failure};
 use std::ffi::OsString;
 use std::path::Path;
@@ -103,9 +105,10 @@ fn words(mut typed: impl Iterator<Item = OsString>) -> Vec<OsString> {
 }
 
 fn main() -> ExitCode {
-    let args = match Args::try_parse_from(words(std::env::args_os())) {
+    let args = match command_line::parse(words(std::env::args_os())) {
         Ok(args) => args,
-        Err(error) => {
+        Err(Rejected::Failure(failure)) => return report(&failure),
+        Err(Rejected::Clap(error)) => {
             // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
             match without_secrets(&error.to_string()) {
@@ -117,12 +120,14 @@ fn main() -> ExitCode {
     };
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            let text = failure.to_string();
-            eprint!("{}", without_secrets(&text).unwrap_or(text));
-            ExitCode::from(failure.code as u8)
-        }
+        Err(failure) => report(&failure),
     }
+}
+
+fn report(failure: &Failure) -> ExitCode {
+    let text = failure.to_string();
+    eprint!("{}", without_secrets(&text).unwrap_or(text));
+    ExitCode::from(failure.code as u8)
 }
 
 /// Ends the process with the exit code that Rust uses for a panic of the main thread.
@@ -184,6 +189,12 @@ fn run(args: Args) -> Result<(), Failure> {
         Command::Operator(args) => operator::run(&args),
         Command::Records(args) => records::run(&args),
         Command::PruneSnapshots(args) => prune_snapshots::run(&args),
+        Command::Snapshot(command) => etcdctl::snapshot(command),
+        Command::Member(command) => etcdctl::member(&command),
+        Command::Endpoint(command) => etcdctl::endpoint(&command),
+        Command::Alarm(command) => etcdctl::alarm(&command),
+        Command::Defrag(args) => etcdctl::defrag(&args),
+        Command::Version => etcdctl::version(),
         Command::Completion(args) => manual::completion(&args),
         Command::Manual(args) => manual::manual(&args),
         Command::Init(_) | Command::Agent(_) | Command::Top(_) => Ok(()),

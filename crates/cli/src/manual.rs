@@ -1,10 +1,10 @@
 //! Shell completions, man pages and the command reference, generated from the command-line
 //! definition.
 
-use crate::args::Args;
+use crate::command_line::definition;
 use crate::failure::Failure;
 use crate::output::print;
-use clap::{Arg, Args as ClapArgs, Command, CommandFactory};
+use clap::{Arg, Args as ClapArgs, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub(crate) struct ManualArgs {
 
 pub(crate) fn completion(args: &CompletionArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Args::command(), "rekindle", &mut script);
+    clap_complete::generate(args.shell, &mut definition(), "rekindle", &mut script);
     print(&String::from_utf8_lossy(&script))
 }
 
@@ -115,7 +115,7 @@ struct Documented {
 
 /// All visible commands in order, each before its subcommands.
 fn commands() -> Vec<Documented> {
-    let mut root = Args::command().term_width(WIDTH);
+    let mut root = definition().term_width(WIDTH);
     root.build();
     let mut found = Vec::new();
     add(&root, "rekindle", &mut found);
@@ -124,6 +124,10 @@ fn commands() -> Vec<Documented> {
 
 fn add(command: &Command, name: &str, found: &mut Vec<Documented>) {
     found.push(Documented { name: name.to_owned(), definition: command.clone() });
+    // Its subcommands are the same as `save`, `status` and `restore`.
+    if command.get_name() == "snapshot" {
+        return;
+    }
     for below in command.get_subcommands().filter(|it| !it.is_hide_set()) {
         add(below, &format!("{name} {}", below.get_name()), found);
     }

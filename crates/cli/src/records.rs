@@ -5,16 +5,15 @@ use crate::args::{OutputArgs, StoreArgs};
 use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
-use crate::time::parse_duration;
+use crate::time::{parse_duration, parse_time};
 use clap::Args as ClapArgs;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use rekindle_agent::config::Archive;
 use rekindle_agent::records::{self, Outcome, Record};
 use rekindle_archive::Store;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
 
 /// Maximum length of a failure reason in the table, in characters.
 const REASON_CHARS: usize = 100;
@@ -27,9 +26,9 @@ pub(crate) struct RecordsArgs {
     /// Archive to read the job runs from [default: the archives in --config, and this host's state
     /// directory]
     pub archive: Option<String>,
-    /// Show only job runs within this duration before now
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
-    pub since: Duration,
+    /// Show only job runs since this time, such as 24h, yesterday or 2026-11-20
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    pub since: String,
     /// Show only job runs of the cluster with this name in the configuration
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
@@ -46,8 +45,11 @@ pub(crate) struct RecordsArgs {
 }
 
 pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
-    let since = SignedDuration::try_from(args.since).unwrap_or(SignedDuration::MAX);
-    let since = Timestamp::now().checked_sub(since).unwrap_or(Timestamp::UNIX_EPOCH);
+    let now = Timestamp::now();
+    let since = match parse_duration(&args.since) {
+        Ok(age) => now.checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH),
+        Err(_) => parse_time(&args.since, now)?,
+    };
     let configured = configured::cluster().map(|cluster| cluster.name.clone());
     let cluster = args.cluster.clone().or(configured);
     let mut found = match &args.archive {

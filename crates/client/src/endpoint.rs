@@ -143,9 +143,12 @@ fn parse(text: &str, tls_by_default: bool) -> Result<Parts, EndpointFault> {
         return Err(EndpointFault::Path(path.to_owned()));
     }
     let (host, port) = host_and_port(authority)?;
-    if host.is_empty() {
-        return Err(EndpointFault::NoHost);
-    }
+    let host = match host {
+        // As in etcdctl, a port alone means this host.
+        "" if authority.starts_with(':') => "127.0.0.1",
+        "" => return Err(EndpointFault::NoHost),
+        host => host,
+    };
     Ok(Parts { address: Address::Tcp { host: host.to_owned(), port }, tls })
 }
 
@@ -220,7 +223,7 @@ mod tests {
     fn what_is_no_endpoint() {
         check_fault("", EndpointFault::NoHost);
         check_fault("https://", EndpointFault::NoHost);
-        check_fault(":2379", EndpointFault::NoHost);
+        check_shown(":2379", "http://127.0.0.1:2379", "https://127.0.0.1:2379");
         check_fault("[nonsense]:1", EndpointFault::NoHost);
         check_fault("unix://", EndpointFault::NoHost);
         check_fault("ftp://h:1", EndpointFault::Scheme("ftp".into()));

@@ -114,7 +114,8 @@ impl AlarmKind {
         }
     }
 
-    fn number(self) -> i32 {
+    /// The value of etcd's `AlarmType`.
+    pub fn number(self) -> i32 {
         match self {
             Self::NoSpace => pb::AlarmType::Nospace.into(),
             Self::Corrupt => pb::AlarmType::Corrupt.into(),
@@ -194,13 +195,21 @@ impl Client {
     /// # Errors
     /// Those of any call.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, Error> {
+        Ok(self.alarm_list().await?.1)
+    }
+
+    /// [`Client::alarms`] with the response header.
+    ///
+    /// # Errors
+    /// Those of any call.
+    pub async fn alarm_list(&self) -> Result<(Header, Vec<Alarm>), Error> {
         let request = pb::AlarmRequest::default();
         let answer = self.read(&pb::ALARM, request).await?;
         let alarm = |alarm: pb::AlarmMember| Alarm {
             member_id: alarm.member_id,
             kind: AlarmKind::from_number(alarm.alarm),
         };
-        Ok(answer.alarms.into_iter().map(alarm).collect())
+        Ok((answer.header.into(), answer.alarms.into_iter().map(alarm).collect()))
     }
 
     /// Ends an alarm. A write.

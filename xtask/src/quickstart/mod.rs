@@ -1,13 +1,13 @@
-//! The whole story in one command: a cluster, its snapshot, an archive that follows it, a mistake, and
-//! three members of the second before.
+//! Demonstrates backup and point-in-time recovery on a real etcd.
 //!
-//! Every command that it shows is run as shown, and every line below one is of its output. What does
-//! not come out as it must ends the story with an error. No server outlives it.
+//! Each command runs as it is shown, and the lines below it come from its output. An unexpected
+//! result ends the demonstration with an error. All servers are stopped at the end.
 
 mod load;
 mod shell;
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -22,15 +22,14 @@ use shell::Shell;
 
 pub const COMMAND: Command = Command {
     name: "quickstart",
-    summary: "Start an etcd, follow it, delete by mistake, restore the second before, and compare",
+    summary: "Demonstrate backup and point-in-time recovery on a temporary etcd",
     help: "
 Usage: cargo xtask quickstart
 
-Builds rekindle, gets etcd 3.6 where it is not there yet (`cargo xtask tools etcd-3.6`), and runs
-the whole way on this machine, showing each command: load an etcd, save it to a file, follow it into an
-archive, delete a part of it by mistake, restore the second before as three members, start them, and
-compare HashKV. It works in a temporary folder and on free ports of 127.0.0.1; when it ends, nothing
-of it is left.",
+Builds rekindle and etcd 3.6, then demonstrates point-in-time recovery and prints each command. It
+loads an etcd, saves a snapshot, starts continuous backup, deletes keys by mistake, restores the state
+before the mistake as three members, and compares HashKV. It uses a temporary directory and free ports
+of 127.0.0.1, and removes everything afterwards.",
     run,
 };
 
@@ -55,7 +54,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         return Err(arg.unexpected().into());
     }
     let interrupt = Interrupt::listen()?;
-    let rekindle = checkout::build_workspace("rekindle")?;
+    let rekindle = build()?;
     let etcd = tools::folder(ETCD)?;
     interrupt.check()?;
     let folder = tempfile::Builder::new().prefix("rekindle-quickstart-").tempdir()?;
@@ -65,6 +64,22 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let rekindle = rekindle.display().to_string();
     Story { shell, interrupt, rekindle, servers: Vec::new() }.tell()?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Builds rekindle and etcd at the same time, and returns the path of rekindle.
+fn build() -> Result<PathBuf> {
+    println!(
+        "Building rekindle (unoptimised, as the tests do) and etcd 3.6. The first build takes about \
+         8 minutes on 2 cores."
+    );
+    let mut tools = std::process::Command::new(std::env::current_exe()?);
+    tools.args(["tools", ETCD]);
+    std::thread::scope(|threads| {
+        let etcd = threads.spawn(|| checkout::run_quietly(&mut tools));
+        let rekindle = checkout::build_workspace("rekindle")?;
+        etcd.join().map_err(|_| anyhow::anyhow!("building etcd panicked"))??;
+        Ok(rekindle)
+    })
 }
 
 struct Story {
@@ -94,13 +109,17 @@ impl Story {
         self.restore(&time, &members)?;
         self.compare(&revision, &hash, &members)?;
         drop(self.servers);
-        println!("All of that is ended and gone. What next: {} save --help", self.rekindle);
+        println!(
+            "Done. The servers are stopped and their files removed. To back up your own cluster: \
+             {} init --help",
+            self.rekindle
+        );
         Ok(())
     }
 
     /// An etcd with keys, leases, deletes and a compacted history.
     fn load(&mut self, source: &Site) -> Result<()> {
-        println!("1. A cluster with something to lose: {} keys, some leased.", load::keys());
+        println!("1. Start etcd and write {} keys, some attached to leases.", load::keys());
         self.start(source)?;
         self.wait()?;
         self.shell.export("ETCDCTL_ENDPOINTS", source.endpoint());
@@ -122,16 +141,14 @@ impl Story {
 
     fn save(&self) -> Result<()> {
         self.interrupt.check()?;
-        println!(
-            "2. Save it to a file, and prove that it is whole (hash, revision, compacted at)."
-        );
+        println!("2. Save a snapshot, verify it, and compare its HashKV with the cluster's.");
         let keys = |output: &str| Ok(format!("keys: {}", field(output, "keys")?));
         let saved = self.shell.run_for("rekindle save backup.db", keys)?;
         let expected = format!("keys: {} in ", load::keys());
         ensure!(saved.replace(',', "").starts_with(&expected), "not {} keys", load::keys());
         let sound = |output: &str| field(output, "checker");
         let checked = self.shell.run_for("rekindle status backup.db", sound)?;
-        ensure!(checked.starts_with("sound: "), "the snapshot is not sound");
+        ensure!(checked.starts_with("sound: "), "the snapshot is corrupt");
         let hash = self.shell.run_for("rekindle hashkv backup.db -w simple", all)?;
         let answer = self.shell.run_for("etcdctl endpoint hashkv", all)?;
         check_hashes(&hash, &answer, 1)?;
@@ -140,7 +157,7 @@ impl Story {
 
     fn follow(&self) -> Result<Before> {
         self.interrupt.check()?;
-        println!("3. Follow it into an archive, and make a mistake.");
+        println!("3. Start continuous backup to an archive, then delete keys by mistake.");
         let id = |output: &str| field(output, "id");
         self.shell.run_for("rekindle archive init --unencrypted archive", id)?;
         let capture = "rekindle capture --archive archive --spool spool --flush-interval 1s";
@@ -157,7 +174,7 @@ impl Story {
         let hash = self.shell.run_for(&at, all)?;
         self.shell.run("sleep 1")?;
         let time = self.shell.run_for("date -u +%FT%TZ", all)?;
-        let gone = |output: &str| Ok(format!("{} orders gone", output.trim()));
+        let gone = |output: &str| Ok(format!("{} orders deleted", output.trim()));
         self.shell.run_for("etcdctl del --prefix /shop/order/", gone)?;
         shell::show(&format!("kill -INT {}", capturing.pid()));
         tell(&capturing.stop()?);
@@ -166,7 +183,7 @@ impl Story {
 
     fn restore(&mut self, time: &str, members: &[Site; 3]) -> Result<()> {
         self.interrupt.check()?;
-        println!("4. Restore the second before as three members from one read, and start them.");
+        println!("4. Restore the state just before the mistake as three members, and start them.");
         let cluster = etcd::initial_cluster(members);
         let restored = self.shell.run(&format!(
             "rekindle restore archive --to-time {time} --members cluster --initial-cluster \
@@ -180,13 +197,19 @@ impl Story {
         self.start_unseen(c)?;
         self.wait()?;
         let took = began.elapsed().as_secs_f64();
-        println!("     {} and {} likewise; all three answer after {took:.1} s", b.name, c.name);
+        println!(
+            "     {} and {} start the same way. All three are healthy after {took:.1} s.",
+            b.name, c.name
+        );
         Ok(())
     }
 
     fn compare(&mut self, revision: &str, hash: &str, members: &[Site; 3]) -> Result<()> {
         self.interrupt.check()?;
-        println!("5. Every member has the HashKV of then (hash, revision), and they take writes.");
+        println!(
+            "5. Check that every member has the original HashKV, and that the cluster accepts \
+             writes."
+        );
         let endpoints = members.each_ref().map(Site::endpoint).join(",");
         self.shell.export("ETCDCTL_ENDPOINTS", endpoints);
         let answers = self.shell.run(&format!("etcdctl endpoint hashkv --rev {revision}"))?;
@@ -203,7 +226,7 @@ impl Story {
         let leases = self.shell.run_unseen("etcdctl lease list", None)?;
         ensure!(leases.starts_with(&format!("found {LEASES} leases")), "lost leases: {leases}");
         let put = self.shell.run_for("etcdctl put /shop/open yes", all)?;
-        ensure!(put == "OK", "the new cluster does not take a write: {put}");
+        ensure!(put == "OK", "the restored cluster rejected a write: {put}");
         Ok(())
     }
 

@@ -792,8 +792,13 @@ impl Cluster {
 
 /// Whether two texts name one place.
 fn is_same(one: &str, other: &str) -> bool {
-    let whole =
-        |text: &str| Place::parse(text).map_or_else(|_| text.to_owned(), |it| it.to_string());
+    let whole = |text: &str| match Place::parse(text) {
+        // A directory that does not exist yet cannot be canonicalised.
+        Ok(Place::Directory(path)) => std::fs::canonicalize(&path)
+            .or_else(|_| std::path::absolute(&path))
+            .map_or(path, |whole| whole.components().collect()),
+        place => place.map_or_else(|_| text.to_owned(), |it| it.to_string()).into(),
+    };
     one == other || whole(one) == whole(other)
 }
 

@@ -25,7 +25,8 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     if let Place::Directory(path) = &place {
         warn_of_others(path);
     }
-    output::print(&keys.text(&archive))?;
+    super::rekey::keys_output(&archive, keys.text(&archive))
+        .print(args.output.format.unwrap_or_default())?;
     if let [_] = &keys.owners[..] {
         eprintln!("{ONE_OWNER}");
     }

@@ -1,6 +1,6 @@
 //! Flags for an archive's encryption and signing keys.
 
-use crate::args::StoreArgs;
+use crate::args::{OutputArgs, StoreArgs};
 use clap::Args as ClapArgs;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Recipient, Signer};
@@ -120,6 +120,8 @@ pub(crate) struct RekeyArgs {
     pub store: StoreArgs,
     #[command(flatten)]
     pub keys: ReadKeys,
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 fn recipient(text: &str) -> Result<Recipient, String> {
@@ -137,7 +139,7 @@ fn placed(text: &str) -> Result<(Option<String>, Fingerprint), String> {
     }
 }
 
-fn fingerprint(text: &str) -> Result<Fingerprint, String> {
+pub(crate) fn fingerprint(text: &str) -> Result<Fingerprint, String> {
     Fingerprint::parse(text)
         .ok_or_else(|| "expected a fingerprint of 64 hexadecimal digits".to_owned())
 }

@@ -33,20 +33,28 @@ pub(super) fn unlock_with_copy(
     })
 }
 
-fn unlock_by(
-    archive: Archive,
-    keys: &ReadKeys,
-    open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
-) -> Result<Archive, Failure> {
+/// Refuses an archive whose keys do not have the expected fingerprint.
+pub(super) fn check_fingerprint(
+    archive: &Archive,
+    expected: Option<rekindle_archive::format::Fingerprint>,
+) -> Result<(), Failure> {
     let is = archive.fingerprint();
-    let said = configured::fingerprint(keys.fingerprint, archive.store());
-    if let Some(said) = said.filter(|said| *said != is) {
+    if let Some(said) = expected.filter(|said| *said != is) {
         let what = format!("key fingerprint mismatch: the archive has {is}, expected {said}");
         return Err(Failure::refused(what).remedy(
             "confirm the fingerprint with the archive's administrator: either the keys were \
              changed, or this is a different archive",
         ));
     }
+    Ok(())
+}
+
+fn unlock_by(
+    archive: Archive,
+    keys: &ReadKeys,
+    open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
+) -> Result<Archive, Failure> {
+    check_fingerprint(&archive, configured::fingerprint(keys.fingerprint, archive.store()))?;
     if !archive.is_sealed() {
         if !keys.identities.is_empty() {
             eprintln!("warning: {} is not encrypted", archive.store().place());

@@ -16,6 +16,7 @@ type Found = BTreeMap<String, Verified>;
 pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     let place = args.store.place(args.archive.as_deref())?;
     let archive = open_at(&place, &args.store)?;
+    super::key_files::check_fingerprint(&archive, args.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
         eprintln!("warning: {error}");

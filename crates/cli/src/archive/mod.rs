@@ -22,6 +22,7 @@ mod verify;
 
 pub(crate) use forget::ForgetArgs;
 pub(crate) use init::ensure_empty;
+pub(crate) use key_args::fingerprint as parse_fingerprint;
 pub(crate) use key_args::{EncryptArgs, FollowKeys, ProtectArgs, ReadKeys, RekeyArgs, WriteKeys};
 pub(crate) use key_files::{
     identities, make_signing_key, read_recipients, read_signing_key, unlock, with_signing_key,

@@ -5,9 +5,8 @@ use super::{now, shown};
 use crate::args::{MomentArgs, PointArgs};
 use crate::failure::{Code, Failure};
 use crate::output::grouped;
-use jiff::fmt::temporal::DateTimeParser;
-use jiff::tz::{Disambiguation, TimeZone};
-use jiff::{Timestamp, civil};
+use crate::time::{assumed_zone, parse_time};
+use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::Instant;
@@ -15,7 +14,6 @@ use rekindle_archive::{Archive, AtMoment, BaseEntry, Error, Listing, last_certai
 use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The base backup and revision that a restore point resolves to.
 pub(crate) struct Meant {
@@ -89,20 +87,12 @@ impl Point {
         if let Some(revision) = text.parse().ok().or(shown).and_then(Revision::new) {
             return Ok(Self::Revision(revision));
         }
-        if let Ok(time) = text.parse::<Timestamp>() {
-            return Ok(Self::Time(Moment(time.as_millisecond())));
-        }
-        if let Some(time) = local_time(text) {
-            return Ok(Self::Time(time?));
-        }
-        let age = crate::time::parse_duration(text).ok().filter(|age| *age > Duration::ZERO);
-        let age = age.and_then(|age| i64::try_from(age.as_millis()).ok());
-        age.and_then(|age| Some(Self::Time(Moment(now.0.checked_sub(age)?)))).ok_or_else(|| {
-            Failure::usage(format!("\"{text}\" is no point in time")).remedy(
-                "name latest, a revision, a time such as 2026-11-20T10:00:00Z, an age such as 10m, \
-                 or a base by its object's name",
-            )
-        })
+        let now = Timestamp::from_millisecond(now.0).unwrap_or_default();
+        let time = parse_time(text, now).map_err(|failure| {
+            let remedy = failure.remedy.clone().unwrap_or_default();
+            failure.remedy(format!("{remedy}; after @ you can also give latest or a revision"))
+        })?;
+        Ok(Self::Time(Moment(time.as_millisecond())))
     }
 
     /// The restore point that the flags select, if any.
@@ -128,25 +118,24 @@ impl Point {
     }
 
     fn of_moment(args: &MomentArgs, now: Moment) -> Result<Option<Self>, Failure> {
-        let of_kind = |flag: &str, text: &str, want: fn(&Self) -> bool| {
-            if let Some(Err(twice_or_never)) = local_time(text) {
-                return Err(twice_or_never);
-            }
-            let parsed = Self::parse(text, now);
-            parsed.ok().filter(|point| want(point.bare())).map(Some).ok_or_else(|| {
-                let what = format!("{flag} {text} is not valid");
-                Failure::usage(what).remedy(
-                    "--to-revision 4711; --to-time 2026-11-20T10:00:00Z, 2026-11-20T10:00 by this host's \
-                     clock, or 10m",
-                )
-            })
+        let of_kind = |text: &str, want: fn(&Self) -> bool| {
+            Self::parse(text, now).ok().filter(|point| want(point.bare()))
         };
         match args {
             MomentArgs { to_revision: Some(text), .. } => {
-                of_kind("--to-revision", text, |point| matches!(point, Self::Revision(_)))
+                let point = of_kind(text, |point| matches!(point, Self::Revision(_)));
+                point.map(Some).ok_or_else(|| {
+                    Failure::usage(format!("invalid revision for --to-revision: {text:?}"))
+                        .remedy("use a number such as 4711; for a time, use --to-time")
+                })
             }
             MomentArgs { to_time: Some(text), .. } => {
-                of_kind("--to-time", text, |point| matches!(point, Self::Time(_)))
+                let now = Timestamp::from_millisecond(now.0).unwrap_or_default();
+                let time =
+                    || parse_time(text, now).map(|it| Self::Time(Moment(it.as_millisecond())));
+                of_kind(text, |point| matches!(point, Self::Time(_)))
+                    .map_or_else(time, Ok)
+                    .map(Some)
             }
             MomentArgs { latest, .. } => Ok(latest.then_some(Self::Latest)),
         }
@@ -209,14 +198,29 @@ impl Point {
     /// Resolves the point to a base backup and a revision.
     pub(crate) fn find(&self, archive: &Archive, listing: &Listing) -> Result<Meant, Failure> {
         self.check_cluster(listing)?;
-        settle(archive, listing, self)?.find_settled(archive, listing)
+        let settled = settle(archive, listing, self).map_err(Failure::from);
+        let meant = settled.and_then(|point| point.find_settled(archive, listing));
+        meant.map_err(|failure| self.explain_time(failure))
+    }
+
+    /// Adds the assumed time zone to an error about this point, if the point is a time.
+    pub(crate) fn explain_time(&self, failure: Failure) -> Failure {
+        match (self.bare(), failure.code) {
+            (Self::Time(time), Code::NotFound | Code::Refused | Code::Usage) => {
+                let at = Timestamp::from_millisecond(time.0).unwrap_or_default();
+                failure.and(&format!("requested time: {}; {}", shown(*time), assumed_zone(at)))
+            }
+            _ => failure,
+        }
     }
 
     /// The base backup at or before this point.
     pub(crate) fn base(&self, archive: &Archive) -> Result<BaseEntry, Failure> {
         let listing = archive.list()?;
         self.check_cluster(&listing)?;
-        Ok(settle(archive, &listing, self)?.choose(&listing)?.clone())
+        let settled = settle(archive, &listing, self).map_err(Failure::from);
+        let base = settled.and_then(|point| point.choose(&listing).cloned());
+        base.map_err(|failure| self.explain_time(failure))
     }
 
     fn check_cluster(&self, listing: &Listing) -> Result<(), Failure> {
@@ -617,30 +621,6 @@ fn of_several(bases: &[&BaseEntry], revision: Revision) -> Failure {
         .remedy(format!("select a timeline: {named}; restore also accepts --timeline"))
 }
 
-/// A time of this host's clock, such as 2026-11-20T10:00. None where it is none; an error where the clock
-/// showed it twice, or never.
-fn local_time(text: &str) -> Option<Result<Moment, Failure>> {
-    if text.parse::<Timestamp>().is_ok() {
-        // It says itself how far its zone is from UTC.
-        return None;
-    }
-    let parser = DateTimeParser::new().disambiguation(Disambiguation::Reject);
-    let zoned = match text.contains('[') {
-        true => parser.parse_zoned(text).map_err(|error| error.to_string()),
-        // Of a day nobody knows which end of it is meant.
-        false => {
-            let civil =
-                text.contains(':').then(|| text.parse::<civil::DateTime>().ok()).flatten()?;
-            let zoned = TimeZone::system().to_ambiguous_zoned(civil).unambiguous();
-            zoned.map_err(|_| "this host's clock showed that not once, but twice or never".into())
-        }
-    };
-    Some(zoned.map(|zoned| Moment(zoned.timestamp().as_millisecond())).map_err(|cause| {
-        Failure::usage(format!("{text} is no one time: {cause}"))
-            .remedy("name the time with its offset, such as 2026-11-20T10:00:00+01:00")
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -677,9 +657,6 @@ mod tests {
         {
             assert_eq!(then(&format!("2026-07-20T{text}")), noon, "{text}");
         }
-        let unknown = local_time("2026-10-25T02:30[Europe/Berlin]").unwrap().unwrap_err();
-        assert!(unknown.what.contains("is no one time"), "{unknown:?}");
-        assert!(local_time("2026-07-20T12:00[Nowhere/Else]").unwrap().is_err());
     }
 
     /// A base backup with the given cluster, timeline, revision and time.
@@ -842,7 +819,7 @@ mod tests {
         let behind = |point| Some(Point::OfBase("x.base".to_owned(), Box::new(point)));
         assert_eq!(parse("a/x.base:latest"), behind(Point::Latest));
         assert_eq!(parse("x.base:10s"), behind(Point::Time(Moment(990_000))));
-        for bad in ["", "-5", "newest", "0s", "2026-11-20", "-10m"] {
+        for bad in ["", "-5", "newest", "0s", "-10m"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
     }

@@ -4,6 +4,7 @@ use super::init::{ONE_OWNER, protection_text};
 use super::key_args::RekeyArgs;
 use super::key_files::unlock;
 use super::{keep_to_ourselves, now, open};
+use crate::args::Format;
 use crate::failure::Failure;
 use crate::{output, terminal};
 use rekindle_archive::{Archive, RekeyPlan, RekeyRequest};
@@ -16,7 +17,12 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
         add_signers: args.add_signer.clone(),
         remove_signers: args.remove_signer.clone(),
     })?;
-    output::print(&plan_text(&archive, &plan))?;
+    // Only the flag selects a format: scripts that set ETCDCTL_WRITE_OUT keep getting text.
+    let format = args.output.format.unwrap_or_default();
+    match format {
+        Format::Table => output::print(&plan_text(&archive, &plan))?,
+        _ => eprint!("{}", plan_text(&archive, &plan)),
+    }
     if let [_] = &plan.recipients[..] {
         eprintln!("{ONE_OWNER}");
     }
@@ -28,7 +34,18 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
     }
     keep_to_ourselves();
     let rekeyed = archive.rekey(&plan, now())?;
-    output::print(&result_text(&rekeyed, &plan))
+    keys_output(&rekeyed, result_text(&rekeyed, &plan)).print(format)
+}
+
+/// The result of creating an archive or changing its keys.
+pub(super) fn keys_output(archive: &Archive, text: String) -> output::Output {
+    let (place, fingerprint) = (archive.store().place(), archive.fingerprint().to_string());
+    let simple = format!("{place}, {fingerprint}");
+    let mut out = output::Output { simple, text, ..Default::default() };
+    out.add("archive", "Archive", place);
+    out.add("encrypted", "Encrypted", archive.is_sealed());
+    out.add("fingerprint", "Fingerprint", fingerprint);
+    out
 }
 
 fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {

@@ -14,7 +14,7 @@ use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_rec
 use std::path::Path;
 
 /// Source name for the running cluster that the connection flags select.
-const LIVE: &str = "live";
+pub(crate) const LIVE: &str = "live";
 
 /// Flags for opening a source: the spool, private keys and the cluster connection.
 #[derive(Debug, ClapArgs)]

@@ -1,7 +1,7 @@
 //! `rekindle restore-files`: lists, compares and restores a host's saved files.
 
 use super::{parse_host, this_host};
-use crate::archive::{ReadKeys, now, open, shown, unlock};
+use crate::archive::{ReadKeys, open, shown, unlock};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
@@ -139,16 +139,9 @@ fn choose<'a>(
 }
 
 fn moment(text: &str) -> Result<Moment, Failure> {
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
-        return Ok(Moment(time.as_millisecond()));
-    }
-    let ago = time::parse_duration(text).map_err(|_| {
-        Failure::usage(format!(
-            "invalid time \"{text}\": expected a timestamp such as 2026-11-20T10:00:00Z, or a \
-             duration such as 10m"
-        ))
-    })?;
-    Ok(Moment(now().0.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX))))
+    // A duration of zero is accepted here, unlike in a restore point.
+    let text = if time::parse_duration(text).is_ok_and(|age| age.is_zero()) { "now" } else { text };
+    Ok(Moment(time::parse_time(text, jiff::Timestamp::now())?.as_millisecond()))
 }
 
 fn hosts(found: &[FilesEntry]) -> Output {

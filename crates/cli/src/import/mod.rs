@@ -274,9 +274,9 @@ pub(crate) fn for_a_restore(
                     "no backup exists at the requested time: the oldest full snapshot is from {}",
                     shown(Moment(first))
                 );
-                return Err(Failure::new(Code::NotFound, what).remedy(
+                return Err(point.explain_time(Failure::new(Code::NotFound, what).remedy(
                     "choose a later time, or specify a location that also contains older snapshots",
-                ));
+                )));
             }
             names.retain(|it| it.kind == Kind::Delta || made(it) <= time.0);
         }

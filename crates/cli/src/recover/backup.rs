@@ -86,11 +86,30 @@ fn point_words(place: &str, base: &crate::source::ArchivedBase) -> Vec<OsString>
     [place, "--to-revision", &revision, "--timeline", &timeline].map(OsString::from).to_vec()
 }
 
+impl super::Recovery<'_> {
+    /// Opens the backup and inspects the hosts. Without a named backup, the configuration's only
+    /// archive is used if no host has data.
+    pub(super) fn find_sources(
+        &self,
+        source: Option<PathBuf>,
+    ) -> Result<(Option<Backup>, Vec<crate::member::Seen>), Failure> {
+        let backup = source.map(|path| Backup::find(self.args, path)).transpose()?;
+        let seen = self.look(backup.as_ref())?;
+        self.opened.fetch_or(seen.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
+        let has_nothing = backup.is_none() && seen.iter().all(|it| !it.runs && it.data.is_none());
+        match crate::configured::cluster().map(|cluster| &cluster.archives[..]) {
+            Some([archive]) if has_nothing && self.args.from.is_none() => {
+                self.find_sources(Some(archive.place.clone().into()))
+            }
+            _ => Ok((backup, seen)),
+        }
+    }
+}
+
 impl Backup {
-    /// Opens the backup that the command line names. Its `name` is stored on the hosts and compared
+    /// Opens the backup at `path`. Its `name` is stored on the hosts and compared
     /// when a recovery resumes, so that format must not change.
-    pub(super) fn find(args: &RecoverArgs) -> Result<Self, Failure> {
-        let path = args.store.source(args.source.as_deref())?;
+    pub(super) fn find(args: &RecoverArgs, path: PathBuf) -> Result<Self, Failure> {
         let access = Access {
             store: &args.store,
             spool: args.spool.directory(),

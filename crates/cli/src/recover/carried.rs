@@ -22,7 +22,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
         Failure::usage(format!("invalid --initial-cluster: {fault}"))
             .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
     })?;
-    let backup = Backup::find(args)?;
+    let backup = Backup::find(args, args.store.source(args.source.as_deref())?)?;
     let mut words: Vec<OsString> = vec!["rekindle".into(), "restore".into()];
     // `restore` gets a file by its path here, not from standard input.
     let directory = backup.directory.map(|it| (it.path, it.wal));

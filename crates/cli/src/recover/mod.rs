@@ -208,10 +208,9 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let has_backup = args.source.is_some() || args.store.storage_provider.is_some();
-    let backup = has_backup.then(|| Backup::find(args)).transpose()?;
+    let source = has_backup.then(|| args.store.source(args.source.as_deref())).transpose()?;
+    let (backup, seen) = recovery.find_sources(source)?;
     let backup = backup.as_ref();
-    let seen = recovery.look(backup)?;
-    recovery.opened.store(seen.iter().any(|it| it.opened), Ordering::Relaxed);
     check_no_other_was_begun(&seen)?;
     check_all_are_fit(&seen)?;
     compaction::check_hosts(args, &seen, backup)?;

@@ -94,7 +94,8 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
 fn relative_time(args: &RestoreArgs) -> Option<&str> {
     let source = args.source.as_deref().filter(|path| !path.exists());
     let suffix = source.and_then(|path| path.to_str()?.rsplit_once('@')).map(|(_, point)| point);
-    let is_relative = |text: &&str| Point::parse(text, Moment(0)) != Point::parse(text, Moment(1));
+    let on_day = |text: &str, day: i64| Point::parse(text, Moment(day * 86_400_000)).ok();
+    let is_relative = |text: &&str| on_day(text, 0) != on_day(text, 2);
     args.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
 }
 

@@ -470,9 +470,8 @@ impl ArchivedBase {
             && asked.0 > now().0.saturating_add(CLOCKS_DIFFER)
         {
             let what = format!("the requested time {} is in the future", shown(*asked));
-            return Err(
-                Failure::usage(what).remedy("use --latest to select the newest restore point")
-            );
+            let remedy = "use --latest to select the newest restore point";
+            return Err(point.explain_time(Failure::usage(what).remedy(remedy)));
         }
         let (listing, meant, base) = find(&archive, point)?;
         let pinned = check_one_history(&archive, &listing, point, &meant)?;

@@ -4,5 +4,6 @@ mod archives;
 mod clusters;
 mod command;
 mod errors;
+mod etcdctl;
 mod faults;
 mod history;

@@ -1,0 +1,117 @@
+//! Supplies the archive argument from `--config` when the command line leaves it out.
+
+use super::tokens::Invocation;
+use crate::configured;
+use crate::failure::Failure;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+/// Commands whose only required argument is an archive.
+const ONLY_ARGUMENT: [&str; 21] = [
+    "save",
+    "snapshot save",
+    "status",
+    "snapshot status",
+    "hashkv",
+    "restore",
+    "snapshot restore",
+    "drill",
+    "save-files",
+    "restore-files",
+    "keys",
+    "get",
+    "put-back",
+    "archive init",
+    "archive probe",
+    "archive list",
+    "archive verify",
+    "archive stats",
+    "archive repair",
+    "archive rekey",
+    "archive prune",
+];
+
+/// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`.
+pub(super) fn fill_in(invocation: &mut Invocation) -> Result<(), Failure> {
+    let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has(flag));
+    let resumes_restore = invocation.command != "recover" && invocation.has("resume");
+    if !invocation.has("config") || has_any(&["storage-provider", "rollback"]) || resumes_restore {
+        return Ok(());
+    }
+    if invocation.command == "capture" && !invocation.has("archive") {
+        for archive in archives(invocation)? {
+            invocation.push_flag("archive", archive.into());
+        }
+        return Ok(());
+    }
+    let sources = if invocation.command == "diff" { 2 } else { 1 };
+    let points = (0..sources).filter(|index| is_point(invocation.positionals.get(*index)));
+    let points: Vec<_> = points.filter(|_| takes_point(&invocation.command)).collect();
+    let missing = missing_argument(invocation).filter(|_| points.is_empty());
+    if points.is_empty() && missing.is_none() {
+        return Ok(());
+    }
+    let Some(archive) = only_archive(invocation)? else { return Ok(()) };
+    for index in points {
+        let point = std::mem::replace(&mut invocation.positionals[index], archive.clone());
+        invocation.positionals[index].push(point);
+    }
+    if let Some(index) = missing {
+        invocation.positionals.insert(index, archive);
+    }
+    Ok(())
+}
+
+/// The position of the archive argument, if it was left out.
+fn missing_argument(invocation: &Invocation) -> Option<usize> {
+    match (&*invocation.command, &invocation.positionals[..]) {
+        // Otherwise `recover` prefers the members' data, and decides after inspecting the hosts.
+        ("recover", []) => {
+            let has_point = ["to-time", "to-revision", "latest", "timeline"];
+            let from_backup = invocation.value("from").is_some_and(|from| from == "backup");
+            (from_backup || has_point.iter().any(|flag| invocation.has(flag))).then_some(0)
+        }
+        (command, []) => ONLY_ARGUMENT.contains(&command).then_some(0),
+        ("archive import", [_]) => Some(1),
+        ("archive export" | "archive copy" | "archive forget" | "history", [_]) => Some(0),
+        // With more arguments, a mistyped source would silently select another backup.
+        ("keys" | "get" | "put-back", [only]) => (!is_source(only)).then_some(0),
+        _ => None,
+    }
+}
+
+fn takes_point(command: &str) -> bool {
+    let writes = ["save", "snapshot save", "save-files", "archive init", "archive import"];
+    !writes.contains(&command)
+}
+
+fn is_point(argument: Option<&OsString>) -> bool {
+    argument.is_some_and(|it| it.as_encoded_bytes().starts_with(b"@") && !Path::new(it).exists())
+}
+
+/// Whether an argument names a backup or a cluster, as opposed to a key or a Kubernetes object.
+fn is_source(argument: &OsStr) -> bool {
+    let text = argument.to_string_lossy();
+    let before_point = text.split('@').next().unwrap_or_default();
+    text.contains("://")
+        || before_point == crate::browse::LIVE
+        || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
+}
+
+/// The selected cluster's archive. Fails if it has several: the choice is the user's.
+fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
+    match &archives(invocation)?[..] {
+        [] => Ok(None),
+        [archive] => Ok(Some(archive.into())),
+        several => Err(Failure::usage("the configuration has more than one archive")
+            .remedy(format!("add one of them as an argument: {}", several.join(", ")))),
+    }
+}
+
+fn archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
+    let path = Path::new(invocation.value("config").unwrap_or_default());
+    let name = invocation.value("config-cluster").map(OsStr::to_string_lossy);
+    let config = configured::read(path)?;
+    let cluster = configured::select(&config, path, name.as_deref())?;
+    Ok(cluster.archives.iter().map(|archive| archive.place.clone()).collect())
+}

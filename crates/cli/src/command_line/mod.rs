@@ -1,0 +1,47 @@
+//! Parses the command line. It accepts etcdctl's grammar in addition to what [`Args`] defines.
+
+mod configured_archive;
+mod help;
+mod ignored;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use crate::args::Args;
+use crate::failure::Failure;
+use clap::{Command, CommandFactory, FromArgMatches};
+use std::ffi::OsString;
+#[cfg(test)]
+pub(crate) use tests::check_syntax;
+use tokens::Invocation;
+pub(crate) use tokens::parse_switch;
+
+/// Why a command line gives no command to run.
+#[derive(Debug)]
+pub(crate) enum Rejected {
+    /// A usage error from clap, or a request for help or the version.
+    Clap(clap::Error),
+    /// An etcdctl command that Rekindle does not have, or an archive that cannot be determined.
+    Failure(Failure),
+}
+
+/// The command line as it is documented: the source of help, man pages and completions.
+pub(crate) fn definition() -> Command {
+    help::add_to(Args::command())
+}
+
+/// Parses the program name and its arguments.
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, Rejected> {
+    let mut root = ignored::add_to(definition()).disable_help_subcommand(false);
+    let arguments = match Invocation::scan(&root, &arguments) {
+        Some(mut invocation) => {
+            ignored::refuse_etcdctl_command(&invocation).map_err(Rejected::Failure)?;
+            configured_archive::fill_in(&mut invocation).map_err(Rejected::Failure)?;
+            invocation.into_arguments()
+        }
+        None => arguments,
+    };
+    let matches = root.try_get_matches_from_mut(arguments).map_err(Rejected::Clap)?;
+    let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
+    args.map_err(Rejected::Clap)
+}

@@ -1,0 +1,140 @@
+use super::*;
+use crate::args::{ArchiveCommand, Command as Parsed};
+
+/// Splits a line as a shell does, up to the first operator. `...` is a placeholder and is dropped.
+fn split(line: &str) -> Vec<OsString> {
+    let parts = line.split('"').enumerate().flat_map(|(index, part)| match index % 2 {
+        0 => part.split_whitespace().collect(),
+        _ => vec![part],
+    });
+    let is_argument = |word: &&str| !["|", ">", "#", "&&", "&", "\\"].contains(word);
+    parts.take_while(is_argument).filter(|word| *word != "...").map(OsString::from).collect()
+}
+
+/// Parses a documented command line. A configuration that it names is replaced by one that exists.
+pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let text =
+        "clusters:\n- name: main\n  endpoints: [127.0.0.1:1]\n  archives:\n  - url: s3://b/a\n";
+    std::fs::write(&config, text).unwrap();
+    let mut words = split(line);
+    if let Some(index) = words.iter().position(|word| word == "--config") {
+        words[index + 1] = config.path().into();
+    }
+    parse(words).map_err(|rejected| match rejected {
+        Rejected::Clap(error) => error.to_string(),
+        Rejected::Failure(failure) => failure.to_string(),
+    })
+}
+
+#[track_caller]
+fn check_same(line: &str, canonical: &str) {
+    let parsed =
+        |line: &str| format!("{:?}", check_syntax(&format!("rekindle {line}")).unwrap().command);
+    assert_eq!(parsed(line), parsed(canonical));
+}
+
+#[test]
+fn flags_may_come_before_the_command() {
+    check_same("--endpoints a:1 -w json save f", "save f --endpoints a:1 -w json");
+    check_same(
+        "--cacert=ca snapshot --user save save f",
+        "snapshot save f --cacert ca --user save",
+    );
+    check_same(
+        "--user member --cluster endpoint status",
+        "endpoint status --cluster --user member",
+    );
+    check_same("-wjson archive --identity k verify a", "archive verify a --identity k -w json");
+    check_same("--cluster main records", "records --cluster main");
+    check_same("--yes restore -- -f", "restore --yes -- -f");
+    check_same("--endpoints a save f --endpoints=b", "save f --endpoints a,b");
+}
+
+#[test]
+fn switches_take_true_and_false() {
+    check_same("restore f --skip-hash-check=true --yes=false", "restore f --skip-hash-check");
+    check_same("restore f --yes --yes=0 --allow-little-space=T", "restore f --skip-space-check");
+    check_same("restore --insecure-transport=false f", "restore f");
+    assert!(check_syntax("rekindle restore f --yes=maybe").is_err());
+    let parsed = check_syntax("rekindle save f --insecure-skip-tls-verify=false").unwrap();
+    let Parsed::Save(save) = parsed.command else { unreachable!() };
+    assert_eq!(save.connect.insecure_skip_tls_verify, Some(false));
+}
+
+#[test]
+fn unneeded_flags_are_ignored_only_where_that_cannot_mislead() {
+    check_same("--endpoints a --cacert c --cert c --key k status f", "status f");
+    check_same("archive forget a k --key k2 --user u", "archive forget a k");
+    check_same("archive list a --identity k", "archive list a");
+    assert!(check_syntax("rekindle agent --endpoints a").is_err());
+    let root = ignored::add_to(definition());
+    for command in root.find_subcommand("archive").unwrap().get_subcommands() {
+        for flag in ["identity", "fingerprint", "write-out", "endpoint-url"] {
+            let has = command.get_arguments().any(|arg| arg.get_long() == Some(flag));
+            assert!(has, "archive {} --{flag}", command.get_name());
+        }
+    }
+}
+
+#[test]
+fn other_commands_of_etcdctl_name_that_program() {
+    for line in ["put a b", "--endpoints a del --prefix /", "member add m --learner", "check perf"]
+    {
+        let Err(Rejected::Failure(failure)) = parse(split(&format!("rekindle {line}"))) else {
+            unreachable!("{line}")
+        };
+        assert!(failure.to_string().contains("run etcdctl "), "{line}: {failure}");
+    }
+}
+
+#[test]
+fn the_configured_archive_is_the_default() {
+    for (line, canonical) in [
+        ("save", "save s3://b/a"),
+        ("save f", "save f"),
+        ("capture", "capture --archive s3://b/a"),
+        ("restore @10m", "restore s3://b/a@10m"),
+        ("restore --rollback", "restore --rollback"),
+        ("recover", "recover"),
+        ("recover --to-time 10m", "recover s3://b/a --to-time 10m"),
+        ("get /no/such/key", "get s3://b/a /no/such/key"),
+        ("get typo.db /key", "get typo.db /key"),
+        ("keys live", "keys live"),
+        ("diff @1h @latest", "diff s3://b/a@1h s3://b/a@latest"),
+        ("archive export f", "archive export s3://b/a f"),
+        ("archive import f", "archive import f s3://b/a"),
+    ] {
+        check_same(&format!("--config c {line}"), canonical);
+    }
+    let parsed = check_syntax("rekindle archive verify --config c").unwrap();
+    let Parsed::Archive(archive) = parsed.command else { unreachable!() };
+    assert!(matches!(archive.command, ArchiveCommand::Verify(it) if it.archive == "s3://b/a"));
+}
+
+#[test]
+fn help_lists_every_command_and_its_examples_parse() {
+    let root = definition();
+    let mut visible: Vec<_> =
+        root.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
+    visible.push("help");
+    let mut grouped: Vec<_> =
+        help::GROUPS.iter().flat_map(|(_, commands)| *commands).map(|(name, _)| *name).collect();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(visible, grouped);
+    let mut invalid = Vec::new();
+    for (names, block) in help::examples() {
+        let mut command =
+            names.split(' ').try_fold(&root, Command::find_subcommand).unwrap().clone();
+        let text = command.render_long_help().to_string();
+        assert!(text.trim_end().ends_with(block.trim_end()), "{text}");
+        let lines = block.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+        invalid.extend(lines.filter_map(|line| Some((line, check_syntax(line).err()?))));
+    }
+    assert!(invalid.is_empty(), "{invalid:#?}");
+    assert_eq!(
+        check_syntax("rekindle help archive list").unwrap_err(),
+        check_syntax("rekindle archive list --help").unwrap_err()
+    );
+}

@@ -1,0 +1,166 @@
+//! Splits a command line into command, flags and positional arguments, in any order that etcdctl
+//! accepts. clap then validates the result.
+
+use clap::{Arg, ArgAction, Command};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+/// One flag, with its value if it has one.
+#[derive(Debug)]
+pub(super) struct Flag {
+    /// The long name without dashes. An alias or short form is resolved.
+    name: String,
+    value: Option<OsString>,
+    /// The arguments that are passed to clap.
+    arguments: Vec<OsString>,
+}
+
+/// A command line in canonical order.
+#[derive(Debug)]
+pub(super) struct Invocation {
+    program: OsString,
+    /// The command and its subcommand, separated by a space.
+    pub command: String,
+    flags: Vec<Flag>,
+    pub positionals: Vec<OsString>,
+}
+
+impl Invocation {
+    /// Returns `None` for a line that is not understood. clap reports the error for such a line.
+    pub(super) fn scan(root: &Command, arguments: &[OsString]) -> Option<Self> {
+        let (program, arguments) = arguments.split_first()?;
+        let mut invocation = Self::scan_below(root, root, &[], arguments)?;
+        invocation.program.clone_from(program);
+        Some(invocation).filter(|invocation| !invocation.command.is_empty())
+    }
+
+    /// Finds the subcommand of `command` in `arguments`. `leading` came before `command` itself.
+    ///
+    /// Only the final command knows which flags take a value, so each word that names a subcommand
+    /// is tried until all words before it are complete flags.
+    fn scan_below(
+        root: &Command,
+        command: &Command,
+        leading: &[OsString],
+        arguments: &[OsString],
+    ) -> Option<Self> {
+        for (index, word) in arguments.iter().enumerate() {
+            let Some(subcommand) = command.find_subcommand(word) else { continue };
+            let (before, after) = arguments.split_at(index);
+            let leading = [leading, before].concat();
+            if let Some(mut found) = Self::scan_below(root, subcommand, &leading, &after[1..]) {
+                let names = format!("{} {}", subcommand.get_name(), found.command);
+                found.command = names.trim_end().to_owned();
+                return Some(found);
+            }
+        }
+        let (program, names) = (OsString::new(), String::new());
+        let mut found = Self { program, command: names, flags: vec![], positionals: vec![] };
+        found.read(root, command, leading)?;
+        if !found.positionals.is_empty() {
+            return None;
+        }
+        found.read(root, command, arguments)?;
+        let names_subcommand = command.has_subcommands() && !found.positionals.is_empty();
+        (!names_subcommand).then_some(found)
+    }
+
+    /// Adds flags and positional arguments. Returns `None` at an unknown or incomplete flag.
+    fn read(&mut self, root: &Command, command: &Command, arguments: &[OsString]) -> Option<()> {
+        let takes_anything = command.get_positionals().any(Arg::is_trailing_var_arg_set);
+        let mut arguments = arguments.iter();
+        while let Some(word) = arguments.next() {
+            if word == "--" {
+                self.positionals.extend(arguments.by_ref().cloned());
+            } else if !word.as_bytes().starts_with(b"-") || word == "-" {
+                self.positionals.push(word.clone());
+            } else if let Some((arg, attached)) = find_flag(root, command, word) {
+                let is_separate = attached.is_none()
+                    && arg.get_action().takes_values()
+                    && !arg.is_require_equals_set();
+                let separate = if is_separate { Some(arguments.next()?) } else { None };
+                let value = attached.or(separate.map(OsString::as_os_str)).map(OsStr::to_owned);
+                let name = arg.get_long().unwrap_or_default().to_owned();
+                let arguments = [word].into_iter().chain(separate).cloned().collect();
+                self.add(arg, Flag { name, value, arguments })?;
+            } else if !takes_anything {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Adds a flag with etcdctl's rules: `--switch=false` turns a switch off, and `--endpoints`
+    /// can be repeated.
+    fn add(&mut self, arg: &Arg, mut flag: Flag) -> Option<()> {
+        if matches!(arg.get_action(), ArgAction::SetTrue) {
+            let is_on =
+                flag.value.as_deref().map_or(Some(true), |it| parse_switch(it.to_str()?))?;
+            self.flags.retain(|earlier| earlier.name != flag.name);
+            flag.arguments = vec![format!("--{}", flag.name).into()];
+            self.flags.extend(is_on.then_some(flag));
+        } else if let Some(earlier) = self.value("endpoints").filter(|_| flag.name == "endpoints") {
+            let all = [earlier, flag.value.as_deref()?].join(OsStr::new(","));
+            self.flags.retain(|earlier| earlier.name != flag.name);
+            self.push_flag("endpoints", all);
+        } else {
+            self.flags.push(flag);
+        }
+        Some(())
+    }
+
+    pub(super) fn push_flag(&mut self, name: &str, value: OsString) {
+        let arguments = vec![format!("--{name}").into(), value.clone()];
+        self.flags.push(Flag { name: name.to_owned(), value: Some(value), arguments });
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.flags.iter().any(|flag| flag.name == name)
+    }
+
+    pub(super) fn value(&self, name: &str) -> Option<&OsStr> {
+        self.flags.iter().rfind(|flag| flag.name == name)?.value.as_deref()
+    }
+
+    pub(super) fn into_arguments(self) -> Vec<OsString> {
+        let mut arguments = vec![self.program];
+        arguments.extend(self.command.split(' ').map(OsString::from));
+        arguments.extend(self.flags.into_iter().flat_map(|flag| flag.arguments));
+        if self.positionals.iter().any(|word| word.as_bytes().starts_with(b"-")) {
+            arguments.push("--".into());
+        }
+        arguments.extend(self.positionals);
+        arguments
+    }
+}
+
+/// The definition of the flag in `word`, and the value attached to it (`--flag=VALUE`, `-wVALUE`).
+fn find_flag<'a>(
+    root: &'a Command,
+    command: &'a Command,
+    word: &'a OsStr,
+) -> Option<(&'a Arg, Option<&'a OsStr>)> {
+    let mut flags = command.get_arguments().chain(root.get_arguments());
+    if let Some(long) = word.as_bytes().strip_prefix(b"--") {
+        let mut parts = long.splitn(2, |byte| *byte == b'=');
+        let name = str::from_utf8(parts.next()?).ok()?;
+        let is_named = |arg: &&Arg| {
+            arg.get_long() == Some(name)
+                || arg.get_all_aliases().unwrap_or_default().contains(&name)
+        };
+        return Some((flags.find(is_named)?, parts.next().map(OsStr::from_bytes)));
+    }
+    let (short, value) = word.as_bytes().get(1..)?.split_first()?;
+    let arg = flags.find(|arg| arg.get_short() == Some(char::from(*short)))?;
+    let attached = value.strip_prefix(b"=").unwrap_or(value);
+    Some((arg, (!value.is_empty()).then(|| OsStr::from_bytes(attached))))
+}
+
+/// Parses a boolean with the spellings that etcdctl accepts.
+pub(crate) fn parse_switch(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
