@@ -1,7 +1,7 @@
 //! Commands of ours, as processes of their own.
 
+use crate::diagnostics::{CommandFailure, Decoder, LEVEL_VARIABLE, LogMessage, PARENT_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
-use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use tracing::level_filters::LevelFilter;
 
 /// How long somebody who is told to end has for it.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
@@ -16,8 +17,6 @@ const ENDS_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Most bytes that are kept of what a process prints.
 pub(crate) const OUTPUT_MAX: u64 = 16 << 20;
-/// Lines of what a process says that are kept.
-const LINES_MAX: usize = 40;
 
 /// Tells threads to end, and wakes those that wait.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +59,8 @@ pub struct Ended {
     pub code: Option<i32>,
     /// What it printed.
     pub stdout: String,
-    /// The last lines of what it said.
-    pub said: Vec<String>,
+    /// The failure that the command reported, if any.
+    pub failure: Option<CommandFailure>,
     /// It was ended because it took too long.
     pub too_long: bool,
 }
@@ -81,29 +80,32 @@ impl Program {
     pub fn start(
         &self,
         words: &[String],
-        hear: impl Fn(&str) + Send + 'static,
+        hear: impl Fn(LogMessage) + Send + 'static,
     ) -> io::Result<Running> {
         let mut command = Command::new(&self.path);
         command.args(words).args(&self.also);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // Ctrl-C is told to the agent, which tells its children.
         command.process_group(0);
+        command.env(PARENT_VARIABLE, std::process::id().to_string());
+        if let Some(level) = LevelFilter::current().into_level() {
+            command.env(LEVEL_VARIABLE, level.as_str());
+        }
+        // Secrets reach a command through its configuration, never through its arguments.
+        tracing::debug!("running rekindle {}", [words, &self.also].concat().join(" "));
         let mut child = command.spawn()?;
         let stdout = child.stdout.take();
         let stderr = child.stderr.take();
-        let said = std::thread::Builder::new().name("says".to_owned()).spawn(move || {
-            let mut last = VecDeque::new();
-            for line in stderr.into_iter().flat_map(|it| BufReader::new(it).lines()) {
-                let Ok(line) = line else { break };
-                hear(&line);
-                last.push_back(line);
-                if last.len() > LINES_MAX {
-                    last.pop_front();
+        let reader = std::thread::Builder::new().name("stderr".to_owned()).spawn(move || {
+            let mut decoder = Decoder::default();
+            for line in BufReader::new(stderr?).split(b'\n').map_while(Result::ok) {
+                if let Some(message) = decoder.push(&String::from_utf8_lossy(&line)) {
+                    hear(message);
                 }
             }
-            Vec::from(last)
+            decoder.finish()
         })?;
-        Ok(Running { child, stdout, said: Some(said) })
+        Ok(Running { child, stdout, stderr_reader: Some(reader) })
     }
 
     /// Runs a command to its end; it is ended where all are to end, or where it takes longer than `time_max`.
@@ -115,7 +117,7 @@ impl Program {
         words: &[String],
         stop: &Stop,
         time_max: Duration,
-        hear: impl Fn(&str) + Send + 'static,
+        hear: impl Fn(LogMessage) + Send + 'static,
     ) -> io::Result<Ended> {
         let mut running = self.start(words, hear)?;
         let printed = running.stdout.take();
@@ -139,7 +141,7 @@ impl Program {
             }
         };
         let stdout = printed.join().unwrap_or_default();
-        Ok(Ended { code, stdout, said: running.said(), too_long })
+        Ok(Ended { code, stdout, failure: running.failure(), too_long })
     }
 }
 
@@ -162,7 +164,7 @@ pub struct Running {
     child: Child,
     /// What it prints; taken by whoever reads it.
     pub stdout: Option<std::process::ChildStdout>,
-    said: Option<JoinHandle<Vec<String>>>,
+    stderr_reader: Option<JoinHandle<Option<CommandFailure>>>,
 }
 
 impl Running {
@@ -199,9 +201,9 @@ impl Running {
         Ok(self.child.wait()?.code())
     }
 
-    /// The last lines of what it said, once it has ended.
-    pub fn said(&mut self) -> Vec<String> {
-        self.said.take().and_then(|said| said.join().ok()).unwrap_or_default()
+    /// The failure that the command reported. Blocks until the command has closed its standard error.
+    pub fn failure(&mut self) -> Option<CommandFailure> {
+        self.stderr_reader.take()?.join().ok()?
     }
 }
 
@@ -210,20 +212,6 @@ impl Drop for Running {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Whether a command says in this line why it failed, and what to do.
-#[must_use]
-pub fn is_of_an_error(line: &str) -> bool {
-    ["error: ", "what to do: ", "trying again may help"].iter().any(|begin| line.starts_with(begin))
-}
-
-/// What went wrong, of what a command said: its error and what to do, without warnings and progress.
-#[must_use]
-pub fn reason(said: &[String]) -> Option<String> {
-    let from = said.iter().rposition(|line| line.starts_with("error: "))?;
-    let lines = said.get(from..).unwrap_or_default();
-    Some(lines.join("\n").trim_start_matches("error: ").to_owned())
 }
 
 #[cfg(test)]
@@ -247,13 +235,21 @@ mod tests {
             "echo out; echo warning: x >&2; echo error: bad >&2; echo what to do: y >&2; exit 3",
         );
         let ended = shell().run(&script, &Stop::default(), LONG, move |line| {
-            let _ = hear.send(line.to_owned());
+            let _ = hear.send(line.message);
         });
         let ended = ended.unwrap();
         assert_eq!((ended.code, &*ended.stdout, ended.too_long), (Some(3), "out\n", false));
-        assert_eq!(heard.iter().count(), 3);
-        assert_eq!(reason(&ended.said).as_deref(), Some("bad\nwhat to do: y"));
-        assert_eq!(reason(&[]), None);
+        assert_eq!(heard.iter().collect::<Vec<_>>(), ["x"]);
+        assert_eq!(ended.failure.unwrap().reason(), "bad\nwhat to do: y");
+    }
+
+    #[test]
+    fn a_command_is_asked_for_structured_diagnostics() {
+        let script = words(
+            r#"[ "$REKINDLE_PARENT_PID" = $PPID ] && printf '\377\n{"rekindle":"failure","message":"bad"}\n' >&2"#,
+        );
+        let ended = shell().run(&script, &Stop::default(), LONG, |_| ()).unwrap();
+        assert_eq!(ended.failure, Some(CommandFailure::new("bad")));
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub mod capture;
 pub mod child;
 pub mod config;
 pub mod defragment;
+pub mod diagnostics;
 pub mod files;
 pub mod guard;
 pub mod health;

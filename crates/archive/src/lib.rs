@@ -68,7 +68,7 @@ pub use stats::{AgeUse, KindUse, Stats, dead, stats};
 pub use store::RangedObject;
 pub use store::{
     Finding as ProbeFinding, Listed, Place, Probe, Provider, Reader, Retention, RetentionMode,
-    Store, StoreFault, StoreFaultKind, StoreOptions, Upload, Wanted,
+    Store, StoreFault, StoreFaultKind, StoreOptions, Traffic, Upload, Wanted,
 };
 pub use tail::{Following, LogRange, Tail};
 pub use transfer::{Item, Left, Transfer, Transferred};

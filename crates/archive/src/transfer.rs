@@ -333,6 +333,12 @@ impl<'a> Transfer<'a> {
         &self.left
     }
 
+    /// The path or URL that objects are written to.
+    #[must_use]
+    pub fn destination(&self) -> &str {
+        self.to.place()
+    }
+
     /// The approximate number of bytes to transfer.
     #[must_use]
     pub fn bytes(&self) -> u64 {

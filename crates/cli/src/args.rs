@@ -42,6 +42,8 @@ pub(crate) struct Args {
     /// Cluster to use, if the configuration has more than one.
     #[arg(long, global = true, value_name = "NAME", help_heading = "Configuration")]
     pub config_cluster: Option<String>,
+    #[command(flatten)]
+    pub log: crate::logging::LogArgs,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -573,9 +575,6 @@ pub(crate) struct ConnectArgs {
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = switch)]
     pub insecure_transport: Option<Option<bool>>,
-    /// Accepted for etcdctl's sake.
-    #[arg(long, hide = true)]
-    pub debug: bool,
     /// Not supported. Defined so that the error can name an alternative.
     #[arg(short = 'd', long, hide = true)]
     pub discovery_srv: Option<String>,

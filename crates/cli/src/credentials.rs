@@ -133,8 +133,9 @@ fn unreadable(name: &str, path: &Path, error: &std::io::Error) -> Failure {
 /// Fields that are text, or true or false.
 fn of_json(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure> {
     let bytes = std::fs::read(path).map_err(|error| unreadable(name, path, &error))?;
+    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     // What is wrong with it is not told: that may have a secret in it.
-    let Ok(Value::Object(fields)) = serde_json::from_slice(&bytes) else {
+    let Ok(Value::Object(fields)) = serde_json::from_slice(json) else {
         let what =
             format!("credentials file {} (from {name}) is not a JSON object", path.display());
         return Err(Failure::new(Code::BadData, what)
@@ -167,7 +168,7 @@ fn of_directory(
             let text = std::fs::read_to_string(&path);
             let text = text.map_err(|error| unreadable(name, &path, &error))?;
             // An editor ends a file with a line's end, and no field has one.
-            let text = text.trim();
+            let text = text.trim_start_matches('\u{feff}').trim();
             found.extend((!text.is_empty()).then(|| ((*field).to_owned(), text.to_owned())));
         }
     }
@@ -208,7 +209,7 @@ mod tests {
     #[test]
     fn files_that_etcd_druid_names_were_not_read() {
         let s3 = [
-            ("accessKeyID", "id\n"),
+            ("accessKeyID", "\u{feff}id\r\n"),
             ("secretAccessKey", "secret"),
             ("region", "eu-1"),
             ("bucketName", "b"),
@@ -240,7 +241,7 @@ mod tests {
         let path = directory.path().to_str().unwrap();
         check(&[("AZURE_APPLICATION_CREDENTIALS", path)], &azure);
         let json = r#"{"storageAccount": "name", "storageKey": "secret"}"#;
-        let directory = a_directory(&[("x", json)]);
+        let directory = a_directory(&[("x", &format!("\u{feff}{json}"))]);
         let file = directory.path().join("x");
         check(&[("AZURE_APPLICATION_CREDENTIALS_JSON", file.to_str().unwrap())], &azure);
         let older = [("STORAGE_ACCOUNT", "name"), ("STORAGE_KEY", "secret")];

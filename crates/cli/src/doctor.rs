@@ -452,7 +452,8 @@ fn told(found: &[Finding], is_host: bool) -> Output {
     let mut out = Output { simple: format!("{urgent}, {}", found.len()), ..Output::default() };
     out.add("urgent", "Urgent", urgent);
     out.add("findings", "Findings", serde_json::to_value(found).unwrap_or_default());
-    out.text = String::new();
+    crate::check::highlight_findings(&mut out);
+    out.highlight("No problems", crate::color::Tone::Good);
     for finding in found {
         let sign = if finding.severity == Severity::Urgent { "!!" } else { "! " };
         let whose = finding.member.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();

@@ -1,5 +1,7 @@
 //! How a failure is told: what, where, whether trying again helps, and what to do now.
 
+use rekindle_agent::diagnostics::{CommandFailure, ERROR_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX};
+use rekindle_agent::words::REMEDY_PREFIX;
 use rekindle_archive as archive;
 use rekindle_bolt as bolt;
 use rekindle_datadir as datadir;
@@ -8,12 +10,6 @@ use rekindle_etcd::restore::RebuildError;
 use std::fmt;
 use std::io;
 use std::path::Path;
-
-const ERROR: &str = "error: ";
-const TRANSIENT: &str = "trying again may help";
-const REMEDY: &str = "what to do: ";
-/// What whoever is interrupted says by himself.
-const UNCHANGED: &str = "; nothing was changed";
 
 /// Exit codes; 0 is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +56,18 @@ pub(crate) struct Failure {
     pub what: String,
     /// What to do now.
     pub remedy: Option<String>,
+    /// Whether the message ends with the assurance that nothing was changed.
+    pub unchanged: bool,
 }
 
 impl Failure {
     pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
-        Self { code, what: what.into(), remedy: None }
+        Self { code, what: what.into(), remedy: None, unchanged: false }
+    }
+
+    /// The user interrupted the command before it changed anything.
+    pub(crate) fn interrupted() -> Self {
+        Self { unchanged: true, ..Self::new(Code::Interrupted, "interrupted") }
     }
 
     pub(crate) fn usage(what: impl Into<String>) -> Self {
@@ -79,14 +82,10 @@ impl Failure {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
-    /// What another run of this program has said of its failure; none where it has said nothing of one.
-    pub(crate) fn heard(code: Code, said: &[String]) -> Option<Self> {
-        let from = said.iter().rposition(|line| line.starts_with(ERROR))?;
-        let told = said.iter().skip(from);
-        let is_what = |line: &&String| !line.starts_with(REMEDY) && **line != TRANSIENT;
-        let what: Vec<_> = told.clone().take_while(is_what).map(String::as_str).collect();
-        let remedy = told.clone().find_map(|line| line.strip_prefix(REMEDY)).map(str::to_owned);
-        Some(Self { code, what: what.join("\n").split_off(ERROR.len()), remedy })
+    /// The failure that a child process reported before it exited with `code`.
+    pub(crate) fn of_child(code: Code, failure: CommandFailure) -> Self {
+        let CommandFailure { message, remedy, unchanged, .. } = failure;
+        Self { code, what: message, remedy, unchanged }
     }
 
     /// Puts the file in front of what failed.
@@ -101,7 +100,7 @@ impl Failure {
 
     /// Says what was done until it failed, and what became of that.
     pub(crate) fn after(self, done: &str) -> Self {
-        Self { what: self.what.replace(UNCHANGED, ""), ..self }.and(done)
+        Self { unchanged: false, ..self }.and(done)
     }
 
     /// A failure of the file system with one path.
@@ -140,14 +139,23 @@ fn io_remedy(kind: io::ErrorKind) -> Option<&'static str> {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{ERROR}{}", self.what)?;
+        let (first, rest) = self.what.split_at(self.what.find('\n').unwrap_or(self.what.len()));
+        let unchanged = if self.unchanged { UNCHANGED_SUFFIX } else { "" };
+        writeln!(f, "{ERROR_PREFIX}{first}{unchanged}{rest}")?;
         if self.code == Code::Transient {
-            writeln!(f, "{TRANSIENT}")?;
+            writeln!(f, "{TRANSIENT_LINE}")?;
         }
         if let Some(remedy) = &self.remedy {
-            writeln!(f, "{REMEDY}{remedy}")?;
+            writeln!(f, "{REMEDY_PREFIX}{remedy}")?;
         }
         Ok(())
+    }
+}
+
+impl From<&Failure> for CommandFailure {
+    fn from(failure: &Failure) -> Self {
+        let Failure { code, what, remedy, unchanged } = failure.clone();
+        Self { code: Some(code as u8), message: what, remedy, unchanged }
     }
 }
 
@@ -253,9 +261,7 @@ impl From<datadir::Error> for Failure {
                  restore --rollback`. The old data directory is intact, and etcd cannot start \
                  until then",
             ),
-            datadir::Error::Interrupted => {
-                Self::new(Code::Interrupted, "interrupted; nothing was changed")
-            }
+            datadir::Error::Interrupted => Self::interrupted(),
             _ => Self::new(Code::Failed, what),
         }
     }
@@ -264,6 +270,7 @@ impl From<datadir::Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_agent::diagnostics::{Decoder, Diagnostic};
 
     #[test]
     fn says_what_and_what_to_do() {
@@ -274,18 +281,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_elsewhere_is_heard_as_it_was_meant() {
+    fn a_failure_survives_both_the_json_and_the_text_form() {
         for failure in [
             Failure::new(Code::Transient, "no answer\nof anybody").remedy("wait"),
             Failure::refused("it runs"),
+            Failure { code: Code::Failed, ..Failure::interrupted().and("more") },
         ] {
-            let mut said = vec!["error: an earlier one".to_owned(), "something".to_owned()];
-            said.extend(failure.to_string().lines().map(str::to_owned));
-            let code = Code::of_exit(Some(i32::from(failure.code as u8)));
-            assert_eq!(Failure::heard(code, &said), Some(failure));
+            for stderr in [Diagnostic::Failure((&failure).into()).to_json(), failure.to_string()] {
+                let mut decoder = Decoder::default();
+                stderr.lines().for_each(|line| _ = decoder.push(line));
+                let code = Code::of_exit(Some(i32::from(failure.code as u8)));
+                assert_eq!(Failure::of_child(code, decoder.finish().unwrap()), failure);
+            }
         }
-        assert_eq!(Failure::heard(Code::Failed, &["killed".to_owned()]), None);
         assert_eq!((Code::of_exit(None), Code::of_exit(Some(255))), (Code::Failed, Code::Failed));
+    }
+
+    #[test]
+    fn a_failure_after_a_change_does_not_claim_that_nothing_was_changed() {
+        assert_eq!(Failure::interrupted().to_string(), "error: interrupted; nothing was changed\n");
+        assert_eq!(Failure::interrupted().after("done").to_string(), "error: interrupted\ndone\n");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::failure::{Code, Failure};
 use crate::source::Access;
 use crate::spool::Spool;
 use crate::terminal;
-use rekindle_archive::{Place, Reader};
+use rekindle_archive::{Place, Reader, Traffic};
 use rekindle_datadir::FileSource;
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -24,13 +24,15 @@ pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, F
         ))
         .remedy("specify a snapshot object in the bucket, or the prefix of an archive"));
     };
+    let start = Traffic::total();
     let reader = access.store.open(&place)?.reader(&name).map_err(Failure::from)?;
     let spool = Spool::new(access.spool, &format!("fetch-{}.db", std::process::id()))?;
     spool.check_space(reader.size())?;
     let file = unnamed(&spool)?;
     let stop = terminal::stop_flag()?;
     let (size, fetched) = (reader.size(), AtomicU64::new(0));
-    let position = || fetched.load(Ordering::Relaxed);
+    // Pieces arrive in megabytes, too rarely to move the bar on a slow link.
+    let position = || fetched.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
     let work = || receive(reader, &file, spool.directory(), &stop, &fetched);
     terminal::watching("downloading", Some(size), position, work)?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
@@ -65,7 +67,7 @@ fn receive(
     let size = reader.size();
     for piece in reader {
         if stop.load(Ordering::Relaxed) {
-            return Err(Failure::new(Code::Interrupted, "interrupted; nothing was changed"));
+            return Err(Failure::interrupted());
         }
         let piece = piece.map_err(Failure::from)?;
         file.write_all(&piece).map_err(|error| Failure::io("writing to", directory, &error))?;

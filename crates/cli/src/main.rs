@@ -2,21 +2,19 @@
 //!
 //! Errors are returned as [`failure::Failure`] and printed once, here.
 
-/// What is said on the way goes to standard error, and who does not read it (`2>&1 | head`) ends nothing: the macro of this
-/// name in std panics then, in the middle of whatever is being done.
+/// Prints a line to standard error through [`logging`]. Unlike the macro in std, it does not panic
+/// if the reader has gone (`2>&1 | head`).
 macro_rules! eprintln {
-    ($($words:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($words)*);
-    }};
+    ($($words:tt)*) => {
+        $crate::logging::message(&format!($($words)*))
+    };
 }
 
-/// The same without an end of the line.
+/// Prints text to standard error at every log level, without a line break.
 macro_rules! eprint {
-    ($($words:tt)*) => {{
-        use std::io::Write as _;
-        let _ = write!(std::io::stderr(), $($words)*);
-    }};
+    ($($words:tt)*) => {
+        $crate::logging::print(&format!($($words)*))
+    };
 }
 
 mod agent;
@@ -25,6 +23,7 @@ mod args;
 mod browse;
 mod capture;
 mod check;
+mod color;
 mod command_line;
 #[cfg(test)]
 mod compatibility;
@@ -44,17 +43,20 @@ mod hashkv;
 mod host;
 mod import;
 mod init;
+mod logging;
 mod manifest;
 mod manual;
 mod member;
 mod operator;
 mod output;
+mod progress;
 mod prune_snapshots;
 mod records;
 mod recover;
 mod restore;
 mod runbook;
 mod save;
+mod screen;
 mod snapshots;
 mod source;
 mod spool;
@@ -125,19 +127,25 @@ fn main() -> ExitCode {
 }
 
 fn report(failure: &Failure) -> ExitCode {
-    let text = failure.to_string();
-    eprint!("{}", without_secrets(&text).unwrap_or(text));
+    logging::failure(failure);
     ExitCode::from(failure.code as u8)
 }
 
 /// Ends the process with the exit code that Rust uses for a panic of the main thread.
 fn exit_after_panic() -> ! {
-    eprintln!("error: internal error (panic); exiting so that this process can be restarted");
+    let what = "internal error (panic); exiting so that this process can be restarted";
+    logging::failure(&Failure::new(Code::Failed, what));
     std::process::exit(101)
 }
 
 fn run(args: Args) -> Result<(), Failure> {
-    let Args { config, config_cluster, command } = args;
+    let Args { config, config_cluster, log, command } = args;
+    let mode = match command {
+        Command::Capture(_) | Command::Unattended(_) => logging::Mode::Foreground,
+        Command::OnHost(_) => logging::Mode::HostStep,
+        _ => logging::Mode::Command,
+    };
+    logging::init(&log, mode)?;
     // Other commands join their threads, and clean up while they unwind.
     if let Command::Agent(_) | Command::Capture(_) | Command::Operator(_) | Command::Unattended(_) =
         command

@@ -1,6 +1,7 @@
 //! Results in the four formats of etcdutl.
 
 use crate::args::Format;
+use crate::color::{self, Tone};
 use crate::failure::{Code, Failure};
 use comfy_table::presets;
 use comfy_table::{CellAlignment, LineStyle, Table};
@@ -18,6 +19,8 @@ pub(crate) struct Output {
     pub json: Map<String, Value>,
     /// Tables and lines for people.
     pub text: String,
+    /// Status words in `text` that are coloured on a terminal.
+    pub highlights: Vec<(String, Tone)>,
 }
 
 impl Output {
@@ -32,8 +35,16 @@ impl Output {
         self.json.insert(json.to_owned(), value);
     }
 
+    /// Colours a status word wherever it starts a line, a column or a table cell of `text`.
+    pub(crate) fn highlight(&mut self, word: &str, tone: Tone) {
+        self.highlights.push((word.to_owned(), tone));
+    }
+
     pub(crate) fn print(&self, format: Format) -> Result<(), Failure> {
         let text = match format {
+            Format::Table if color::is_enabled(&std::io::stdout()) => {
+                color::highlight(&self.text, &self.highlights)
+            }
             Format::Table => self.text.clone(),
             Format::Simple => format!("{}\n", self.simple),
             Format::Json => format!("{}\n", Value::Object(self.json.clone())),

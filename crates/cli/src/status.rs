@@ -1,6 +1,7 @@
 //! `rekindle status`: reports a source's contents and checks its integrity.
 
 use crate::args::StatusArgs;
+use crate::color::Tone;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
 use crate::source::{Access, Kind, Log, Source, Users};
@@ -165,6 +166,8 @@ impl Report<'_> {
         out.json.insert("findings".to_owned(), json!(findings));
         out.json.insert("buckets".to_owned(), status.buckets.iter().map(bucket_json).collect());
         out.text = self.text(&version, &size);
+        out.highlight("OK", Tone::Good);
+        out.highlight("CORRUPT", Tone::Bad);
         out
     }
 

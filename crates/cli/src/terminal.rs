@@ -1,21 +1,16 @@
 //! The person at the terminal: progress, questions, Ctrl-C.
 
 use crate::failure::{Code, Failure};
-use crate::output::bytes;
-use indicatif::{ProgressBar, ProgressStyle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{BufRead, IsTerminal, Write};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// How often a bar is drawn, and how often a line is printed where there is no terminal.
-const BAR_EVERY: Duration = Duration::from_millis(100);
-const LINE_EVERY: Duration = Duration::from_secs(5);
+pub(crate) use crate::progress::{transferring, watching};
 
 /// How often is looked whether to stop, while nothing else happens.
 const STOP_EVERY: Duration = Duration::from_millis(100);
@@ -93,7 +88,7 @@ impl Calls {
     pub(crate) fn go_on(&self) -> Result<(), Failure> {
         match self.stop.load(Ordering::Relaxed) {
             false => Ok(()),
-            true => Err(Failure::new(Code::Interrupted, "interrupted; nothing was changed")),
+            true => Err(Failure::interrupted()),
         }
     }
 }
@@ -124,79 +119,12 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
         match answer.recv_timeout(STOP_EVERY) {
             Ok(Ok(answer)) if answer.trim() == "yes" => return Ok(()),
             Err(RecvTimeoutError::Timeout) if stop.load(Ordering::Relaxed) => {
-                return Err(Failure::new(Code::Interrupted, "interrupted; nothing was changed"));
+                return Err(Failure::interrupted());
             }
             Err(RecvTimeoutError::Timeout) => {}
-            _ => return Err(Failure::refused("not confirmed; nothing was changed")),
+            _ => return Err(Failure { unchanged: true, ..Failure::refused("not confirmed") }),
         }
     }
-}
-
-/// Does some work and shows meanwhile how far it is.
-pub(crate) fn watching<T>(
-    what: &str,
-    total: Option<u64>,
-    position: impl Fn() -> u64 + Sync,
-    work: impl FnOnce() -> T,
-) -> T {
-    let done = AtomicBool::new(false);
-    std::thread::scope(|threads| {
-        let shown = threads.spawn(|| show(what, total, &position, &done));
-        // Also where the work panics: the scope waits for the thread.
-        let _ended = Ended { done: &done, thread: shown.thread().clone() };
-        work()
-    })
-}
-
-/// Ends the thread that shows progress.
-struct Ended<'a> {
-    done: &'a AtomicBool,
-    thread: Thread,
-}
-
-impl Drop for Ended<'_> {
-    fn drop(&mut self) {
-        self.done.store(true, Ordering::Release);
-        self.thread.unpark();
-    }
-}
-
-/// A bar on a terminal, else a line now and then, until `done`.
-fn show(what: &str, total: Option<u64>, position: &dyn Fn() -> u64, done: &AtomicBool) {
-    let started = Instant::now();
-    let bar = std::io::stderr().is_terminal().then(|| bar(what, total));
-    let mut last_line = started;
-    while !done.load(Ordering::Acquire) {
-        let now = position();
-        if let Some(bar) = &bar {
-            bar.set_position(now);
-        } else if last_line.elapsed() >= LINE_EVERY {
-            last_line = Instant::now();
-            let rate = now as f64 / started.elapsed().as_secs_f64();
-            eprintln!("{what}: {}, {}/s", bytes(now), bytes(rate as u64));
-        }
-        std::thread::park_timeout(BAR_EVERY);
-    }
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
-}
-
-fn bar(what: &str, total: Option<u64>) -> ProgressBar {
-    let (bar, template) = match total {
-        Some(total) => (
-            ProgressBar::new(total),
-            "{msg} [{bar:30}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta}",
-        ),
-        None => (
-            ProgressBar::new_spinner(),
-            "{msg} {spinner} {decimal_bytes} {decimal_bytes_per_sec} {elapsed}",
-        ),
-    };
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style.progress_chars("=> "));
-    }
-    bar.with_message(what.to_owned())
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! `rekindle top`: all clusters of an agent in one look, in a terminal. It shows what the first page of the dashboard shows,
 //! and asks the same API.
 
+use crate::color::{self, Tone};
 use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::output::print;
-use crate::terminal::{Calls, stop_flag};
+use crate::screen::{Screen, quit_flag};
+use crate::terminal::Calls;
 use crate::time::parse_duration;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
@@ -13,9 +15,9 @@ use rekindle_agent::words::{ago, moment};
 use rekindle_browse::printable_text;
 use reqwest::{Certificate, Client, StatusCode};
 use serde::Deserialize;
-use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Where an agent serves, if nobody says.
@@ -24,9 +26,6 @@ const URL: &str = "http://127.0.0.1:8379";
 const TOKEN: &str = "REKINDLE_TOKEN";
 /// An agent answers at once, or something is wrong.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
-/// Another screen than the one with the user's commands, without a cursor; and back.
-const BEGIN: &str = "\x1b[?1049h\x1b[?25l";
-const END: &str = "\x1b[?25h\x1b[?1049l";
 
 /// Show a live view of an agent's clusters, worst status first
 ///
@@ -88,17 +87,21 @@ struct Fault {
 
 pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> {
     let agent = Agent::new(args, config)?;
-    let calls = Calls::new(stop_flag()?)?;
+    let quit = quit_flag()?;
+    let calls = Calls::new(Arc::clone(&quit))?;
     let mut clusters = calls.wait(agent.clusters())?;
-    if !std::io::stdout().is_terminal() {
+    if !color::is_capable(&std::io::stdout()) {
         let size = Size { columns: usize::MAX, rows: usize::MAX };
         return print(&(screen(&clusters, Timestamp::now(), size).join("\n") + "\n"));
     }
-    print(BEGIN)?;
+    let _screen = Screen::enter(quit)?;
     let mut lost: Option<(Timestamp, Failure)> = None;
-    let ended = loop {
+    loop {
         let now = Timestamp::now();
         let mut lines = screen(&clusters, now, Size::of_terminal());
+        if color::is_enabled(&std::io::stdout()) {
+            lines = lines.iter().map(|line| highlight(line)).collect();
+        }
         if let (Some((since, failure)), Some(first)) = (&lost, lines.first_mut()) {
             *first = format!(
                 "\x1b[7mNo response from the agent since {} UTC: {}\x1b[0m",
@@ -108,9 +111,7 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         }
         // Each line is written over, and what is left of it goes: nothing flickers.
         let shown: String = lines.iter().map(|line| format!("{line}\x1b[K\r\n")).collect();
-        if let Err(failure) = print(&format!("\x1b[H{}\x1b[J", shown.trim_end())) {
-            break Err(failure);
-        }
+        print(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
         let asked = calls.wait(async {
             tokio::time::sleep(args.every).await;
             Ok::<_, Failure>(agent.clusters().await)
@@ -118,12 +119,20 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         match asked {
             Ok(Ok(found)) => (clusters, lost) = (found, None),
             Ok(Err(failure)) => lost = Some((lost.map_or(now, |(since, _)| since), failure)),
-            // Ctrl-C is how it ends.
-            Err(_) => break Ok(()),
+            // The user quit.
+            Err(_) => return Ok(()),
         }
+    }
+}
+
+/// Colours the status in a line of the table.
+fn highlight(line: &str) -> String {
+    let tone = |standing| match standing {
+        Standing::Lost | Standing::Urgent => Tone::Bad,
+        Standing::Warned | Standing::Begins => Tone::Warning,
+        Standing::Well => Tone::Good,
     };
-    print(END)?;
-    ended
+    color::highlight(line, &Standing::ALL.map(|it| (it.word().to_owned(), tone(it))))
 }
 
 /// Whoever is asked.
@@ -141,7 +150,7 @@ impl Agent {
             (None, None) => URL.to_owned(),
         };
         let token = match &args.token_file {
-            Some(path) => Some(read(path)?),
+            Some(path) => Some(read_token(path)?),
             None => std::env::var(TOKEN).ok(),
         };
         // Another one may be there already: it is the same.
@@ -209,8 +218,19 @@ impl Agent {
     }
 }
 
+/// Reads a text file without its byte order mark.
 fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))
+    let text =
+        std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn read_token(path: &Path) -> Result<String, Failure> {
+    let token = read(path)?;
+    if token.trim().is_empty() {
+        return Err(Failure::usage(format!("token file {} is empty", path.display())));
+    }
+    Ok(token)
 }
 
 /// Where the agent of this host serves.
@@ -318,10 +338,19 @@ mod tests {
             "",
             "CLUSTER  STATUS         NEWEST     VERIFIED   RESTORE  PROBLEM",
             r"b        No backup      none       none             -  access\x1b[2J denied",
-            "prod     Look at it     9 s ago    2 h ago      6.3 s  one place (and 1 more)",
-            "z        Well           9 s ago    none             -",
+            "prod     Warning        9 s ago    2 h ago      6.3 s  one place (and 1 more)",
+            "z        Healthy        9 s ago    none             -",
         ];
         assert_eq!(shown(200, 24), want);
+    }
+
+    #[test]
+    fn a_token_file_may_have_a_bom_but_must_not_be_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}token\r\n").unwrap();
+        assert_eq!(read_token(file.path()).unwrap().trim(), "token");
+        std::fs::write(&file, "\u{feff}\r\n").unwrap();
+        assert_eq!(read_token(file.path()).unwrap_err().code, Code::Usage);
     }
 
     #[test]

@@ -83,6 +83,7 @@ impl Connector {
     }
 
     async fn connect_without_limit(&self) -> Result<Wire, Error> {
+        tracing::debug!(endpoint = %self.endpoint, "connecting to etcd");
         let trace = Arc::new(Trace::default());
         let (stream, tls) = if self.endpoint.is_tls() {
             let tls = Arc::new(self.load_tls().await?);
@@ -90,7 +91,7 @@ impl Connector {
         } else {
             (self.dial().await?, None)
         };
-        tracing::debug!(endpoint = %self.endpoint, tls = tls.is_some(), "connected");
+        tracing::debug!(endpoint = %self.endpoint, tls = tls.is_some(), "connected to etcd");
         let latest = Latest { trace: Arc::clone(&trace), tls };
         *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = latest;
         Ok(Wire::new(stream, trace))

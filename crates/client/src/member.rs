@@ -137,6 +137,7 @@ impl Member {
         Q: Message + 'static,
         P: Message + Default + 'static,
     {
+        tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
         let mut grpc = self.grpc(method);
         let answer = async {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -158,6 +159,7 @@ impl Member {
         P: Message + Default + 'static,
     {
         let token = self.0.session.fresh(self).await?;
+        tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
         let mut grpc = self.grpc(method);
         let answer = async {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -185,6 +187,7 @@ impl Member {
         request
             .metadata_mut()
             .insert(HAS_LEADER, tonic::metadata::MetadataValue::from_static("true"));
+        tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
         let mut grpc = self.grpc(method);
         let answer = async {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;

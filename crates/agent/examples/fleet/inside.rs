@@ -54,5 +54,5 @@ pub fn run(words: &[String]) -> io::Result<Ended> {
         Some("archive") if has("prune") && has("--dry-run") => PRUNE,
         _ => return Err(io::Error::other(format!("{words:?}"))),
     };
-    Ok(Ended { code: Some(0), stdout: stdout.to_owned(), said: Vec::new(), too_long: false })
+    Ok(Ended { code: Some(0), stdout: stdout.to_owned(), failure: None, too_long: false })
 }

@@ -3,6 +3,7 @@
 use super::Ward;
 use super::staying::{self, Stays};
 use crate::child::Running;
+use crate::diagnostics::CommandFailure;
 use crate::lines::Line;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,7 +70,7 @@ impl Stays for Capture<'_> {
         words
     }
 
-    fn runs(&self, runs: bool, failure: Option<String>) {
+    fn runs(&self, runs: bool, failure: Option<CommandFailure>) {
         let now = crate::records::now();
         self.0.state(|state| {
             let Some(capture) = &mut state.capture else { return };
@@ -77,8 +78,8 @@ impl Stays for Capture<'_> {
                 (capture.runs, capture.since) = (runs, now);
             }
             capture.starts += u64::from(runs);
-            if let Some(text) = failure {
-                capture.failure = Some((now, text));
+            if let Some(failure) = failure {
+                capture.failure = Some((now, failure.reason()));
             }
         });
     }

@@ -2,7 +2,6 @@
 
 use super::keeping;
 use super::{Level, Ward};
-use crate::child::{is_of_an_error, reason};
 use crate::health::{Next, Report, STATE_FILE, Times};
 use crate::records::{self, Outcome, Record, Run, now};
 use jiff::{SignedDuration, Timestamp};
@@ -59,7 +58,7 @@ fn look(ward: &Ward) -> Option<Next> {
                 return Some(next);
             }
             Err(_) if ended.too_long => "`rekindle check` timed out".to_owned(),
-            Err(error) => reason(&ended.said).unwrap_or_else(|| error.to_string()),
+            Err(error) => ended.failure.map_or_else(|| error.to_string(), |it| it.reason()),
         },
         Err(error) => format!("cannot start `rekindle check`: {error}"),
     };
@@ -168,16 +167,12 @@ impl Repairing<'_> {
         let words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
         let program = ward.program.plain();
         let heard = Arc::clone(ward);
-        let hear = move |line: &str| {
-            if !is_of_an_error(line) {
-                heard.say(Level::Info, Some(JOB), line);
-            }
-        };
+        let hear = move |message| heard.relay(Some(JOB), message);
         let ended = program.run(&words, &ward.stop, REPAIR_MAX, hear);
         let (outcome, why) = match ended {
             Ok(ended) if ended.code == Some(0) => (Outcome::Done, None),
             Ok(_) if ward.stop.is_set() => (Outcome::Interrupted, None),
-            Ok(ended) => (Outcome::of_code(ended.code), reason(&ended.said)),
+            Ok(ended) => (Outcome::of_code(ended.code), ended.failure.map(|it| it.reason())),
             Err(error) => (Outcome::Failed, Some(error.to_string())),
         };
         let command = [vec!["rekindle".to_owned()], words, program.also].concat();

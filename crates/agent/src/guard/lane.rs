@@ -3,7 +3,6 @@
 use super::keeping::{self, Keeping};
 use super::requests::{Request, Requests};
 use super::{Level, Ward};
-use crate::child::{is_of_an_error, reason};
 use crate::jobs::{Job, Lane, Shared, What};
 use crate::lines::Line;
 use crate::priority::give_way;
@@ -345,13 +344,10 @@ impl<'a> Worker<'a> {
         let why = record.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         let took = took.as_secs_f64();
         let outcome = match record.outcome {
-            Outcome::Done => "succeeded",
-            Outcome::Failed => "failed",
-            Outcome::Refused => "was refused for safety",
             Outcome::Away => "failed temporarily",
-            Outcome::Interrupted => "was interrupted",
+            outcome => outcome.name(),
         };
-        let text = format!("job {outcome} after {took:.1} s{made}{why}");
+        let text = format!("{outcome} after {took:.1} s{made}{why}");
         let level = match record.outcome {
             Outcome::Done | Outcome::Interrupted => Level::Info,
             _ => Level::Warning,
@@ -373,12 +369,7 @@ impl<'a> Worker<'a> {
         for words in commands {
             ran = typed(words);
             let (ward, name) = (Arc::clone(self.ward), job.name.clone());
-            let hear = move |line: &str| {
-                // What went wrong is told with the record.
-                if !is_of_an_error(line) {
-                    ward.say(Level::Info, Some(&name), line);
-                }
-            };
+            let hear = move |message| ward.relay(Some(&name), message);
             let ended = match self.ward.program.run(words, &self.ward.stop, JOB_MAX, hear) {
                 Ok(ended) => ended,
                 Err(error) => {
@@ -398,7 +389,7 @@ impl<'a> Worker<'a> {
                     Some(code) => format!("the job's command exited with code {code}"),
                     None => "the job's command was killed by a signal".to_owned(),
                 };
-                let reason = reason(&ended.said).filter(|_| !ended.too_long);
+                let reason = ended.failure.filter(|_| !ended.too_long).map(|it| it.reason());
                 let reason = reason.or_else(|| ended.too_long.then(too_long)).unwrap_or_else(code);
                 return Record { command: ran, reason: Some(reason), output, ..new(outcome) };
             }

@@ -16,6 +16,7 @@ use crate::alarms::{Alarm, Key, alarms};
 use crate::board::{Board, CaptureState, ClusterState, JobState};
 use crate::child::{Program, Stop};
 use crate::config::{self, Cluster, Config};
+use crate::diagnostics::{LogLevel, LogMessage};
 use crate::health::Health;
 use crate::jobs::{Job, Lane, jobs_of};
 use crate::notify::Notifier;
@@ -175,6 +176,18 @@ impl Ward {
     fn say(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
         let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
         (self.log)(LogLine { level, cluster, job, text: text.into() });
+    }
+
+    /// Logs a message of a child process. Errors become warnings, because only the agent raises
+    /// alerts.
+    fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
+        let cluster = self.cluster.name.as_str();
+        match level {
+            LogLevel::Error | LogLevel::Warn => self.say(Level::Warning, job, message),
+            LogLevel::Info => self.say(Level::Info, job, message),
+            LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
+            LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
+        }
     }
 
     /// One that has hung is not waited for again so soon.

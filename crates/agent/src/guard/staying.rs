@@ -1,7 +1,8 @@
 //! Keeping a process at work as long as its cluster is guarded.
 
 use super::{Level, Ward};
-use crate::child::{Program, Running, is_of_an_error, reason};
+use crate::child::{Program, Running};
+use crate::diagnostics::CommandFailure;
 use std::io::{BufRead, BufReader};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -29,7 +30,7 @@ pub(super) trait Stays {
     }
 
     /// It runs now, or not any more; and why, where nobody has ended it.
-    fn runs(&self, runs: bool, failure: Option<String>);
+    fn runs(&self, runs: bool, failure: Option<CommandFailure>);
 
     /// A line that it has printed.
     fn hear(&self, line: &str);
@@ -44,7 +45,7 @@ pub(super) fn run(ward: &Arc<Ward>, command: &impl Stays) {
     while !ward.stop.is_set() {
         let began = Instant::now();
         if let Err(error) = once(ward, command) {
-            ward.say(Level::Warning, None, format!("{}: {error}", command.lacks()));
+            ward.say(Level::Warning, None, format!("{}: {}", command.lacks(), error.reason()));
             command.runs(false, Some(error));
         }
         retry = if began.elapsed() >= RUNS_WELL { RETRY_MIN } else { (retry * 2).min(RETRY_MAX) };
@@ -55,15 +56,11 @@ pub(super) fn run(ward: &Arc<Ward>, command: &impl Stays) {
 }
 
 /// Runs the process until it ends, or all is to end.
-fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), String> {
+fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), CommandFailure> {
     let log = Arc::clone(ward);
-    let hear = move |line: &str| {
-        // Why it ended is told when it has.
-        if !is_of_an_error(line) {
-            log.say(Level::Info, None, line);
-        }
-    };
-    let failed = |error: std::io::Error| format!("cannot start the process: {error}");
+    let hear = move |message| log.relay(None, message);
+    let failed =
+        |error: std::io::Error| CommandFailure::new(format!("cannot start the process: {error}"));
     let mut running =
         command.program(&ward.program).start(&command.command(), hear).map_err(failed)?;
     command.runs(true, None);
@@ -89,10 +86,9 @@ fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), String> {
         command.runs(false, None);
         return Ok(());
     }
-    let why = reason(&running.said());
-    Err(why.unwrap_or_else(|| match code {
-        Some(code) => format!("the process exited with code {code}"),
-        None => "the process was killed by a signal".to_owned(),
+    Err(running.failure().unwrap_or_else(|| match code {
+        Some(code) => CommandFailure::new(format!("the process exited with code {code}")),
+        None => CommandFailure::new("the process was killed by a signal"),
     }))
 }
 

@@ -3,6 +3,7 @@
 use super::Ward;
 use super::staying::{self, Stays};
 use crate::child::Program;
+use crate::diagnostics::CommandFailure;
 use crate::records::now;
 use crate::unattended::{Phase, Standing};
 use std::sync::Arc;
@@ -26,12 +27,8 @@ impl Stays for Part<'_> {
         own.plain()
     }
 
-    fn runs(&self, _: bool, failure: Option<String>) {
-        let Some(what) = failure else { return };
-        let (what, remedy) = match what.split_once("what to do: ") {
-            Some((what, remedy)) => (what.trim().to_owned(), Some(remedy.to_owned())),
-            None => (what, None),
-        };
+    fn runs(&self, _: bool, failure: Option<CommandFailure>) {
+        let Some(CommandFailure { message: what, remedy, .. }) = failure else { return };
         self.0.state(|state| {
             // What goes on goes on while it begins again.
             let is_busy = |it: &Standing| [Phase::AtWork, Phase::Asks].contains(&it.phase);

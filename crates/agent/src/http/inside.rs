@@ -8,11 +8,11 @@ use super::Server;
 use super::access::Refusal;
 use super::asked::Asked;
 use super::reply::Reply;
-use crate::child::{Ended, OUTPUT_MAX, reason};
+use crate::child::{Ended, OUTPUT_MAX};
 use crate::config::{Archive, Role};
 use crate::guard::{Level, kept};
 use crate::jobs::{What, jobs_of};
-use crate::words::{iso, split_remedy};
+use crate::words::iso;
 use jiff::Timestamp;
 use rekindle_k8s::ObjectKey;
 use schemars::JsonSchema;
@@ -339,9 +339,10 @@ fn failed(ended: &Ended) -> Reply {
         Some(6) => 404,
         _ => 503,
     };
-    let said = reason(&ended.said)
-        .unwrap_or_else(|| "the rekindle process failed without an error message".to_owned());
-    let (what, remedy) = split_remedy(&said);
+    let failure = ended.failure.as_ref();
+    let what =
+        failure.map_or("the rekindle process failed without an error message", |it| &it.message);
+    let remedy = failure.and_then(|it| it.remedy.as_deref());
     Reply::fault(status, what, remedy.unwrap_or("check the archive with `rekindle archive verify`"))
 }
 

@@ -150,6 +150,7 @@ impl Identity {
     /// # Errors
     /// [`KeyFault`] if the file has no key, or has an invalid or unsupported one.
     pub fn parse_file(text: &str) -> Result<Vec<Self>, KeyFault> {
+        let text = text.trim_start_matches('\u{feff}');
         let begins = |head: &str| text.trim_start().starts_with(head);
         if begins("age-encryption.org/") || begins("-----BEGIN AGE ENCRYPTED FILE-----") {
             return Err(KeyFault::Passphrase);

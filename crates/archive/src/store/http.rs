@@ -8,6 +8,7 @@
 //! should see the error without delay.
 
 use super::pace::Pace;
+use super::traffic;
 use super::unverified::Unverified;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -249,7 +250,40 @@ impl HttpConnector for Connector {
 
 #[async_trait]
 impl HttpService for Connector {
+    /// Logs each attempt of a request. The query, the headers and the server's message are left out,
+    /// because they can contain credentials.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (method, uri, began) =
+            (request.method().clone(), request.uri().clone(), Instant::now());
+        let result = self.send(request).await;
+        tracing::debug!(
+            "storage request {method} {}{}: {} after {} ms",
+            uri.host().unwrap_or_default(),
+            uri.path(),
+            outcome(&result),
+            began.elapsed().as_millis()
+        );
+        result
+    }
+}
+
+/// Describes the result of a request for the debug log.
+fn outcome(result: &Result<HttpResponse, HttpError>) -> String {
+    let error = match result {
+        Ok(response) => return response.status().to_string(),
+        Err(error) => error,
+    };
+    let cause = match error.source().and_then(|source| source.downcast_ref()) {
+        Some(HttpFault::Answer(answer)) => format!("{} {}", answer.status, answer.code),
+        Some(fault) => fault.to_string(),
+        None => "invalid request".to_owned(),
+    };
+    let retry = if error.kind() == HttpErrorKind::Request { " (retryable)" } else { "" };
+    format!("{}{retry}", cause.trim_end())
+}
+
+impl Connector {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().authority().map(http::uri::Authority::host).unwrap_or_default();
         let host = match request.uri().port_u16() {
             Some(port) => format!("{host}:{port}"),
@@ -337,6 +371,7 @@ fn sent(
                 pace.pass(frame.len()).await;
             }
             progress.note();
+            traffic::count_upload(frame.len());
             Ok(frame)
         }
     })
@@ -356,6 +391,7 @@ fn received(
                 if let (Some(pace), Some(data)) = (&pace, frame.data_ref()) {
                     pace.pass(data.len()).await;
                 }
+                traffic::count_download(frame.data_ref().map_or(0, Bytes::len));
                 return Some((Ok(frame), Some((body, pace, host))));
             }
             Ok(Some(Err(error))) => HttpFault::Cut { host, cause: innermost(&error) },

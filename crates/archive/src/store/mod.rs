@@ -19,6 +19,7 @@ mod ranged;
 mod reader;
 mod root;
 mod staged;
+mod traffic;
 mod typo;
 mod unverified;
 mod upload;
@@ -31,6 +32,7 @@ pub use place::{Place, Provider};
 pub use probe::{Finding, Probe, Wanted};
 pub use ranged::RangedObject;
 pub use reader::Reader;
+pub use traffic::Traffic;
 pub use upload::Upload;
 
 use crate::format::header::Moment;

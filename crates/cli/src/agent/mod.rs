@@ -7,10 +7,11 @@ pub(crate) use check::check_etcd;
 use crate::archive::{Pin, keep_to_ourselves, open_configured};
 use crate::configured;
 use crate::failure::{Code, Failure};
+use crate::logging::{self, LogFormat, Mode};
 use crate::output::print;
 use crate::terminal;
 use crate::time::parse_duration;
-use clap::{Args as ClapArgs, Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, Subcommand};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::child::{Program, Stop};
 use rekindle_agent::config::{self, Config};
@@ -21,9 +22,7 @@ use rekindle_agent::http;
 use rekindle_agent::records::{Outcome, Record};
 use rekindle_archive::Archive;
 use sd_notify::NotifyState;
-use serde_json::json;
 use signal_hook::consts::SIGHUP;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -67,16 +66,6 @@ pub(crate) struct AgentArgs {
     /// Format of the agent log
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     pub log_format: LogFormat,
-}
-
-/// See [`AgentArgs::log_format`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogFormat {
-    /// One line of text for each event
-    #[default]
-    Text,
-    /// One JSON object for each event
-    Json,
 }
 
 #[derive(Debug, Subcommand)]
@@ -319,11 +308,12 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
     let program = std::env::current_exe()
         .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;
     let listen = config.listen().map_err(Failure::usage)?;
-    let log: Log = Arc::new(move |line| say(format, &line));
+    logging::set_mode(Mode::Service(format));
+    let log: Log = Arc::new(logging::log);
     let path = file.clone();
     let load = Box::new(move || {
         let loaded = configured::read_text(&path).map_err(|failure| failure.what)?;
-        log_retention(&loaded.0, format);
+        log_retention(&loaded.0);
         Ok(loaded)
     });
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -354,10 +344,10 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
 }
 
 /// Logs the effective retention, at the start and after each reload.
-fn log_retention(config: &Config, format: LogFormat) {
+fn log_retention(config: &Config) {
     for cluster in &config.clusters {
         let log = |level, text| {
-            say(format, &LogLine { level, cluster: Some(cluster.name.clone()), job: None, text });
+            logging::log(LogLine { level, cluster: Some(cluster.name.clone()), job: None, text });
         };
         for config::EffectiveRetention { subject, summary, warning } in cluster.retention() {
             log(Level::Info, format!("retention of {subject}: {summary}"));
@@ -396,32 +386,6 @@ fn open_pinned(archive: &config::Archive, spool: &Path) -> Result<Archive, Strin
 
 fn note(text: String) -> LogLine {
     LogLine { level: Level::Info, cluster: None, job: None, text }
-}
-
-/// A line of the log; a terminal that is gone ends nothing.
-pub(crate) fn say(format: LogFormat, line: &LogLine) {
-    let level = match line.level {
-        Level::Info => "info",
-        Level::Warning => "warning",
-        Level::Alarm => "ALARM",
-    };
-    let LogLine { cluster, job, text, .. } = line;
-    let shown = match format {
-        LogFormat::Json => json!({
-            "time": Timestamp::now(), "level": level.to_lowercase(), "cluster": cluster, "job": job,
-            "text": text,
-        })
-        .to_string(),
-        LogFormat::Text => {
-            let about: Vec<_> = [cluster, job].into_iter().flatten().map(String::as_str).collect();
-            let about =
-                if about.is_empty() { String::new() } else { format!("{}: ", about.join(" ")) };
-            let text = text.lines().map(str::trim).collect::<Vec<_>>().join("; ");
-            let time = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string();
-            format!("{time} {level} {about}{text}")
-        }
-    };
-    let _ = writeln!(std::io::stderr(), "{shown}");
 }
 
 impl From<Error> for Failure {

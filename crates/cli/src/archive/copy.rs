@@ -8,7 +8,7 @@ use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
 use crate::terminal;
 use rekindle_archive::{
-    Error, Left, Level, Place, Transfer, Transferred, VerifyProgress, VerifyRequest,
+    Error, Left, Level, Place, Traffic, Transfer, Transferred, VerifyProgress, VerifyRequest,
 };
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,7 +40,13 @@ pub(super) fn carry_out(what: &str, transfer: Transfer<'_>) -> Result<Transferre
     let stop = terminal::stop_flag()?;
     let (done, total) = (AtomicU64::new(0), transfer.bytes());
     let progress = VerifyProgress { done: &done, stop: &stop };
-    let position = || done.load(Ordering::Relaxed);
+    let start = Traffic::total();
+    let uploads = matches!(Place::parse(transfer.destination()), Ok(Place::Bucket { .. }));
+    // `done` counts objects when they have been read, which is well before an upload completes.
+    let position = || match uploads {
+        true => Traffic::since(start).uploaded,
+        false => done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded),
+    };
     let run = || transfer.run(progress);
     terminal::watching(what, Some(total), position, run).map_err(|error| match error {
         Error::Stopped => {

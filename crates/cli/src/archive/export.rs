@@ -16,7 +16,7 @@ use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Bytes that are read at once for the digest.
 const DIGEST_READ: usize = 1 << 20;
@@ -38,9 +38,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
         eprintln!("creating directory {}", directory.display());
     }
     let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
-    let written = || progress.written.load(Ordering::Relaxed);
-    let work = || export(&history, base, &args.file, &progress);
-    let exported = terminal::watching("exporting", None, written, work);
+    let exported = export(&history, base, &args.file, &progress);
     let exported = exported.map_err(|failure| source.with_what_remains(failure))?;
     exported.output(base, &args.file).print(args.output.format())
 }
@@ -103,22 +101,31 @@ fn export(
     let backend = history.source.backend()?;
     let layout = layout(backend.db().page_size())?;
     let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
-    let database = history.write(&backend, &progress.stop, |content| {
-        Ok(snapshot.write_database(content, layout, progress)?)
-    })?;
+    let write = || {
+        history.write(&backend, &progress.stop, |content| {
+            Ok(snapshot.write_database(content, layout, progress)?)
+        })
+    };
+    let written = || progress.written.load(Ordering::Relaxed);
+    let database = terminal::watching("exporting", None, written, write)?;
     snapshot.flush()?;
     let part = snapshot.part().to_owned();
-    let (digest, hash) = std::thread::scope(|threads| {
-        let proven = threads.spawn(|| prove(&part, base, history));
-        let digest = digest(&part, &progress.stop);
-        let panicked = |_| {
-            Err(Failure::new(
-                Code::Failed,
-                "internal error: the thread that verifies the snapshot panicked",
-            ))
-        };
-        (digest, proven.join().unwrap_or_else(panicked))
-    });
+    let read = AtomicU64::new(0);
+    let verify = || {
+        std::thread::scope(|threads| {
+            let proven = threads.spawn(|| prove(&part, base, history));
+            let digest = digest(&part, &progress.stop, &read);
+            let panicked = |_| {
+                Err(Failure::new(
+                    Code::Failed,
+                    "internal error: the thread that verifies the snapshot panicked",
+                ))
+            };
+            (digest, proven.join().unwrap_or_else(panicked))
+        })
+    };
+    let position = || read.load(Ordering::Relaxed);
+    let (digest, hash) = terminal::watching("verifying", Some(database.size), position, verify);
     let (digest, hash) = (digest?, hash?);
     snapshot.write(&[digest.0])?;
     snapshot.publish()?;
@@ -126,7 +133,7 @@ fn export(
 }
 
 /// The digest of what was written, read back.
-fn digest(part: &Path, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
+fn digest(part: &Path, stop: &AtomicBool, read: &AtomicU64) -> Result<Sha256Digest, Failure> {
     let failed = |error| Failure::io("reading", part, &error);
     let file = FileSource::open(part).map_err(failed)?;
     let (mut digest, mut buffer, mut at) = (SnapshotDigest::new(), vec![0; DIGEST_READ], 0);
@@ -139,6 +146,7 @@ fn digest(part: &Path, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
         file.read_exact_at(&mut buffer, at).map_err(failed)?;
         digest.update(&buffer);
         at += buffer.len() as u64;
+        read.store(at, Ordering::Relaxed);
     }
     Ok(digest.of_all())
 }

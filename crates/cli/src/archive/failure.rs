@@ -99,7 +99,7 @@ impl From<Error> for Failure {
         match error {
             Error::Store(fault) => fault.into(),
             Error::Source(error) => error.into(),
-            Error::Stopped => Self::new(Code::Interrupted, "interrupted; nothing was changed"),
+            Error::Stopped => Self::interrupted(),
             Error::NoArchive { place } => Self::new(Code::NotFound, what).remedy(format!(
                 "check the path, or create the archive with `rekindle archive init {place}`"
             )),

@@ -178,7 +178,7 @@ fn read(
     file.take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(failure)?;
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
-    Ok(Zeroizing::new(text.to_owned()))
+    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
 }
 
 /// A file with a key that was just written; it goes again unless it is kept.
@@ -270,6 +270,22 @@ mod tests {
     }
 
     #[test]
+    fn key_files_from_windows_editors_are_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            NewKeyFile::write(directory.path(), name, &text).unwrap()
+        };
+        let (identity, signing_key) = (Identity::generate(), SigningKey::generate().unwrap());
+        let file = write("identity", &identity.file_text());
+        assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());
+        let file = write("recipients", &format!("{}\n", identity.public()));
+        assert_eq!(read_recipients(&file.path).unwrap(), [identity.public()]);
+        let file = write("signing-key", &signing_key.file_text());
+        assert!(read_signing_key(&file.path).unwrap().public() == signing_key.public());
+    }
+
+    #[test]
     fn faults_name_the_file_and_never_the_key() {
         let directory = tempfile::tempdir().unwrap();
         let (file, identity) = generate_identity(directory.path()).unwrap();
@@ -282,9 +298,9 @@ mod tests {
             let told = refused.to_string();
             assert!(told.contains(want) && !told.contains(&secret[20..]), "{told}");
         };
-        check(&secret[..60], "bad: line 1 is no secret key of age");
-        check("age-encryption.org/v1\n", "protected with a passphrase");
-        check(&secret, "bad, line 1: it is a secret key, where its public key is wanted");
+        check(&secret[..60], "bad: line 1 is not a valid age private key");
+        check("age-encryption.org/v1\n", "passphrase-protected");
+        check(&secret, "bad, line 1: expected a public key");
         drop(file);
     }
 }

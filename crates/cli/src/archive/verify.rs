@@ -4,12 +4,13 @@ use super::list::add_log;
 use super::point::Meant;
 use super::{Point, now, parse_source, shown, unlock};
 use crate::args::{StoreArgs, VerifyArgs, VerifyLevel};
+use crate::color::Tone;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output, grouped};
 use crate::terminal;
 use rekindle_archive::Point as RestorePoint;
 use rekindle_archive::{
-    Archive, Finding, Level, Verdict, Verification, VerifyProgress, VerifyRequest, Word,
+    Archive, Finding, Level, Traffic, Verdict, Verification, VerifyProgress, VerifyRequest, Word,
 };
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +34,9 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let verification = Verification::begin(&archive, &request)?;
     let (done, total) = (AtomicU64::new(0), verification.bytes());
     let progress = VerifyProgress { done: &done, stop: &stop };
-    let position = || done.load(Ordering::Relaxed);
+    // `done` counts complete objects, too rarely to move the bar on a slow link.
+    let start = Traffic::total();
+    let position = || done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
     let mut verdict =
         terminal::watching("verifying", Some(total), position, || verification.run(progress))?;
     if let Some(point) = point.filter(|_| level >= Level::Read) {
@@ -94,6 +97,12 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     let (good, all) = (remain.len(), verdict.points.len());
     let word = worst(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string());
     let mut out = Output { simple: format!("{word}, {good}, {all}"), ..Output::default() };
+    let tone = match worst(verdict) {
+        None => Tone::Good,
+        Some(Word::Delayed) => Tone::Warning,
+        Some(_) => Tone::Bad,
+    };
+    out.highlight(&word, tone);
     out.add("verdict", "Verdict", word.clone());
     out.add("level", "Level", level_name(level));
     out.add("restorePointsGood", "Restore points good", good);

@@ -181,7 +181,7 @@ impl From<Error> for Failure {
             Error::Cluster(error) => explain(error),
             Error::Archive(error) => error.into(),
             Error::Strangers(error) => Self::usage(error.to_string()),
-            Error::Stopped => Self::new(Code::Interrupted, "interrupted; nothing was changed"),
+            Error::Stopped => Self::interrupted(),
             error => Self::new(Code::Failed, error.to_string()),
         }
     }

@@ -2,7 +2,8 @@
 
 use crate::archive::shown;
 use crate::output::{self, grouped};
-use indicatif::{ProgressBar, ProgressStyle};
+use crate::progress;
+use indicatif::ProgressBar;
 use jiff::Timestamp;
 use rekindle_agent::capture::{ArchiveStatus, Disagreement, Notice, Status, Told};
 use rekindle_agent::lines::{ArchiveLine, Line};
@@ -10,7 +11,7 @@ use rekindle_archive::{BaseWritten, Comparison};
 use rekindle_client::Endpoint;
 use rekindle_etcd::MemberId;
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -50,10 +51,7 @@ pub(super) struct Words {
 
 impl Words {
     pub(super) fn new(places: Vec<String>, listener: Option<Arc<AtomicBool>>) -> Self {
-        let bar = std::io::stderr().is_terminal().then(ProgressBar::new_spinner);
-        if let (Some(bar), Ok(style)) = (&bar, ProgressStyle::with_template("{spinner} {msg}")) {
-            bar.set_style(style);
-        }
+        let bar = progress::add_bar(None, "{spinner} {msg}");
         Self { places, bar, line: None, failures: BTreeMap::new(), listener }
     }
 
@@ -69,10 +67,11 @@ impl Words {
             Line::Gap { text, .. }
             | Line::AnotherHistory { text }
             | Line::Base { contradicts: true, text, .. } => {
-                self.print(&format!("warning: {text}"));
+                tracing::warn!("{text}");
             }
+            Line::Members { differ: true, text } => tracing::error!("{text}"),
             Line::Note { text, .. } | Line::Base { text, .. } | Line::Members { text, .. } => {
-                self.print(text);
+                tracing::info!("{text}");
             }
             Line::Status { .. } => {}
         }
@@ -194,7 +193,7 @@ impl Words {
     /// Nothing is shown any more.
     pub(super) fn end(&mut self) {
         if let Some(bar) = self.bar.take() {
-            bar.finish_and_clear();
+            progress::remove_bar(&bar);
         }
     }
 
@@ -202,18 +201,11 @@ impl Words {
         self.places.get(archive).map_or("an archive", String::as_str)
     }
 
-    fn print(&self, line: &str) {
-        match &self.bar {
-            Some(bar) => bar.suspend(|| eprintln!("{line}")),
-            None => eprintln!("{line}"),
-        }
-    }
-
     /// The same failure again and again is told now and then.
     fn fail(&mut self, what: &str) {
         self.failures.retain(|_, told| told.elapsed() < FAILURE_EVERY);
         if !self.failures.contains_key(what) {
-            self.print(&format!("warning: {what}"));
+            tracing::warn!("{what}");
             if self.failures.len() >= FAILURES_MAX {
                 self.failures.clear();
             }
@@ -233,7 +225,7 @@ impl Words {
             && status.archives.iter().any(|archive| archive.written.is_some())
         {
             self.line = Some(Instant::now());
-            eprintln!("{state}");
+            tracing::info!("{state}");
         }
     }
 

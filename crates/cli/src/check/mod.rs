@@ -4,6 +4,7 @@ mod next;
 mod witness;
 
 use crate::args::{ConnectArgs, OutputArgs};
+use crate::color::Tone;
 use crate::connect::connect;
 use crate::discovery;
 use crate::failure::{Code, Failure};
@@ -211,6 +212,12 @@ fn word(verdict: Verdict) -> &'static str {
     }
 }
 
+/// Colours the signs that mark critical findings and warnings.
+pub(crate) fn highlight_findings(out: &mut Output) {
+    out.highlight("!!", Tone::Bad);
+    out.highlight("!", Tone::Warning);
+}
+
 pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&History>) -> Output {
     let Health { verdict, voters, serving, quorum, leader, findings } = health;
     let verdict = word(*verdict);
@@ -239,6 +246,14 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
         "CERT EXPIRY",
     ];
     out.text = output::table(&header, &rows);
+    highlight_findings(&mut out);
+    let tone = match health.verdict {
+        Verdict::Healthy => Tone::Good,
+        Verdict::Degraded => Tone::Warning,
+        Verdict::NoQuorum | Verdict::Unreached => Tone::Bad,
+    };
+    out.highlight(verdict, tone);
+    out.highlight("unreachable", Tone::Bad);
     for finding in findings {
         let sign = if finding.severity == Severity::Urgent { "!!" } else { "! " };
         let whose = finding.member.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();

@@ -3,8 +3,8 @@
 mod pod;
 mod wish;
 
-use crate::agent::{LogFormat, say};
 use crate::failure::{Code, Failure};
+use crate::logging::{self, LogFormat, Mode};
 use crate::output::print;
 use crate::terminal::stop_flag;
 use clap::{Args as ClapArgs, Subcommand};
@@ -165,8 +165,8 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
     // The process ID distinguishes two operators on the same host.
     let process = || format!("{host}-{}", std::process::id());
     let identity = env("POD_NAME").unwrap_or_else(process);
-    let format = args.log_format;
-    let log: Log = Arc::new(move |line| say(format, &line));
+    logging::set_mode(Mode::Service(args.log_format));
+    let log: Log = Arc::new(logging::log);
     let stop = stop_flag()?;
     let dashboard = args.listen.map(|listen| serve(listen, &identity, &log)).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -5,10 +5,11 @@
 //! binary are therefore available on the node even if Kubernetes is down:
 //! `/var/lib/rekindle/bin/rekindle recover --config /var/lib/rekindle/config.yaml`.
 
-use crate::agent::{self, AgentArgs, LogFormat, say};
+use crate::agent::{self, AgentArgs};
 use crate::archive::open_configured;
 use crate::configured;
 use crate::failure::Failure;
+use crate::logging::{self, LogFormat, Mode};
 use clap::Args as ClapArgs;
 use rekindle_agent::guard::{Level, LogLine};
 use rekindle_operator::desired::{ARCHIVES, CONFIG};
@@ -36,6 +37,7 @@ const OF_POD: [&str; 2] = ["NODE_IP", "POD_IP"];
 pub(crate) struct PodArgs {}
 
 pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
+    logging::set_mode(Mode::Service(LogFormat::Text));
     let (from, to) = (Path::new(MOUNTED), Path::new(GIVEN));
     let take = move || take(from, to, &|name| std::env::var(name).ok());
     take().map_err(|error| Failure::io("copying the operator's configuration to", to, &error))?;
@@ -70,7 +72,7 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
 }
 
 fn tell(level: Level, text: String) {
-    say(LogFormat::Text, &LogLine { level, cluster: None, job: None, text });
+    logging::log(LogLine { level, cluster: None, job: None, text });
 }
 
 /// Copies the mounted files from `from` to `to`, and returns whether any of them changed. The

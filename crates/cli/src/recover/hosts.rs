@@ -3,9 +3,10 @@
 
 use crate::failure::{Code, Failure};
 use crate::member::HostStepWords;
+use rekindle_agent::diagnostics::{Decoder, Diagnostic};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -53,6 +54,8 @@ impl Reach {
         step: &HostStepWords,
         input: Option<&Path>,
     ) -> Result<Vec<u8>, Failure> {
+        let name = step.0.first().map(|name| name.to_string_lossy()).unwrap_or_default();
+        tracing::debug!("running step {name} on {}", self.name());
         let mut command = self.command(step);
         let stdin = match input {
             Some(path) => {
@@ -80,12 +83,15 @@ impl Reach {
             let read = stdout.map_or(Ok(0), |mut stdout| stdout.read_to_end(&mut bytes));
             read.map(|_| bytes)
         });
-        let mut said = Vec::new();
+        let (mut decoder, mut last_line) = (Decoder::default(), None);
         for line in
             stderr.into_iter().flat_map(|it| BufReader::new(it).lines()).map_while(Result::ok)
         {
-            let _ = writeln!(std::io::stderr(), "{}: {line}", self.name());
-            said.push(line);
+            decoder.push(&line);
+            if Diagnostic::parse(&line).is_none() {
+                eprintln!("{}: {line}", self.name());
+                last_line = Some(line);
+            }
         }
         let failed = |why: String| Failure::new(Code::Failed, format!("{}: {why}", self.name()));
         let status = child.wait().map_err(|error| failed(error.to_string()))?;
@@ -95,10 +101,11 @@ impl Reach {
         if status.success() {
             return bytes.map_err(|error| failed(error.to_string()));
         }
-        if let Some(failure) = Failure::heard(Code::of_exit(status.code()), &said) {
+        if let Some(failure) = decoder.finish() {
+            let failure = Failure::of_child(Code::of_exit(status.code()), failure);
             return Err(Failure { what: format!("{}: {}", self.name(), failure.what), ..failure });
         }
-        let why = said.last().cloned().unwrap_or_else(|| status.to_string());
+        let why = last_line.unwrap_or_else(|| status.to_string());
         match (self, status.code()) {
             // Exit code 255 means that ssh itself failed.
             (Self::There { .. }, Some(255)) => {
@@ -163,5 +170,17 @@ mod tests {
         let words = ["look", "it's; rm", "", "a b", "$HOME"];
         let printed = there.take(&HostStepWords::new(words), None).unwrap();
         assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\n{}\n", words.join("\n")));
+    }
+
+    #[test]
+    fn failures_of_new_and_released_hosts_are_understood() {
+        let json = r#"{"rekindle":"failure","code":4,"message":"busy","remedy":"wait"}"#;
+        for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
+            let script = "echo \"$0\" >&2; exit 4";
+            let ssh = ["/bin/sh", "-c", script, stderr].map(str::to_owned).into();
+            let there = Reach::There { ssh, target: "h1".to_owned(), command: String::new() };
+            let failure = there.take(&HostStepWords::new(["look"]), None).unwrap_err();
+            assert_eq!(failure, Failure::refused("h1: busy").remedy("wait"));
+        }
     }
 }

@@ -106,7 +106,7 @@ impl Place {
         if stop.load(Ordering::Relaxed) {
             return Ok(Err(Error::Stopped.into()));
         }
-        let written = match prepared.publish(now()) {
+        let written = match terminal::transferring("finishing", || prepared.publish(now())) {
             Ok(written) => written,
             Err(error) => return Ok(Err(error.into())),
         };

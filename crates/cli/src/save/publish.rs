@@ -4,6 +4,7 @@ use super::encrypted::Spooled;
 use super::{Attempt, Done, Saved, Target, mounts};
 use crate::failure::{Code, Failure};
 use crate::snapshots::Encryption;
+use crate::terminal::transferring;
 use rekindle_archive::Upload;
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
 use rekindle_etcd::{Backend, Lineage};
@@ -46,12 +47,15 @@ impl Attempt<'_> {
             }
             Target::Object(object) => {
                 let mut upload = upload.unwrap_or_else(|| object.upload());
-                if is_encrypted {
-                    let write = |bytes| Ok(upload.write(bytes)?);
-                    saved.size = spooled.encrypt(encryption, self.calls, write)?;
-                }
-                let kept = keep_previous()?;
-                upload.complete()?;
+                let kept = transferring("uploading", || {
+                    if is_encrypted {
+                        let write = |bytes| Ok(upload.write(bytes)?);
+                        saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                    }
+                    let kept = keep_previous()?;
+                    upload.complete()?;
+                    Ok::<_, Failure>(kept)
+                })?;
                 (object.shown.clone(), kept)
             }
             Target::Archive(_) => {

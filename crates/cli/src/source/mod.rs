@@ -490,7 +490,7 @@ impl Source {
         };
         for number in 0..file.size().div_ceil(DIGEST_READ as u64) {
             if stop.load(Ordering::Relaxed) {
-                return Err(Failure::new(Code::Interrupted, "interrupted; nothing was changed"));
+                return Err(Failure::interrupted());
             }
             file.will_read(&piece(number + DIGEST_AHEAD));
             file.read_pieces(&mut buffer, &piece(number))

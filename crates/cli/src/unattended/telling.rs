@@ -53,6 +53,7 @@ impl Telling {
         if self.last.as_ref().is_some_and(is_same) {
             return;
         }
+        tracing::debug!(?phase, "{what}");
         let standing = Standing { phase, what, remedy, since: Timestamp::now() };
         let text = standing.print();
         // A closed pipe to the agent must not stop the recovery.

@@ -6,6 +6,7 @@ mod destinations;
 mod errors;
 mod main_job;
 mod probe;
+mod progress;
 mod reached;
 mod rights;
 mod snapshots;
