@@ -1,4 +1,4 @@
-//! Commands of ours, as processes of their own.
+//! Runs `rekindle` commands as child processes.
 
 use crate::diagnostics::{CommandFailure, Decoder, LEVEL_VARIABLE, LogMessage, PARENT_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,31 +11,31 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::level_filters::LevelFilter;
 
-/// How long somebody who is told to end has for it.
+/// Time that a child has to exit after SIGINT, before it is killed.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
-/// How often is looked whether a process has ended.
+/// Interval for polling whether a child has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Most bytes that are kept of what a process prints.
+/// Maximum number of bytes kept of a child's standard output.
 pub(crate) const OUTPUT_MAX: u64 = 16 << 20;
 
-/// Tells threads to end, and wakes those that wait.
+/// A stop signal for threads. Setting it wakes the threads that wait on it.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<(Mutex<bool>, Condvar)>);
 
 impl Stop {
-    /// All are to end.
+    /// Requests all threads to stop.
     pub fn set(&self) {
         *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.0.1.notify_all();
     }
 
-    /// Whether they are to.
+    /// Whether a stop was requested.
     #[must_use]
     pub fn is_set(&self) -> bool {
         *self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits so long, or until all are to end; whether they are to.
+    /// Waits for `time` or until a stop is requested. Returns whether a stop was requested.
     pub fn wait(&self, time: Duration) -> bool {
         let is_set = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.0.1.wait_timeout_while(is_set, time, |is_set| !*is_set);
@@ -43,40 +43,40 @@ impl Stop {
     }
 }
 
-/// How commands are run.
+/// The executable and the common arguments with which commands are run.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// The program.
+    /// Path of the executable.
     pub path: PathBuf,
-    /// What stands behind the words of each command.
+    /// Arguments appended to every command.
     pub also: Vec<String>,
 }
 
-/// How a command ended.
+/// The result of a finished command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Its exit code; none where it was killed.
+    /// Exit code, or `None` if the command was killed by a signal.
     pub code: Option<i32>,
-    /// What it printed.
+    /// Standard output, truncated at 16 MiB.
     pub stdout: String,
     /// The failure that the command reported, if any.
     pub failure: Option<CommandFailure>,
-    /// It was ended because it took too long.
+    /// Whether the command was stopped because it timed out.
     pub too_long: bool,
 }
 
 impl Program {
-    /// The same for a command that does not take how it is to print.
+    /// A copy without `--write-out`, for commands that do not accept that flag.
     #[must_use]
     pub fn plain(&self) -> Self {
         let also = self.also.iter().filter(|it| !it.starts_with("--write-out")).cloned();
         Self { path: self.path.clone(), also: also.collect() }
     }
 
-    /// Starts a command. What it says goes to `hear`, line by line.
+    /// Starts a command, and passes each of its log messages to `hear`.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// Fails if the process or its reader thread cannot be started.
     pub fn start(
         &self,
         words: &[String],
@@ -85,7 +85,7 @@ impl Program {
         let mut command = Command::new(&self.path);
         command.args(words).args(&self.also);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Ctrl-C is told to the agent, which tells its children.
+        // In its own process group the child does not get Ctrl-C directly. The agent forwards it.
         command.process_group(0);
         command.env(PARENT_VARIABLE, std::process::id().to_string());
         if let Some(level) = LevelFilter::current().into_level() {
@@ -108,10 +108,10 @@ impl Program {
         Ok(Running { child, stdout, stderr_reader: Some(reader) })
     }
 
-    /// Runs a command to its end; it is ended where all are to end, or where it takes longer than `time_max`.
+    /// Runs a command until it exits. Stops it early if `stop` is set or `time_max` has elapsed.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// Fails if the process cannot be started or waited for.
     pub fn run(
         &self,
         words: &[String],
@@ -145,7 +145,8 @@ impl Program {
     }
 }
 
-/// A command that ends with this process, however that ends, where the machine has util-linux's `setpriv`.
+/// Builds a command that is killed when this process exits for any reason. Without util-linux's
+/// `setpriv`, the command is an ordinary child.
 #[must_use]
 pub fn end_with_parent(program: &Path) -> Command {
     let has_setpriv = std::env::var_os("PATH").is_some_and(|path| {
@@ -159,24 +160,25 @@ pub fn end_with_parent(program: &Path) -> Command {
     command
 }
 
-/// A command that runs. Dropped, it is killed.
+/// A running command. Dropping this value kills the process.
 pub struct Running {
     child: Child,
-    /// What it prints; taken by whoever reads it.
+    /// The command's standard output, until a reader takes it.
     pub stdout: Option<std::process::ChildStdout>,
     stderr_reader: Option<JoinHandle<Option<CommandFailure>>>,
 }
 
 impl Running {
-    /// Its exit code, if it has ended; within, none where it was killed.
+    /// Returns `None` while the command runs, and then its exit code, which is `None` if it was
+    /// killed.
     ///
     /// # Errors
-    /// It cannot be asked.
+    /// Fails if the process status cannot be read.
     pub fn ended(&mut self) -> io::Result<Option<Option<i32>>> {
         Ok(self.child.try_wait()?.map(|status| status.code()))
     }
 
-    /// Sends it a signal; one that has ended does not hear it.
+    /// Sends a signal. Has no effect if the process has exited.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let Some(pid) = pid {
@@ -184,10 +186,11 @@ impl Running {
         }
     }
 
-    /// Tells it to end, and waits until it has; after half a minute it is killed. Its exit code.
+    /// Sends SIGINT, waits for the process to exit, and returns its exit code. Kills it after 30
+    /// seconds.
     ///
     /// # Errors
-    /// It cannot be asked.
+    /// Fails if the process cannot be killed or waited for.
     pub fn end(&mut self) -> io::Result<Option<i32>> {
         self.signal(Signal::INT);
         let until = Instant::now() + ENDS_WITHIN;
@@ -261,7 +264,7 @@ mod tests {
             let stop = stop.clone();
             move || shell().run(&script, &stop, LONG, |_| ()).unwrap()
         });
-        // Also where it has not begun yet, it ends.
+        // The command must stop even if it has not installed its trap yet.
         stop.set();
         let ended = running.join().unwrap();
         assert!(ended.code == Some(130) || ended.code.is_none(), "{ended:?}");

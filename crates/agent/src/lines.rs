@@ -1,105 +1,106 @@
-//! What `rekindle capture -w json` prints, a line each: what an agent knows of the captures that it runs.
+//! The JSON lines that `rekindle capture -w json` prints. The agent reads them to track its
+//! `capture` processes.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A line.
+/// One event of `capture`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Line {
-    /// How far it is; every second.
+    /// Current progress, printed every second.
     Status {
-        /// The last revision that has come.
+        /// The last revision received.
         head: Option<i64>,
-        /// So many revisions the cluster is ahead of it, as far as is known.
+        /// Number of revisions by which `head` is known to lag the cluster.
         behind: i64,
-        /// For so long, in seconds.
+        /// Duration of that lag, in seconds.
         behind_seconds: f64,
-        /// Since when the cluster has not said anything, in seconds; none: it never has.
+        /// Seconds since the cluster last responded, or `None` if it never has.
         silent_seconds: Option<f64>,
-        /// How far each archive is.
+        /// Progress of each archive.
         archives: Vec<ArchiveLine>,
     },
-    /// A base was made, or not.
+    /// A base backup succeeded or failed.
     Base {
-        /// The archive's place.
+        /// The archive's path or URL.
         archive: String,
-        /// Of which revision; none where it failed.
+        /// Revision of the base backup, or `None` if it failed.
         revision: Option<i64>,
-        /// When that was the cluster's.
+        /// The time at which the cluster was at that revision.
         time: Option<Timestamp>,
-        /// Bytes that were written for it.
+        /// Bytes written for the base backup.
         new_bytes: u64,
-        /// It is not what was there before.
+        /// Whether the base backup conflicts with the archive's earlier data.
         contradicts: bool,
-        /// The same in words.
+        /// The message for people.
         text: String,
     },
-    /// Members have said their HashKV, and agree or not.
+    /// The members' HashKV values were compared.
     Members {
-        /// They do not.
+        /// Whether the hashes differ.
         differ: bool,
-        /// The same in words.
+        /// The message for people.
         text: String,
     },
-    /// Revisions are no restore points of an archive.
+    /// A range of revisions cannot be restored from an archive.
     Gap {
-        /// The archive's place.
+        /// The archive's path or URL.
         archive: String,
-        /// The first of them.
+        /// First missing revision.
         first: i64,
-        /// The last.
+        /// Last missing revision.
         last: i64,
-        /// The same in words.
+        /// The message for people.
         text: String,
     },
-    /// The cluster is another one than before, or was restored.
+    /// The cluster was restored or replaced, so a new timeline starts.
     AnotherHistory {
-        /// The same in words.
+        /// The message for people.
         text: String,
     },
-    /// Anything else.
+    /// Any other event.
     Note {
-        /// Something failed, and is tried again.
+        /// Whether the event is a failure, which will be retried.
         failed: bool,
-        /// The archive's place, where it is of one.
+        /// Path or URL of the archive that the event is about, if any.
         #[serde(default)]
         archive: Option<String>,
-        /// In words.
+        /// The message for people.
         text: String,
     },
 }
 
-/// How far an archive is.
+/// Progress of one archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveLine {
-    /// Its place.
+    /// The archive's path or URL.
     pub archive: String,
-    /// The last revision that it has for good.
+    /// The last revision that is durably stored in the archive.
     pub written: Option<i64>,
-    /// Another host writes into it.
+    /// Whether this process is on standby because another host writes to the archive.
     pub stands_by: bool,
-    /// Bytes of the records that this capture has written into its log.
+    /// Uncompressed bytes of the key versions that this process wrote to the change log.
     pub record_bytes: u64,
-    /// What they take in the store.
+    /// Bytes that those key versions take in storage.
     pub stored_bytes: u64,
-    /// The revision of its newest base, as far as this host knows.
+    /// Revision of the newest base backup known to this host.
     pub base: Option<i64>,
-    /// When that was the cluster's.
+    /// The time at which the cluster was at the revision of that base backup.
     pub base_time: Option<Timestamp>,
-    /// The newest revision at which this capture found it equal to a snapshot.
+    /// The newest revision at which this process verified the archive against a snapshot.
     pub proven: Option<i64>,
 }
 
 impl Line {
-    /// Reads a line; none where it is of a later version, or nothing of ours.
+    /// Parses a line. Returns `None` for other text, and for events of a newer version.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
 
-    /// As it is printed.
+    /// Encodes the event as one line of JSON.
     #[must_use]
     pub fn print(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

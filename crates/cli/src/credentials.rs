@@ -1,8 +1,8 @@
-//! Credentials as etcdbrctl finds them: a variable names a directory with a file for each field, or, with `_JSON` behind its
-//! name, a file with all of them.
+//! Reads credentials in etcdbrctl's layout. A variable names a directory with one file per field
+//! or, with the suffix `_JSON`, one file with all fields.
 //!
-//! They become the variables that the providers' own tools have, and take the place of these. None of their values is ever
-//! part of a message.
+//! The fields are converted to the providers' standard variables, and override them. No message
+//! ever contains their values.
 
 use crate::failure::{Code, Failure};
 use rekindle_archive::{Place, Provider};
@@ -10,18 +10,18 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What the names of these variables have in common.
+/// The common part of the variable names.
 const FILES: &str = "_APPLICATION_CREDENTIALS";
 
-/// A field, the variable that it becomes, and whether nothing works without it.
+/// A field's name, the variable that it is converted to, and whether it is required.
 type Field = (&'static str, &'static str, bool);
 
-/// A provider's, by etcdbrctl's `pkg/snapstore`.
+/// One provider's credential fields, as in etcdbrctl's `pkg/snapstore`.
 struct Files {
-    /// What its variables begin with.
+    /// Prefix of the provider's variable names.
     provider: &'static str,
     fields: &'static [Field],
-    /// Variables that belong to other credentials.
+    /// Variables to remove, because they would belong to different credentials.
     others: &'static [&'static str],
 }
 
@@ -62,14 +62,16 @@ const PROVIDERS: [Files; 3] = [
     },
 ];
 
-/// Authorities that are trusted, in PEM: no variable, but handed on as one.
+/// The field with trusted CA certificates in PEM. It is carried in the variable map, but is not a
+/// real variable.
 const CA: &str = "trustedCaCert";
 
-/// What variables were before there were files, and what they are called here.
+/// etcdbrctl's legacy variables, and their current names.
 const OLDER: [(&str, &str); 2] =
     [("STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT"), ("STORAGE_KEY", "AZURE_STORAGE_KEY")];
 
-/// Leaves out those of other providers than that of a place: what nobody needs is not read.
+/// Removes the credential file variables of providers that `place` does not use, so that their
+/// files are not read.
 pub(crate) fn keep_of(place: &Place, variables: &mut BTreeMap<String, String>) {
     let is_needed = |name: &str| match place {
         Place::Bucket { provider: Provider::S3, .. } => !name.contains("AZURE"),
@@ -80,9 +82,11 @@ pub(crate) fn keep_of(place: &Place, variables: &mut BTreeMap<String, String>) {
     variables.retain(|name, _| !is_files(name) || is_needed(name));
 }
 
-/// Puts what files say in the place of the variables that name them. The authorities that they trust, if they name any.
+/// Replaces the variables that name credential files with the files' contents. Returns the trusted
+/// CA certificates, if there are any.
 pub(crate) fn take(variables: &mut BTreeMap<String, String>) -> Result<Option<Vec<u8>>, Failure> {
-    // An account and the key of another one open nothing.
+    // Legacy and current variables are not mixed, because the account and the key must belong
+    // together.
     let is_newer = |name: &String| name.starts_with(OLDER[0].1) || name == OLDER[1].1;
     if !variables.keys().any(is_newer) {
         let older =
@@ -130,11 +134,11 @@ fn unreadable(name: &str, path: &Path, error: &std::io::Error) -> Failure {
     Failure::io(&format!("reading the credentials in {name} from"), path, error)
 }
 
-/// Fields that are text, or true or false.
+/// Reads the string and boolean fields of a JSON file.
 fn of_json(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure> {
     let bytes = std::fs::read(path).map_err(|error| unreadable(name, path, &error))?;
     let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    // What is wrong with it is not told: that may have a secret in it.
+    // The parser's error is not shown, because it could quote a secret.
     let Ok(Value::Object(fields)) = serde_json::from_slice(json) else {
         let what =
             format!("credentials file {} (from {name}) is not a JSON object", path.display());
@@ -149,7 +153,7 @@ fn of_json(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure>
     Ok(fields.into_iter().filter_map(|(field, value)| Some((field, text(value)?))).collect())
 }
 
-/// A file for each field; or one in JSON among them, which goes before these.
+/// Reads a directory with one file per field. A JSON file in the directory takes precedence.
 fn of_directory(
     path: &Path,
     name: &str,
@@ -167,7 +171,8 @@ fn of_directory(
         if paths.contains(&path) {
             let text = std::fs::read_to_string(&path);
             let text = text.map_err(|error| unreadable(name, &path, &error))?;
-            // An editor ends a file with a line's end, and no field has one.
+            // Editors add a final line break and sometimes a byte order mark. Neither is part of
+            // the value.
             let text = text.trim_start_matches('\u{feff}').trim();
             found.extend((!text.is_empty()).then(|| ((*field).to_owned(), text.to_owned())));
         }
@@ -179,7 +184,7 @@ fn of_directory(
 mod tests {
     use super::*;
 
-    /// A directory with these files.
+    /// Creates a temporary directory with the given files.
     fn a_directory(files: &[(&str, &str)]) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         for (name, text) in files {
@@ -188,7 +193,7 @@ mod tests {
         directory
     }
 
-    /// What becomes of these variables.
+    /// The variables after [`take`].
     fn taken(variables: &[(&str, &str)]) -> Result<BTreeMap<String, String>, Failure> {
         let own = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let mut variables: BTreeMap<_, _> = own.collect();
@@ -205,7 +210,7 @@ mod tests {
         assert_eq!(got, want);
     }
 
-    /// They were said to be taken, and whoever came from etcd-druid was told that there were no credentials.
+    /// Users who migrate from etcd-druid have their credentials in these files.
     #[test]
     fn files_that_etcd_druid_names_were_not_read() {
         let s3 = [
@@ -221,7 +226,7 @@ mod tests {
         ];
         let directory = a_directory(&s3);
         let path = directory.path().to_str().unwrap();
-        // They belong together: a token of other credentials does not go with them.
+        // A session token of other credentials must not be combined with these.
         let other = [("AWS_ACCESS_KEY_ID", "other"), ("AWS_SESSION_TOKEN", "other")];
         check(&[&[("AWS_APPLICATION_CREDENTIALS", path)], &other[..]].concat(), &s3_becomes);
 
@@ -233,7 +238,7 @@ mod tests {
         let mut want = [&s3_becomes[..], &more].concat();
         want.sort_unstable();
         check(&[("AWS_APPLICATION_CREDENTIALS_JSON", file.to_str().unwrap())], &want);
-        // As some versions of etcd-druid mount it.
+        // Some versions of etcd-druid mount a directory that contains the JSON file.
         check(&[("AWS_APPLICATION_CREDENTIALS", directory.path().to_str().unwrap())], &want);
 
         let azure = [("AZURE_STORAGE_ACCOUNT", "name"), ("AZURE_STORAGE_KEY", "secret")];

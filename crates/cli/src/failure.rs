@@ -1,4 +1,4 @@
-//! How a failure is told: what, where, whether trying again helps, and what to do now.
+//! The error type of all commands: what failed, where, whether a retry can help, and what to do.
 
 use rekindle_agent::diagnostics::{CommandFailure, ERROR_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX};
 use rekindle_agent::words::REMEDY_PREFIX;
@@ -11,34 +11,35 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-/// Exit codes; 0 is done.
+/// Exit codes. Success is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Code {
-    /// It could not be done.
+    /// A general failure.
     Failed = 1,
-    /// The command line makes no sense.
+    /// The command line is invalid.
     Usage = 2,
-    /// Data are bad or damaged.
+    /// Data is invalid or corrupt.
     BadData = 3,
-    /// It was not done because it might do harm.
+    /// The operation was refused for safety.
     Refused = 4,
-    /// It may work at another time.
+    /// A temporary failure. A retry may succeed.
     Transient = 5,
-    /// What was named is not there.
+    /// A named file, object or revision does not exist.
     NotFound = 6,
-    /// The cluster serves, and something urgent is wrong with it.
+    /// The cluster serves requests, but has a critical problem.
     Degraded = 10,
-    /// Nobody of the cluster serves.
+    /// The cluster has no quorum.
     NoQuorum = 11,
-    /// Nobody answers: whether there is a cluster is not known.
+    /// No endpoint is reachable, so the cluster's state is unknown.
     Unreached = 12,
-    /// The user stopped it.
+    /// The user interrupted the command.
     Interrupted = 130,
 }
 
 impl Code {
-    /// What another run of this program has ended with, for one that was to do a part.
+    /// Converts the exit code of a child `rekindle` process. Other codes and signals become
+    /// `Failed`.
     pub(crate) fn of_exit(code: Option<i32>) -> Self {
         let known = [Self::Usage, Self::BadData, Self::Refused, Self::Transient, Self::NotFound];
         known
@@ -48,13 +49,13 @@ impl Code {
     }
 }
 
-/// Why a command ended without success.
+/// The reason why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub code: Code,
-    /// What failed, and where.
+    /// The operation that failed, and the cause.
     pub what: String,
-    /// What to do now.
+    /// Advice for the administrator.
     pub remedy: Option<String>,
     /// Whether the message ends with the assurance that nothing was changed.
     pub unchanged: bool,
@@ -88,22 +89,23 @@ impl Failure {
         Self { code, what: message, remedy, unchanged }
     }
 
-    /// Puts the file in front of what failed.
+    /// Prefixes the message with a path.
     pub(crate) fn at(self, path: &Path) -> Self {
         Self { what: format!("{}: {}", path.display(), self.what), ..self }
     }
 
-    /// Adds a sentence to what failed.
+    /// Appends a line to the message.
     pub(crate) fn and(self, more: &str) -> Self {
         Self { what: format!("{}\n{more}", self.what), ..self }
     }
 
-    /// Says what was done until it failed, and what became of that.
+    /// Appends what was done before the failure, and removes the assurance that nothing was
+    /// changed.
     pub(crate) fn after(self, done: &str) -> Self {
         Self { unchanged: false, ..self }.and(done)
     }
 
-    /// A failure of the file system with one path.
+    /// A file system error. `action` is a verb in the -ing form.
     pub(crate) fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         let what = format!("{action} {}: {error}", path.display());
         let failure = Self::new(io_code(error.kind()), what);
@@ -198,7 +200,7 @@ impl From<etcd::RecordsError> for Failure {
     }
 }
 
-/// What is told of records that come from an archive.
+/// Converts an error from reading key versions, which may come from an archive.
 fn of_records(fault: etcd::RecordsFault) -> Failure {
     match fault.downcast::<archive::Error>() {
         Ok(error) => (*error).into(),

@@ -1,8 +1,8 @@
-//! A snapshot out of an object store, for the commands that read files.
+//! Downloads a snapshot from object storage for commands that read files.
 //!
-//! It is fetched once, from front to back, into a file of the spool that has no name any more when
-//! its first byte comes: reading in many places, and more than once, as checking and restoring do,
-//! then costs no requests, and nothing stays behind, however the command ends.
+//! The object is downloaded once, sequentially, so repeated random reads cost no requests. The file
+//! is in the staging directory and is unlinked before the first write, so nothing is left behind
+//! however the command ends.
 
 use crate::failure::{Code, Failure};
 use crate::source::Access;
@@ -16,7 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The object of that name, as a file.
+/// Downloads an object into a temporary file.
 pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, Failure> {
     let Some((place, name)) = object.split_object() else {
         return Err(Failure::usage(format!(
@@ -38,13 +38,13 @@ pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, F
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
-/// A file that only we can open, and that is gone as soon as it is closed.
+/// Creates an unlinked file with mode 0600, which disappears when it is closed.
 pub(crate) fn unnamed(spool: &Spool) -> Result<File, Failure> {
     let directory = spool.directory();
     let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     made.map_err(|error| Failure::io("creating", directory, &error))?;
     let failed = |error| Failure::io("creating", &spool.file, &error);
-    // What a killed run of the same number has left is nobody's.
+    // A file of this name can only be left over from a killed process that had the same ID.
     let _ = std::fs::remove_file(&spool.file);
     let file = File::options()
         .read(true)

@@ -11,11 +11,11 @@ use std::io::{BufWriter, IsTerminal, Write};
 /// A result that can be printed in every format.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// etcdutl's one line.
+    /// The output of `-w simple`, as in etcdutl.
     pub simple: String,
-    /// Names and values of `fields`.
+    /// Names and values for `-w fields`.
     pub fields: Vec<(String, String)>,
-    /// The JSON object.
+    /// The object for `-w json`.
     pub json: Map<String, Value>,
     /// Tables and lines for people.
     pub text: String,
@@ -57,7 +57,7 @@ impl Output {
     }
 }
 
-/// Prints to standard output; a closed pipe is the reader's choice.
+/// Prints to standard output. A closed pipe is not an error.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
@@ -67,15 +67,15 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Lines that are printed as they come. Where nobody reads on, that is his choice, and whoever writes them ends.
+/// Streams lines to standard output. A closed pipe stops the producer with [`Halt::Enough`].
 pub(crate) struct Lines {
     out: Box<dyn Write>,
 }
 
-/// What keeps whoever writes lines, or reads for them, from going on.
+/// The reason why a producer of lines stops early.
 #[derive(Debug)]
 pub(crate) enum Halt {
-    /// Nobody wants more.
+    /// The reader closed the pipe, or the requested number of lines was printed.
     Enough,
     Failed(Failure),
 }
@@ -89,7 +89,7 @@ where
     }
 }
 
-/// What came of it: that nobody wanted more is no failure.
+/// Treats [`Halt::Enough`] as success.
 pub(crate) fn until_enough(done: Result<(), Halt>) -> Result<(), Failure> {
     match done {
         Ok(()) | Err(Halt::Enough) => Ok(()),
@@ -98,13 +98,13 @@ pub(crate) fn until_enough(done: Result<(), Halt>) -> Result<(), Failure> {
 }
 
 impl Lines {
-    /// To standard output: at once where somebody looks on.
+    /// Writes to standard output, with buffering unless it is a terminal.
     pub(crate) fn new() -> Self {
         let out = std::io::stdout();
         Self { out: if out.is_terminal() { Box::new(out) } else { Box::new(BufWriter::new(out)) } }
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Halt> {
         Self::ended(self.out.write_all(bytes))
     }
@@ -115,7 +115,7 @@ impl Lines {
         self.write(b"\n")
     }
 
-    /// Writes what waits. Whoever ends early by himself needs not.
+    /// Flushes buffered output. A producer that stops early does not need to call this.
     pub(crate) fn flush(&mut self) -> Result<(), Halt> {
         Self::ended(self.out.flush())
     }
@@ -143,7 +143,7 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     format!("{table}\n")
 }
 
-/// Names and values under each other, the values in one column.
+/// Formats names and values as two aligned columns.
 pub(crate) fn lines(rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let mut text = String::new();
@@ -156,7 +156,7 @@ pub(crate) fn lines(rows: &[(&str, String)]) -> String {
     text
 }
 
-/// Bytes as etcd's tools print them: powers of 1000, two figures.
+/// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if count < 10 {
@@ -172,7 +172,7 @@ pub(crate) fn bytes(count: u64) -> String {
     format!("{rounded:.digits$} {}", UNITS[unit])
 }
 
-/// A number with its thousands set apart.
+/// Formats a number with thousands separators.
 pub(crate) fn grouped(number: impl ToString) -> String {
     let digits = number.to_string();
     let mut text = String::new();

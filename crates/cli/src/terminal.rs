@@ -1,4 +1,4 @@
-//! The person at the terminal: progress, questions, Ctrl-C.
+//! Interaction with the user: confirmations and Ctrl-C.
 
 use crate::failure::{Code, Failure};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -12,17 +12,17 @@ use tokio::runtime::Runtime;
 
 pub(crate) use crate::progress::{transferring, watching};
 
-/// How often is looked whether to stop, while nothing else happens.
+/// Interval for polling the stop flag while waiting.
 const STOP_EVERY: Duration = Duration::from_millis(100);
 
-/// A flag that Ctrl-C, SIGTERM and a lost terminal set; a second one ends the program at once.
+/// A flag that SIGINT, SIGTERM and SIGHUP set. A second signal exits the process immediately.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     let own = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    // Under nohup the loss of the terminal is to be outlived.
+    // Under nohup, the command must survive the loss of its terminal.
     flag_of((!ignores(&own, SIGHUP)).then_some(SIGHUP))
 }
 
-/// The same of who takes SIGHUP for something else.
+/// Like [`stop_flag`], for commands that use SIGHUP for another purpose.
 pub(crate) fn stop_flag_but_hangup() -> Result<Arc<AtomicBool>, Failure> {
     flag_of(None)
 }
@@ -40,14 +40,14 @@ fn flag_of(hangup: Option<i32>) -> Result<Arc<AtomicBool>, Failure> {
     Ok(stop)
 }
 
-/// Whether a process ignores a signal, by its `/proc/…/status`.
+/// Whether a process ignores a signal, according to its `/proc/PID/status`.
 fn ignores(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
-/// Waits for a cluster's answers, but not longer than its user wants to.
+/// Runs async calls so that the stop flag interrupts them.
 pub(crate) struct Calls {
     runtime: Runtime,
     stop: Arc<AtomicBool>,
@@ -62,7 +62,7 @@ impl Calls {
         Ok(Self { runtime, stop })
     }
 
-    /// What the call comes to, or that it was interrupted.
+    /// Waits for a call's result, or fails when the stop flag is set.
     pub(crate) fn wait<T, E>(&self, call: impl Future<Output = Result<T, E>>) -> Result<T, Failure>
     where
         Failure: From<E>,
@@ -79,12 +79,12 @@ impl Calls {
         })
     }
 
-    /// The flag that ends everything.
+    /// The stop flag.
     pub(crate) fn stop(&self) -> &AtomicBool {
         &self.stop
     }
 
-    /// Whether the user wants that.
+    /// Fails if the stop flag is set.
     pub(crate) fn go_on(&self) -> Result<(), Failure> {
         match self.stop.load(Ordering::Relaxed) {
             false => Ok(()),
@@ -93,10 +93,10 @@ impl Calls {
     }
 }
 
-/// Asks a question that only "yes" answers.
+/// Asks for confirmation, which must be the word "yes".
 ///
 /// # Errors
-/// Refused where the answer is another one, or nobody is there to be asked.
+/// Refuses if the answer is anything else, or if the session is not interactive.
 pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Err(Failure::refused(
@@ -106,13 +106,14 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     }
     eprint!("{question} Type yes to continue: ");
     let _ = std::io::stderr().flush();
-    // Reading goes on after a signal that somebody catches, so that is not where it is waited.
+    // A read resumes after a handled signal, so it runs on another thread while this one polls the
+    // flag.
     let stop = stop_flag()?;
     let (to, answer) = channel();
     std::thread::spawn(move || {
         let mut answer = String::new();
         let read = std::io::stdin().lock().read_line(&mut answer);
-        // Who was interrupted waits for no answer.
+        // After an interrupt, the receiver is gone.
         let _ = to.send(read.map(|_| answer));
     });
     loop {

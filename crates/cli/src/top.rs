@@ -1,5 +1,5 @@
-//! `rekindle top`: all clusters of an agent in one look, in a terminal. It shows what the first page of the dashboard shows,
-//! and asks the same API.
+//! `rekindle top`: a live terminal view of an agent's clusters. It uses the same API as the
+//! dashboard's first page.
 
 use crate::color::{self, Tone};
 use crate::configured;
@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where an agent serves, if nobody says.
+/// The agent's default address.
 const URL: &str = "http://127.0.0.1:8379";
-/// The variable with the token.
+/// Environment variable that holds the API token.
 const TOKEN: &str = "REKINDLE_TOKEN";
-/// An agent answers at once, or something is wrong.
+/// Request timeout. A healthy agent responds immediately.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Show a live view of an agent's clusters, worst status first
@@ -49,7 +49,7 @@ pub(crate) struct TopArgs {
     pub every: Duration,
 }
 
-/// What the API says of a cluster, as far as it is shown here.
+/// The displayed subset of a cluster in the API's response.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Cluster {
@@ -78,7 +78,7 @@ struct Alarm {
     summary: String,
 }
 
-/// Why it does not answer, and what to do.
+/// An error response of the API.
 #[derive(Debug, Deserialize)]
 struct Fault {
     error: String,
@@ -109,7 +109,7 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
                 failure.what
             );
         }
-        // Each line is written over, and what is left of it goes: nothing flickers.
+        // Overwriting each line and erasing its remainder avoids flicker.
         let shown: String = lines.iter().map(|line| format!("{line}\x1b[K\r\n")).collect();
         print(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
         let asked = calls.wait(async {
@@ -135,7 +135,7 @@ fn highlight(line: &str) -> String {
     color::highlight(line, &Standing::ALL.map(|it| (it.word().to_owned(), tone(it))))
 }
 
-/// Whoever is asked.
+/// A client of the agent's API.
 struct Agent {
     client: Client,
     url: String,
@@ -153,7 +153,7 @@ impl Agent {
             Some(path) => Some(read_token(path)?),
             None => std::env::var(TOKEN).ok(),
         };
-        // Another one may be there already: it is the same.
+        // This fails only if the same provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = Client::builder().timeout(ANSWERS_WITHIN);
         if let Some(path) = &args.ca {
@@ -233,7 +233,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
     Ok(token)
 }
 
-/// Where the agent of this host serves.
+/// The URL of the local agent, according to its configuration.
 fn of_configuration(path: &Path) -> Result<String, Failure> {
     let config = configured::read(path)?;
     let scheme = if config.http.tls.is_some() { "https" } else { "http" };
@@ -250,7 +250,7 @@ fn of_configuration(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Of a terminal.
+/// Terminal size in characters.
 #[derive(Clone, Copy)]
 struct Size {
     columns: usize,
@@ -268,7 +268,7 @@ impl Size {
     }
 }
 
-/// What is shown, line by line.
+/// Renders the lines of the display.
 fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
     let standings: Vec<_> = clusters.iter().map(|it| it.standing).collect();
     let width = clusters.iter().map(|it| it.name.chars().count()).max().unwrap_or(0).clamp(7, 32);
@@ -297,7 +297,7 @@ fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
 }
 
 impl Cluster {
-    /// The worst of it, in one line that a terminal does not obey.
+    /// The cluster's most severe problem, on one line and with control characters escaped.
     fn wrong(&self) -> String {
         let failure = || self.destinations.iter().find_map(|it| it.failure.as_deref());
         let first = match self.alarms.first() {

@@ -1,4 +1,4 @@
-//! The process that follows a cluster.
+//! Supervises the `capture` process of a cluster.
 
 use super::Ward;
 use super::staying::{self, Stays};
@@ -11,17 +11,17 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// What the threads that do jobs want of the process.
+/// Requests from job threads to the `capture` process.
 #[derive(Debug, Default)]
 pub(super) struct Following {
-    /// A base is to be made.
+    /// Set when a base backup is requested, and cleared when the process is signalled.
     base_wanted: AtomicBool,
-    /// Who waits for bases.
+    /// Channels of the jobs that wait for a base backup.
     waiting: Mutex<Vec<std::sync::mpsc::Sender<Line>>>,
 }
 
 impl Following {
-    /// Asks for a base; what comes of it in each archive will be told.
+    /// Requests a base backup. The returned channel receives the result for each archive.
     pub(super) fn want_base(&self) -> Receiver<Line> {
         let (tell, told) = channel();
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(tell);
@@ -35,10 +35,10 @@ impl Following {
     }
 }
 
-/// The process that follows.
+/// The supervised `capture` process.
 struct Capture<'a>(&'a Ward);
 
-/// Follows until all is to end.
+/// Keeps `capture` running until the agent stops.
 pub(super) fn run(ward: &Arc<Ward>) {
     staying::run(ward, &Capture(ward));
 }
@@ -57,7 +57,8 @@ impl Stays for Capture<'_> {
         }
         let period = |job: &crate::jobs::Job| job.schedule.period(crate::records::now());
         let bases = ward.jobs.iter().find(|job| job.what == crate::jobs::What::Base).map(period);
-        // The schedule asks for bases; where nobody does, because this fails, it makes them by itself.
+        // The schedule triggers base backups. This longer interval is a fallback in case it does
+        // not.
         let bases = bases.unwrap_or_default().saturating_mul(2).max(Duration::from_secs(60));
         for (flag, value) in [
             ("flush-interval", capture.flush_interval.to_string()),

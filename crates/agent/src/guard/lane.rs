@@ -1,4 +1,4 @@
-//! Doing jobs of a cluster, one after the other.
+//! Runs the jobs of one lane of a cluster, one at a time.
 
 use super::keeping::{self, Keeping};
 use super::requests::{Request, Requests};
@@ -16,31 +16,31 @@ use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-/// How often is looked what is due.
+/// Interval for checking whether a job is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A clock may be set: what is due is reckoned anew so often.
+/// Interval for recomputing due times, because the clock can be changed.
 const RECKON_EVERY: Duration = Duration::from_secs(60);
-/// No job takes longer.
+/// Timeout of a job.
 const JOB_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How long a claim without a record is believed, at least, and how many periods of the job.
+/// Minimum time for which a claim without a result is honoured, and the same limit in job periods.
 const PATIENCE_MIN: Duration = Duration::from_secs(120);
 const PATIENCE_PERIODS: u32 = 2;
-/// How often is looked in that time whether it is done.
+/// Number of times that another agent's claim is checked for a result before it expires.
 const LOOKS: u32 = 8;
-/// How long a base may take.
+/// Timeout of a base backup.
 const BASE_MAX: Duration = Duration::from_secs(3600);
-/// What was away may be back: it is tried at once where somebody wants a base, and this long is waited for it.
+/// Time to wait for an unreachable archive. A request for a base backup retries it immediately.
 const AWAY_AFTER: Duration = Duration::from_secs(10);
 
-/// How far a job is.
+/// A job's position in its schedule.
 struct Progress {
-    /// The last slot that is over.
+    /// The last slot that is finished.
     over: Timestamp,
-    /// Nothing before that.
+    /// The job is not considered again before this time.
     next: Timestamp,
 }
 
-/// Does the jobs of a lane until all is to end.
+/// Runs the jobs of a lane until the agent stops.
 pub(super) fn run(ward: &Arc<Ward>, lane: Lane) {
     give_way();
     let jobs: Vec<_> = ward.jobs.iter().filter(|job| job.lane == lane).collect();
@@ -73,23 +73,23 @@ pub(super) fn run(ward: &Arc<Ward>, lane: Lane) {
 struct Worker<'a> {
     ward: &'a Arc<Ward>,
     progress: BTreeMap<&'a str, Progress>,
-    /// The slot that each job was done for last, and how that went: also where no record could be kept of it.
+    /// Each job's last slot and its attempts. Kept in memory because storing the job run can fail.
     made: BTreeMap<&'a str, (Timestamp, Attempts)>,
     reckoned: Instant,
-    /// Jobs that wait until other agents can be asked.
+    /// Jobs that are postponed until other agents can be reached.
     held: BTreeSet<&'a str>,
     keeping: Keeping,
 }
 
 impl<'a> Worker<'a> {
-    /// Reckons when each job is due.
+    /// Recomputes when each job is due.
     fn reckon(&mut self, jobs: &[&'a Job]) {
         self.reckoned = Instant::now();
         let now = now();
         for job in jobs {
             let known = self.ward.state(|state| state.jobs.get(&job.name).and_then(|it| it.slot));
             let over = self.progress.get(&*job.name).map(|it| it.over).or(known).unwrap_or(now);
-            // A clock that was ahead must not keep a job from being done.
+            // A slot in the future, from a clock that was ahead, must not block the job.
             let over = over.min(now);
             self.wait_for(job, over, next_of(job, over));
         }
@@ -116,7 +116,7 @@ impl<'a> Worker<'a> {
             return;
         };
         if job.what == What::Base && !self.writes_any() {
-            // Whoever writes into them makes them.
+            // The host that writes to the archives takes the base backups.
             self.wait_for(job, slot, next_of(job, slot));
             return;
         }
@@ -140,7 +140,8 @@ impl<'a> Worker<'a> {
             }
             Turn::Wait(until) => {
                 self.hear_of_others(&run, archive.as_ref());
-                // Whoever does it may be done sooner; and the next slot takes the place of this one.
+                // The other agent may finish before its claim expires, and the next slot supersedes
+                // this one.
                 let soon = (patience / LOOKS).clamp(LOOK_EVERY, RECKON_EVERY);
                 let soon = SignedDuration::try_from(soon).unwrap_or(SignedDuration::ZERO);
                 let soon = now.checked_add(soon).unwrap_or(until);
@@ -174,7 +175,8 @@ impl<'a> Worker<'a> {
         if !self.claim(job, run, archive) {
             return;
         }
-        // Of two that have claimed different slots meanwhile, one at least sees the other's claim now.
+        // If two agents claimed different slots at the same time, at least one now sees the other's
+        // claim.
         let made = match self.still_runs(job, run, archive) {
             Some(why) => Some(self.withdraw(run, why)),
             None => {
@@ -182,18 +184,18 @@ impl<'a> Worker<'a> {
                 self.make(job, run)
             }
         };
-        // Whether it is tried again is decided the next time.
+        // The next check of the job decides whether to retry.
         self.remember(job, run.slot, made);
     }
 
-    /// Why a job that does harm twice at a time is not to be done now: another agent does it for another slot, and has not
-    /// ended; or nobody knows.
+    /// Returns why an exclusive job must wait: another agent is still running it for another slot,
+    /// or the claims cannot be read.
     fn still_runs(&self, job: &Job, run: &Run, archive: Option<&Archive>) -> Option<String> {
         let store = archive.filter(|_| job.needs_agreement)?.store();
         let now = now();
         let patience = SignedDuration::try_from(patience(job, now)).unwrap_or(SignedDuration::MAX);
         let since = now.checked_sub(patience).unwrap_or(Timestamp::UNIX_EPOCH);
-        // Nobody has claimed an earlier one since.
+        // Claims on earlier slots have expired.
         let first = job.schedule.latest(Timestamp::UNIX_EPOCH, since).unwrap_or(since);
         let me = &self.ward.agent.id;
         match records::unfinished(store, run, me, records::Claimed { first, since, now }) {
@@ -205,7 +207,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// It was claimed, and is not done.
+    /// Records a claimed run as interrupted, without running it.
     fn withdraw(&self, run: &Run, why: String) -> Record {
         let now = now();
         let record = Record::new(run, &self.ward.agent, now, now, Outcome::Interrupted);
@@ -215,7 +217,7 @@ impl<'a> Worker<'a> {
         record
     }
 
-    /// It is not done now: what is done twice at a time does harm.
+    /// Postpones a job that must not run on two agents at once.
     fn hold(&mut self, job: &'a Job, over: Timestamp, why: &str) {
         if self.held.insert(&job.name) {
             self.ward.say(Level::Warning, Some(&job.name), why);
@@ -226,7 +228,7 @@ impl<'a> Worker<'a> {
     }
 
     fn remember(&mut self, job: &'a Job, slot: Timestamp, made: Option<Record>) {
-        // Whoever follows the cluster tries again by himself to make a base.
+        // `capture` retries a failed base backup by itself.
         let Some(record) = made.filter(|_| job.what != What::Base) else {
             return self.wait_for(job, slot, next_of(job, slot));
         };
@@ -244,7 +246,7 @@ impl<'a> Worker<'a> {
             .insert(record.attempt, Attempt { agent: record.agent, claimed: record.began, ended });
     }
 
-    /// Where agents agree on who does a job.
+    /// Opens the archive in which agents coordinate a job. Returns `None` if the job is not shared.
     fn coordinator(&self, job: &Job) -> Option<Result<Archive, String>> {
         let archives = &self.ward.cluster.archives;
         let archive = match job.shared.as_ref()? {
@@ -266,7 +268,8 @@ impl<'a> Worker<'a> {
         attempts
     }
 
-    /// Whether it is ours; where nobody can be asked it is, unless agents have to agree on it.
+    /// Tries to claim a run. If the storage is unreachable, the claim succeeds unless the job is
+    /// exclusive.
     fn claim(&self, job: &Job, run: &Run, archive: Option<&Archive>) -> bool {
         let now = now();
         let unasked = !job.needs_agreement;
@@ -281,7 +284,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Does it; the record of it is kept here, and in the archives.
+    /// Runs a job, and stores its result on this host and in the archives.
     fn make(&self, job: &Job, run: &Run) -> Option<Record> {
         let began = now();
         self.ward.state(|state| {
@@ -311,8 +314,8 @@ impl<'a> Worker<'a> {
         Some(record)
     }
 
-    /// A base needs what it shares with older ones. Where an archive has lost something since this host has made one there,
-    /// the next one shares nothing.
+    /// A base backup depends on the objects that it shares with older ones. If an archive has lost
+    /// data since this host's last base backup there, the next one is written in full.
     fn share_nothing_lost(&self) {
         for archive in &self.ward.cluster.archives {
             let Some(at) = self.ward.state(|state| state.lost(archive)) else { continue };
@@ -397,7 +400,7 @@ impl<'a> Worker<'a> {
         Record { command: ran, output, ..new(Outcome::Done) }
     }
 
-    /// The archives that this host writes into.
+    /// The archives that this host writes to.
     fn written(&self) -> Vec<String> {
         self.ward.state(|state| {
             let writes = |(place, it): (&String, &crate::board::ArchiveState)| {
@@ -408,7 +411,7 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Archives that cannot be written into now, and why.
+    /// The archives that are currently not writable, with the reason.
     fn away(&self) -> BTreeMap<String, String> {
         self.ward.state(|state| {
             let failing =
@@ -421,7 +424,8 @@ impl<'a> Worker<'a> {
         !self.written().is_empty()
     }
 
-    /// Has a base made in each archive that this host writes into; none where it writes into none.
+    /// Takes a base backup in each archive that this host writes to. Returns `None` if there is no
+    /// such archive.
     fn base(&self, run: &Run, began: Timestamp) -> Option<Record> {
         let told = self.ward.following.want_base();
         let patience = Instant::now() + AWAY_AFTER;
@@ -452,7 +456,7 @@ impl<'a> Worker<'a> {
                     if Instant::now() < patience {
                         continue;
                     }
-                    // It gets its base by itself, once it can be written into.
+                    // `capture` takes the base backup by itself once the archive is writable again.
                     missing.retain(|place| match away.get(place) {
                         Some(why) => {
                             faults.push(why.clone());
@@ -487,11 +491,11 @@ impl<'a> Worker<'a> {
         Some(Record { reason, output: Some(output), ..record })
     }
 
-    /// Does what somebody wants now, whatever is due.
+    /// Runs a job that was requested on demand, regardless of the schedule.
     fn serve_request(&mut self, lane: Lane) {
         let jobs = self.ward.jobs.iter();
         let named = |name: &str| self.ward.jobs.iter().find(|job| job.name == *name);
-        // What a job is asked for that there is none of any more is answered with nothing.
+        // A request for a job that no longer exists gets an empty answer.
         let lane_of = |request: &Request| {
             request.job.as_deref().and_then(named).map_or(Lane::Base, |job| job.lane)
         };
@@ -511,7 +515,7 @@ impl<'a> Worker<'a> {
             let run = Run { cluster, job: name, slot: request.asked, attempt: 1 };
             let made = self.make(job, &run);
             done.push(made.unwrap_or_else(|| {
-                // Whoever is asked elsewhere can do it.
+                // The same request can succeed on the host that writes to the archives.
                 let why = self.ward.state(|state| {
                     let words: Vec<_> =
                         state.archives.values().map(|it| it.words.clone()).collect();
@@ -533,7 +537,8 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// What several commands have printed: that of the first, and in `also` that of those behind it.
+/// Merges the JSON output of a job's commands. The output of later commands goes into the `also`
+/// array of the first.
 fn add_output(output: &mut Option<Value>, printed: Option<Value>) {
     match (output, printed) {
         (output @ None, printed) => *output = printed,
@@ -546,7 +551,8 @@ fn add_output(output: &mut Option<Value>, printed: Option<Value>) {
     }
 }
 
-/// How long a claim without a record is believed: where it does harm when two do it, as long as anything may take.
+/// Time for which a claim without a result is honoured. For an exclusive job, this is the job
+/// timeout.
 fn patience(job: &Job, now: Timestamp) -> Duration {
     if job.needs_agreement {
         return JOB_MAX;
@@ -559,7 +565,7 @@ fn unheard(fault: impl std::fmt::Display) -> String {
     format!("job postponed: cannot coordinate with other agents: {fault}")
 }
 
-/// When the slot behind one begins.
+/// Start time of the slot after `over`.
 fn next_of(job: &Job, over: Timestamp) -> Timestamp {
     let slot = job.schedule.next(over);
     slot.map_or(Timestamp::MAX, |slot| job.begins(slot))

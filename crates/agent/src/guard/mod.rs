@@ -1,5 +1,5 @@
-//! The agent: for each cluster a process that follows it and three threads that do its jobs, and above them one that
-//! watches, tells and is told.
+//! The agent's main loop. Each cluster has a `capture` process and three job threads. The main
+//! thread supervises them, handles signals and raises alerts.
 
 mod following;
 mod health;
@@ -34,136 +34,136 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often all is looked over.
+/// Interval of the main loop.
 const TICK: Duration = Duration::from_secs(1);
-/// When what has panicked begins again.
+/// Delay before a thread's work is restarted after a panic.
 const AFTER_PANIC: Duration = Duration::from_secs(30);
 
-/// Why an agent cannot begin.
+/// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// This host's own disk.
+    /// An operation in the local state directory failed.
     #[error("{doing} {path}: {cause}")]
     State {
-        /// What failed.
+        /// The operation that failed.
         doing: &'static str,
-        /// With which path.
+        /// The affected path.
         path: String,
-        /// Why.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// Two would do everything twice.
+    /// Another agent holds the state directory. Two agents would run every job twice.
     #[error("state directory {path} is in use by another agent")]
     AtWork {
-        /// Its state.
+        /// The state directory.
         path: String,
     },
-    /// The store of this host's records.
+    /// The local store of job runs cannot be opened.
     #[error(transparent)]
     Records(#[from] rekindle_archive::StoreFault),
-    /// The machine gives no threads.
+    /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
-    /// A configuration that was read makes no sense.
+    /// The configuration is invalid.
     #[error("{0}")]
     Configuration(String),
 }
 
-/// A line of the log.
+/// One message of the agent log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
-    /// How bad it is.
+    /// The message's severity.
     pub level: Level,
-    /// The cluster, if it is of one.
+    /// The cluster that the message is about, if any.
     pub cluster: Option<String>,
-    /// The job, if it is of one.
+    /// The job that the message is about, if any.
     pub job: Option<String>,
-    /// What.
+    /// The message text.
     pub text: String,
 }
 
-/// How bad a line is.
+/// Severity of a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// It goes as it should.
+    /// Normal operation.
     Info,
-    /// It does not.
+    /// A problem that is retried or worked around.
     Warning,
-    /// Somebody has to look.
+    /// An alert started firing.
     Alarm,
 }
 
-/// Takes lines of the log.
+/// Receives log messages.
 pub type Log = Arc<dyn Fn(LogLine) + Send + Sync>;
 
-/// Opens an archive of the configuration, with a cluster's spool, or says why not: not there, or not the one whose
-/// keys this host knows.
+/// Opens a configured archive, given the cluster's staging directory. Fails if the archive is
+/// missing, or if its keys differ from those that this host has pinned.
 pub type OpenArchive =
     Arc<dyn Fn(&config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
 
-/// What an agent is begun with.
+/// The dependencies with which an agent is started.
 pub struct Agent {
-    /// Reads the configuration, and the text that it was; the error says what is wrong.
+    /// Loads the configuration, and returns it with its source text.
     pub load: Box<dyn Fn() -> Result<(Config, String), String>>,
-    /// How it comes by archives, to keep records in.
+    /// Opens the archives in which job runs are stored.
     pub open: OpenArchive,
-    /// This program.
+    /// Path of the `rekindle` executable.
     pub program: PathBuf,
-    /// This host, for people.
+    /// Host name, for display.
     pub host: String,
-    /// Where it says what it does.
+    /// Destination of log messages.
     pub log: Log,
 }
 
-/// What the outside wants of an agent.
+/// Flags that signal handlers set to control the agent.
 #[derive(Clone, Copy, Debug)]
 pub struct Signals<'a> {
-    /// It is to end.
+    /// Requests shutdown.
     pub stop: &'a AtomicBool,
-    /// It is to read its configuration anew.
+    /// Requests a reload of the configuration.
     pub reload: &'a AtomicBool,
 }
 
-/// The board, shared.
+/// The status board, shared between threads.
 #[derive(Clone, Debug)]
 pub struct Shared(Arc<Mutex<Board>>);
 
 impl Shared {
-    /// Shares a board.
+    /// Wraps a board for sharing.
     #[must_use]
     pub fn new(board: Board) -> Self {
         Self(Arc::new(Mutex::new(board)))
     }
 
-    /// Looks at it, or writes on it.
+    /// Locks the board.
     pub fn board(&self) -> MutexGuard<'_, Board> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is on it of a cluster.
+    /// Runs `look` on a cluster's state, which is created if it is missing.
     fn of<T>(&self, cluster: &str, look: impl FnOnce(&mut ClusterState) -> T) -> T {
         look(self.board().clusters.entry(cluster.to_owned()).or_default())
     }
 }
 
-/// What threads of a cluster have in common.
+/// The context that the threads of one cluster share.
 struct Ward {
     cluster: Cluster,
     jobs: Vec<Job>,
     program: Program,
     agent: records::Agent,
-    /// Records on this host.
+    /// Job runs of this agent, stored locally.
     own: Store,
-    /// Those that were heard of, of other agents. Nothing is decided by them.
+    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
     heard: Store,
-    /// What archives have not got of its own.
+    /// Job runs of this agent that are not in the archives yet.
     owed: keeping::Owed,
     away: keeping::Away,
     keep_records: keeping::HowLong,
     open: OpenArchive,
     spool: PathBuf,
-    /// Where this host keeps what is of the cluster.
+    /// The cluster's state directory on this host.
     directory: PathBuf,
     shared: Shared,
     stop: Stop,
@@ -190,7 +190,7 @@ impl Ward {
         }
     }
 
-    /// One that has hung is not waited for again so soon.
+    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
     fn open(&self, archive: &config::Archive) -> Result<Archive, String> {
         if let Some(why) = self.away.why(&archive.place, Instant::now()) {
             return Err(why);
@@ -208,7 +208,7 @@ impl Ward {
     }
 }
 
-/// A cluster that is guarded.
+/// A cluster and its running threads.
 struct Guarded {
     cluster: Cluster,
     stop: Stop,
@@ -221,14 +221,14 @@ impl Guarded {
     }
 }
 
-/// An agent at work.
+/// A running agent.
 pub struct Guard {
     agent: Agent,
     config: Config,
     who: records::Agent,
     shared: Shared,
     guarded: Vec<Guarded>,
-    /// Those that end; others may begin in their place afterwards.
+    /// Clusters whose threads are stopping. A cluster is restarted only after they have exited.
     ending: Vec<Guarded>,
     notifier: Notifier,
     keep_records: keeping::HowLong,
@@ -237,10 +237,11 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Begins to guard what a configuration says.
+    /// Loads the configuration and starts the threads of its clusters.
     ///
     /// # Errors
-    /// [`Error`]; what fails of a cluster or a store is told later, and tried again.
+    /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
+    /// retried.
     pub fn begin(agent: Agent) -> Result<Self, Error> {
         let (config, text) = (agent.load)().map_err(Error::Configuration)?;
         make_directory(&config.state)?;
@@ -268,15 +269,16 @@ impl Guard {
         Ok(guard)
     }
 
-    /// What is known.
+    /// The agent's status board.
     #[must_use]
     pub fn shared(&self) -> Shared {
         self.shared.clone()
     }
 
-    /// Guards until it is told to end. `tick` is called every second, while all is well within, with the alarms that go on.
+    /// Runs until `signals.stop` is set. Calls `tick` every second with the firing alerts, which
+    /// shows that the main loop is alive.
     ///
-    /// Whatever fails meanwhile is told, and tried again.
+    /// Failures are logged and retried.
     pub fn run(mut self, signals: Signals<'_>, mut tick: impl FnMut(&[Alarm])) {
         while !signals.stop.load(Ordering::Relaxed) {
             if signals.reload.swap(false, Ordering::Relaxed) {
@@ -286,7 +288,7 @@ impl Guard {
             self.begin_missing();
             self.look_at_pauses();
             let now = records::now();
-            // One that is not guarded any more may have told of itself while it ended.
+            // A removed cluster may have written to the board while it was stopping.
             let is_guarded = |name: &String| self.config.cluster(Some(name)).is_some();
             self.shared.board().clusters.retain(|name, _| is_guarded(name));
             let mut found = alarms(&self.shared.board(), &self.config, now);
@@ -303,7 +305,7 @@ impl Guard {
         (self.agent.log)(LogLine { level, cluster: None, job: None, text: text.into() });
     }
 
-    /// Begins with clusters that nobody guards yet, and whose last guard has ended.
+    /// Starts each configured cluster that is neither running nor still stopping.
     fn begin_missing(&mut self) {
         for cluster in &self.config.clusters {
             let is_it = |it: &Guarded| it.cluster.name == cluster.name;
@@ -315,7 +317,7 @@ impl Guard {
             match self.guard(&mut guarded) {
                 Ok(()) => self.guarded.push(guarded),
                 Err(fault) => {
-                    // The other clusters do not suffer from it.
+                    // A failure to start one cluster must not affect the others.
                     let (since, fault) = (records::now(), fault.to_string());
                     self.shared.of(&guarded.cluster.name, |state| {
                         state.unguarded.get_or_insert((since, String::new())).1 = fault;
@@ -327,7 +329,7 @@ impl Guard {
         }
     }
 
-    /// Begins with a cluster; where that fails, some of its threads may have begun.
+    /// Starts the threads of a cluster. After a failure, some of them may be running.
     fn guard(&self, guarded: &mut Guarded) -> Result<(), Error> {
         let Guarded { cluster, stop, threads } = guarded;
         let directory = self.config.state_of(cluster);
@@ -336,7 +338,7 @@ impl Guard {
         make_directory(&heard)?;
         let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
         for job in &mut jobs {
-            // Hosts with the same configuration do not all begin at once.
+            // Spreads the start times of hosts that have the same configuration.
             job.spread = format!("{}/{}", self.who.id, job.spread);
         }
         let also = [
@@ -387,12 +389,12 @@ impl Guard {
         Ok(())
     }
 
-    /// Takes a changed configuration, or says why not: then all goes on as it did.
+    /// Applies a changed configuration. If that fails, logs the reason and keeps the current one.
     fn reload(&mut self) {
         let fault = match self.changed() {
             Err(fault) => {
                 self.say(Level::Warning, &*fault);
-                // What was begun for it is not needed.
+                // Stops the notifiers that were started for the rejected configuration.
                 let _ = self.notifier.configure(&self.config);
                 Some((records::now(), fault))
             }
@@ -404,7 +406,7 @@ impl Guard {
         self.shared.board().config_fault = fault;
     }
 
-    /// The configuration as it is now, once nothing can fail of it any more.
+    /// Loads the new configuration, and performs every step of a reload that can fail.
     fn changed(&mut self) -> Result<Config, String> {
         let (config, text) = (self.agent.load)().map_err(|fault| {
             format!("cannot reload the configuration, because it is invalid: {fault}")
@@ -452,14 +454,14 @@ impl Guard {
             );
             self.ending.push(guarded);
         }
-        // Clusters that go on as they are keep no longer what others do not.
+        // The retention of job runs also applies to clusters that are not restarted.
         self.keep_records.set(config.keep_records.0);
         self.shared.board().http = Arc::new(config.http.clone());
         self.config = config;
         self.say(Level::Info, "reloaded the configuration");
     }
 
-    /// Why a cluster is paused, if it is.
+    /// The reason why a cluster is paused, or `None` if it is not paused.
     fn pause_of(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
         let told = || {
             let own = Pause::read(&self.config.state_of(cluster), now);
@@ -481,7 +483,7 @@ impl Guard {
         }
     }
 
-    /// Tells what began and what ended.
+    /// Logs and sends the alerts that started firing or were resolved.
     fn tell(&mut self, found: &[Alarm], now: Timestamp) {
         let found: BTreeMap<_, _> =
             found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
@@ -506,7 +508,7 @@ impl Guard {
         self.raised = found;
     }
 
-    /// Ends all, each as it should be ended.
+    /// Stops all clusters and waits for their threads.
     fn end(&mut self) {
         let all: Vec<_> = self.guarded.drain(..).chain(self.ending.drain(..)).collect();
         all.iter().for_each(|guarded| guarded.stop.set());
@@ -518,11 +520,11 @@ impl Guard {
     }
 }
 
-/// What is known of a cluster before anything was done.
+/// The initial state of a cluster, rebuilt from the stored job runs.
 fn begun(ward: &Ward) -> ClusterState {
     let now = records::now();
     let cluster = &ward.cluster;
-    // What is older than others are kept is what was done last.
+    // No time limit: each job's last run is kept beyond the retention period.
     let records = records::newest(&ward.own, &cluster.name, Timestamp::UNIX_EPOCH);
     let records = records.unwrap_or_default();
     let mut jobs: BTreeMap<_, _> = ward
@@ -574,7 +576,7 @@ fn begun(ward: &Ward) -> ClusterState {
     }
 }
 
-/// Drills of the last month: what the line of restore points shows of them.
+/// The drills of the last month, which the restore point timeline shows.
 fn drills(ward: &Ward, now: Timestamp) -> Vec<records::Record> {
     let month = SignedDuration::from_hours(31 * 24);
     let wanted = records::Wanted {
@@ -588,7 +590,7 @@ fn drills(ward: &Ward, now: Timestamp) -> Vec<records::Record> {
     found.map(|(drills, _)| drills).unwrap_or_default()
 }
 
-/// Starts a thread of a cluster; where it panics it is told, and begins again.
+/// Starts a thread for a cluster. If `work` panics, the panic is logged and `work` is restarted.
 fn thread(
     name: &'static str,
     ward: &Arc<Ward>,
@@ -616,8 +618,8 @@ fn at<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Erro
     move |cause| Error::State { doing, path: path.display().to_string(), cause }
 }
 
-/// The configuration that holds for an agent with this state: whatever becomes of the file that it was read from, commands
-/// are run with this.
+/// Path of the agent's copy of its active configuration. Child commands use the copy, so later
+/// changes to the original file do not affect them.
 #[must_use]
 pub fn kept(state: &Path) -> PathBuf {
     state.join("config.yaml")
@@ -625,7 +627,7 @@ pub fn kept(state: &Path) -> PathBuf {
 
 fn keep(config: &Config, text: &str) -> Result<(), Error> {
     let path = kept(&config.state);
-    // A disk that is full keeps nobody from beginning as before.
+    // Skipping an identical write lets the agent start on a full disk.
     if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
         return Ok(());
     }
@@ -653,7 +655,7 @@ fn lock(state: &Path) -> Result<File, Error> {
     }
 }
 
-/// The id of the agent that works with this state.
+/// Reads the agent ID from the state directory, or creates a new one.
 fn own_id(state: &Path) -> Result<String, Error> {
     let path = state.join("agent.id");
     if let Ok(text) = std::fs::read_to_string(&path)

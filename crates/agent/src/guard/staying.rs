@@ -1,4 +1,4 @@
-//! Keeping a process at work as long as its cluster is guarded.
+//! Supervises a long-running child process, and restarts it with backoff.
 
 use super::{Level, Ward};
 use crate::child::{Program, Running};
@@ -8,38 +8,38 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// How often is looked whether it runs.
+/// Interval for polling whether the process is running.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long is waited before it is started again, at first and at most.
+/// Initial and maximum delay before a restart.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Whoever ran so long has begun well.
+/// A process that ran for this long resets the restart delay.
 const RUNS_WELL: Duration = Duration::from_secs(60);
 
-/// A command of ours that stays.
+/// A long-running `rekindle` command.
 pub(super) trait Stays {
-    /// What is not done while it does not run.
+    /// Describes, for the log, what is missing while the process is not running.
     fn lacks(&self) -> &'static str;
 
-    /// Its words.
+    /// The command's arguments.
     fn command(&self) -> Vec<String>;
 
-    /// How it is run.
+    /// The executable and common arguments to use.
     fn program(&self, own: &Program) -> Program {
         own.clone()
     }
 
-    /// It runs now, or not any more; and why, where nobody has ended it.
+    /// Called when the process starts or exits. `failure` is set if the exit was not requested.
     fn runs(&self, runs: bool, failure: Option<CommandFailure>);
 
-    /// A line that it has printed.
+    /// Called for each line of standard output.
     fn hear(&self, line: &str);
 
-    /// It runs: whatever is wanted of it can be told.
+    /// Called regularly while the process runs, so that it can be signalled.
     fn look(&self, _running: &Running) {}
 }
 
-/// Has it run until all is to end.
+/// Keeps the command running until the agent stops.
 pub(super) fn run(ward: &Arc<Ward>, command: &impl Stays) {
     let mut retry = RETRY_MIN;
     while !ward.stop.is_set() {
@@ -55,7 +55,7 @@ pub(super) fn run(ward: &Arc<Ward>, command: &impl Stays) {
     }
 }
 
-/// Runs the process until it ends, or all is to end.
+/// Runs the process once, until it exits or the agent stops.
 fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), CommandFailure> {
     let log = Arc::clone(ward);
     let hear = move |message| log.relay(None, message);
@@ -92,7 +92,8 @@ fn once(ward: &Arc<Ward>, command: &impl Stays) -> Result<(), CommandFailure> {
     }))
 }
 
-/// Hears until it ends, with its code, or until all is to end.
+/// Forwards the process's output. Returns its exit code when it exits, or `None` when the agent
+/// stops.
 fn listen(
     ward: &Ward,
     command: &impl Stays,

@@ -1,4 +1,4 @@
-//! The process that takes part in bringing the cluster back unasked.
+//! Supervises the `unattended` process, which takes part in automatic recovery.
 
 use super::Ward;
 use super::staying::{self, Stays};
@@ -30,7 +30,7 @@ impl Stays for Part<'_> {
     fn runs(&self, _: bool, failure: Option<CommandFailure>) {
         let Some(CommandFailure { message: what, remedy, .. }) = failure else { return };
         self.0.state(|state| {
-            // What goes on goes on while it begins again.
+            // A recovery in progress keeps its status while the process restarts.
             let is_busy = |it: &Standing| [Phase::AtWork, Phase::Asks].contains(&it.phase);
             if !state.unattended.as_ref().is_some_and(is_busy) {
                 let standing = Standing { phase: Phase::NotReady, what, remedy, since: now() };

@@ -1,32 +1,32 @@
-//! Which member a snapshot is taken from. Pure: it sees what members say of themselves.
+//! Chooses the member to take a snapshot from, based on member status. Does no I/O.
 
 use rekindle_client::Status;
 use std::collections::BTreeSet;
 
-/// What is known of one endpoint.
+/// An endpoint that could supply the snapshot.
 #[derive(Debug)]
 pub struct Candidate {
-    /// What it says of itself, or why it says nothing.
+    /// The member's status, or the reason why it is unavailable.
     pub status: Result<Status, String>,
 }
 
-/// What to do about the candidates.
+/// The result of [`choose`]. Numbers are indexes into the candidates.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// Take it from these, in this order.
+    /// The candidates to try, in order.
     From(Vec<usize>),
-    /// One that could do it is still behind the floor; it may catch up.
+    /// Every eligible member is below the minimum revision, but may catch up.
     Behind {
-        /// The one that is nearest.
+        /// The candidate with the highest revision.
         nearest: usize,
-        /// Its revision.
+        /// That candidate's revision.
         revision: i64,
     },
-    /// None can.
+    /// No member is eligible.
     Nobody,
 }
 
-/// An alarm that a member knows of, its own or another's.
+/// An etcd alarm that a member reports, about itself or another member.
 #[derive(Debug, PartialEq, Eq)]
 struct Raised<'a> {
     member: u64,
@@ -34,8 +34,8 @@ struct Raised<'a> {
 }
 
 impl<'a> Raised<'a> {
-    /// Reads what etcd's `Maintenance.Status` makes of an alarm: `memberID:9 alarm:NOSPACE `, with
-    /// more blanks where Go's protobuf takes them for good.
+    /// Parses an alarm in etcd's `Maintenance.Status`: `memberID:9 alarm:NOSPACE `. Go's protobuf
+    /// library adds extra spaces at random.
     fn parse(complaint: &'a str) -> Option<Self> {
         let words = complaint.split([':', ' ', '\u{a0}']).filter(|word| !word.is_empty());
         match words.collect::<Vec<_>>()[..] {
@@ -47,7 +47,7 @@ impl<'a> Raised<'a> {
     }
 }
 
-/// Every complaint of every candidate, in words, once.
+/// All errors and alarms that the candidates report, as messages without duplicates.
 pub fn complaints(candidates: &[Candidate]) -> BTreeSet<String> {
     let words = |complaint: &str| match Raised::parse(complaint) {
         Some(Raised { member, alarm }) => format!("member {member:x} has an active {alarm} alarm"),
@@ -61,9 +61,10 @@ fn all_complaints(candidates: &[Candidate]) -> impl Iterator<Item = &str> {
     answers.flat_map(|status| &status.errors).map(String::as_str)
 }
 
-/// Members that are not behind `floor`, followers before the leader, else in the order given. Those that know of no leader come
-/// last: users and roles may have changed without them, and that makes no revision.
-/// Learners are never chosen, nor whoever has a CORRUPT alarm in the eyes of any candidate.
+/// Chooses the members whose revision is at least `floor`: followers first, then the leader,
+/// otherwise in the given order. Members without a leader come last, because they may have missed
+/// changes to users and roles, which create no revision. Learners are excluded, and so are members
+/// for which any candidate reports a CORRUPT alarm.
 pub fn choose(candidates: &[Candidate], floor: i64) -> Choice {
     let is_corrupt = |member: u64| {
         let corrupt = Raised { member, alarm: "CORRUPT" };
@@ -129,7 +130,7 @@ mod tests {
         assert_eq!(choose(&[member(1, 10)], 10), Choice::From(vec![0]));
     }
 
-    /// What it says of users may be old, though it has every revision.
+    /// Such a member may have outdated users even if it has every revision.
     #[test]
     fn who_is_cut_off_from_the_others_comes_last() {
         let alone = Candidate { status: Ok(Status { leader: 0, ..status(2, 10) }) };

@@ -1,4 +1,4 @@
-//! Snapshots on their way: from which member one is taken, and how it comes.
+//! Chooses a member and receives a snapshot from it.
 
 mod choose;
 mod pick;

@@ -1,4 +1,4 @@
-//! Members that a snapshot can be taken from, waited for while they catch up.
+//! Queries members for a snapshot source, and waits for lagging members to catch up.
 
 use super::choose::{Candidate, Choice, choose};
 use rekindle_client::{Client, Endpoint, Member, Status};
@@ -6,53 +6,55 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How often members that are behind are asked again.
+/// Interval for polling lagging members.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Why there is none.
+/// The reason why no member can supply a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum NoMember {
-    /// None is as far as the cluster was.
+    /// No member has reached the cluster's revision.
     #[error(
         "no member has caught up with revision {floor}: the closest is {nearest}, at revision \
          {revision}"
     )]
     Behind {
-        /// What was asked for.
+        /// The minimum revision required.
         floor: i64,
-        /// The one that is nearest to it.
+        /// The endpoint with the highest revision.
         nearest: Endpoint,
-        /// Its revision.
+        /// That endpoint's revision.
         revision: i64,
     },
-    /// They are not all of one cluster.
+    /// The endpoints belong to different clusters.
     #[error(transparent)]
     Strangers(#[from] Strangers),
-    /// None can give one.
+    /// No member is eligible.
     #[error("cannot take a snapshot from any member:{}", lines(.why))]
     Nobody {
-        /// Of each why.
+        /// The reason for each endpoint.
         why: Vec<(Endpoint, String)>,
     },
 }
 
-/// Endpoints that answer at the same time are of two clusters: no restore brings that about, and nobody can tell which is meant.
+/// Endpoints of two clusters respond at the same time. A restore cannot cause this, and the
+/// intended cluster cannot be determined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "endpoints {one} and {other} belong to different clusters; specify the endpoints of one \
      cluster only"
 )]
 pub struct Strangers {
-    /// One of them.
+    /// An endpoint of the first cluster.
     pub one: String,
-    /// One of the other cluster.
+    /// An endpoint of the second cluster.
     pub other: String,
 }
 
-/// Endpoints that are of another cluster than most of those that answer; `candidates` is what [`ask_all`] has said.
+/// Returns the endpoints whose cluster differs from that of most responding endpoints. `candidates`
+/// is the result of [`ask_all`].
 ///
 /// # Errors
-/// [`Strangers`] where as many are of one as of another.
+/// [`Strangers`] if two clusters have the same number of endpoints.
 pub fn strangers(client: &Client, candidates: &[Candidate]) -> Result<Vec<Endpoint>, Strangers> {
     let mut clusters: BTreeMap<u64, Vec<&Endpoint>> = BTreeMap::new();
     for (member, candidate) in client.members().iter().zip(candidates) {
@@ -72,7 +74,7 @@ pub fn strangers(client: &Client, candidates: &[Candidate]) -> Result<Vec<Endpoi
     }
 }
 
-/// Those of another cluster are as good as not there.
+/// Marks the endpoints of other clusters as unavailable.
 fn leave_out_strangers(client: &Client, candidates: &mut [Candidate]) -> Result<(), Strangers> {
     let strangers = strangers(client, candidates)?;
     for (member, candidate) in client.members().iter().zip(candidates) {
@@ -87,17 +89,17 @@ fn lines(why: &[(Endpoint, String)]) -> String {
     why.iter().map(|(endpoint, why)| format!("\n  {endpoint}: {why}")).collect()
 }
 
-/// What every member that a client knows says of itself.
+/// Queries the status of every member of the client.
 pub async fn ask_all(client: &Client) -> Vec<Candidate> {
     ask_all_within(client, Duration::MAX).await
 }
 
-/// The same, where none is waited for longer than this.
+/// Like [`ask_all`], with a timeout for each member.
 pub async fn ask_all_within(client: &Client, time: Duration) -> Vec<Candidate> {
-    // One that does not answer delays no other.
+    // Members are queried concurrently, so an unresponsive member does not delay the others.
     let ask = |member: &Member| {
         let member = member.clone();
-        // Alarms come with it: to ask for them would be a write, through raft.
+        // The status includes alarms. Listing them separately would be a write through raft.
         tokio::spawn(async move { tokio::time::timeout(time, member.status()).await })
     };
     let asked: Vec<_> = client.members().iter().map(ask).collect();
@@ -113,11 +115,11 @@ pub async fn ask_all_within(client: &Client, time: Duration) -> Vec<Candidate> {
     answers
 }
 
-/// Members that are at a revision or beyond, the best first. `first` is what [`ask_all`] has said; those
-/// that are behind have so much time to catch up.
+/// Returns the members whose revision is at least `floor`, best first. `first` is the result of
+/// [`ask_all`]. Waits up to `patience` for lagging members.
 ///
 /// # Errors
-/// [`NoMember`].
+/// See [`NoMember`].
 pub async fn pick(
     client: &Client,
     first: Vec<Candidate>,

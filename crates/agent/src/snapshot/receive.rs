@@ -1,7 +1,7 @@
-//! A snapshot stream into a file and perhaps a store, digested on the way.
+//! Streams a snapshot to a file and optionally to object storage, and verifies its checksum.
 //!
-//! Receiving, digesting, writing and uploading run beside each other: blocks go to all of them without being
-//! copied, many at once so that threads seldom wake each other, and a few such batches may wait.
+//! Receiving, hashing, writing and uploading run concurrently. Blocks are shared without copying,
+//! and are passed in batches so that threads rarely wake each other. Each thread has a short queue.
 
 use bytes::Bytes;
 use rekindle_archive::format::header::Moment;
@@ -16,67 +16,67 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-/// Bytes of blocks (of 32 KiB each, as etcd sends them) that are handed on together.
+/// Size of a batch in bytes. etcd sends blocks of 32 KiB.
 const BATCH: usize = 2 << 20;
-/// Batches that may wait for a thread.
+/// Number of batches that can be queued for a thread.
 const WAITING: usize = 4;
 
-/// A member keeps a read transaction open as long as its snapshot comes, and its database grows: a disk or a store that takes
-/// nothing for so long keeps it waiting no more.
+/// Timeout for a disk or store that accepts no data. The member holds a read transaction during the
+/// stream, which makes its database grow, so it must not wait indefinitely.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often is looked whether somebody takes the next batch.
+/// Interval for retrying a full queue.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// Blocks of a snapshot, in order.
+/// Consecutive blocks of a snapshot.
 type Batch = Arc<Vec<Bytes>>;
 
-/// A snapshot that came whole.
+/// A snapshot that was received completely.
 #[derive(Clone, Debug)]
 pub struct Received {
-    /// SHA-256 of the database, which the stream ended with.
+    /// SHA-256 of the database, as sent at the end of the stream.
     pub digest: Sha256Digest,
-    /// CRC-32C of all that came.
+    /// CRC-32C of all received bytes.
     pub crc: u32,
-    /// When its first bytes had come: what it holds is of then or before.
+    /// Arrival time of the first bytes. The snapshot has no changes from after this time.
     pub state: Moment,
 }
 
-/// Where a snapshot goes while it comes.
+/// The destinations of a snapshot stream.
 pub struct Sinks<'a, 'd> {
-    /// Into a file.
+    /// The local file.
     pub snapshot: &'a mut NewSnapshot<'d>,
-    /// Into a store.
+    /// The upload to object storage, if any.
     pub upload: Option<&'a mut Upload>,
 }
 
-/// Why a snapshot did not come.
+/// The reason why receiving a snapshot failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveFault<E> {
-    /// The member or the way to it failed.
+    /// The member or the connection failed.
     #[error("{0}")]
     Stream(E),
     /// The file could not be written.
     #[error(transparent)]
     File(#[from] rekindle_datadir::Error),
-    /// The store failed.
+    /// The upload failed.
     #[error(transparent)]
     Store(#[from] StoreFault),
-    /// What came is not what was sent.
+    /// The received data does not match its checksum.
     #[error("the received snapshot is corrupt or incomplete: {0}")]
     Damaged(String),
-    /// What came was not taken.
+    /// The disk or the store accepted no data for this long.
     #[error("writing the snapshot timed out: the disk or object storage accepted no data for {} s", .0.as_secs())]
     Stuck(Duration),
-    /// A thread has panicked.
+    /// A thread panicked.
     #[error("internal error: a thread panicked while receiving the snapshot")]
     Panicked,
 }
 
-/// Receives a whole snapshot, batch by batch, and proves that it is whole. `next` gives a batch, an empty
-/// one at the end, and is dropped as soon as nothing more is wanted; `now` is the clock.
+/// Receives a snapshot and verifies its checksum. `next` returns the next batch, or an empty one at
+/// the end, and is dropped as soon as it is no longer needed. `now` is the clock.
 ///
 /// # Errors
-/// [`ReceiveFault`].
+/// See [`ReceiveFault`].
 pub fn receive<E>(
     next: impl FnMut() -> Result<Vec<Bytes>, E>,
     now: impl Fn() -> Moment,
@@ -109,7 +109,7 @@ pub fn receive<E>(
         });
         let streamed = hand_out(next, now, &consumers, received, PATIENCE);
         drop(consumers);
-        // A disk that is full ends the stream, too: what it says comes first.
+        // A full disk also ends the stream, so its error takes precedence.
         joined(written)??;
         uploaded.map_or(Ok(Ok(())), joined)??;
         let state = streamed?;
@@ -143,7 +143,7 @@ fn hand_out<E>(
             let began = Instant::now();
             while let Err(error) = consumer.try_send(Arc::clone(&batch)) {
                 match error {
-                    // One that is gone has failed, and says so when it is joined.
+                    // The consumer has failed. Its error is reported when its thread is joined.
                     TrySendError::Disconnected(_) => return Ok(state),
                     TrySendError::Full(_) if began.elapsed() >= patience => {
                         return Err(ReceiveFault::Stuck(patience));
@@ -155,10 +155,10 @@ fn hand_out<E>(
     }
 }
 
-/// The next blocks; none at the end.
+/// Reads the next batch of blocks. The batch is empty at the end of the stream.
 ///
 /// # Errors
-/// The member's, or of the way to it.
+/// Fails if the member or the connection fails.
 pub async fn next_batch(stream: &mut SnapshotStream) -> Result<Vec<Bytes>, Error> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH {
@@ -173,7 +173,7 @@ pub async fn next_batch(stream: &mut SnapshotStream) -> Result<Vec<Bytes>, Error
 mod tests {
     use super::*;
 
-    /// A network disk that hung kept the stream open, and with it a member's read transaction, for ever.
+    /// A hung network disk must not keep the stream, and thus the member's read transaction, open.
     #[test]
     fn a_member_waits_for_no_disk_that_takes_nothing() {
         let (to_disk, taken) = sync_channel(WAITING);

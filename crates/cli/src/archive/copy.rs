@@ -1,4 +1,4 @@
-//! `rekindle archive copy`: an archive in another place, or what is new of it.
+//! `rekindle archive copy`: copies an archive to another location, or updates an earlier copy.
 
 use super::init::new_store;
 use super::verify::{named, needed};
@@ -35,7 +35,7 @@ pub(super) fn run(args: &CopyArgs) -> Result<(), Failure> {
     failure(&done)
 }
 
-/// Brings objects over, and shows how far it is.
+/// Runs a transfer with a progress bar.
 pub(super) fn carry_out(what: &str, transfer: Transfer<'_>) -> Result<Transferred, Failure> {
     let stop = terminal::stop_flag()?;
     let (done, total) = (AtomicU64::new(0), transfer.bytes());
@@ -56,7 +56,7 @@ pub(super) fn carry_out(what: &str, transfer: Transfer<'_>) -> Result<Transferre
     })
 }
 
-/// What came over, for people and machines.
+/// The result of a transfer, in all output formats.
 pub(super) fn transferred(done: &Transferred, verb: &str, place: &str) -> Output {
     let simple = format!("{}, {}, {}", done.objects, done.bytes, done.left.len());
     let mut out = Output { simple, ..Output::default() };
@@ -78,7 +78,7 @@ pub(super) fn left_json(left: &Left) -> Value {
     json!({ "object": left.name, "why": left.reason })
 }
 
-/// What does not come over; nothing where all does.
+/// A table of the skipped objects, or an empty string if there are none.
 pub(super) fn left_table(left: &[Left]) -> String {
     if left.is_empty() {
         return String::new();
@@ -88,7 +88,7 @@ pub(super) fn left_table(left: &[Left]) -> String {
     output::table(&["SKIPPED OBJECT", "REASON"], &rows)
 }
 
-/// Something did not come over.
+/// Fails if any object was skipped unintentionally.
 pub(super) fn failure(done: &Transferred) -> Result<(), Failure> {
     match done.left.iter().filter(|left| !left.is_meant).count() {
         0 => Ok(()),

@@ -1,6 +1,6 @@
-//! `rekindle archive export`: a restore point as a snapshot file.
+//! `rekindle archive export`: writes a restore point as a snapshot file.
 //!
-//! The file is written from front to back, read back, digested and hashed before it gets its name.
+//! The file is written sequentially, then read back and verified before it gets its final name.
 
 use crate::args::ExportArgs;
 use crate::failure::{Code, Failure};
@@ -18,7 +18,7 @@ use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Bytes that are read at once for the digest.
+/// Read size in bytes for computing the checksum.
 const DIGEST_READ: usize = 1 << 20;
 
 pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
@@ -43,7 +43,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
     exported.output(base, &args.file).print(args.output.format())
 }
 
-/// Refuses a file that is there and may not be replaced, and a disk that is too small.
+/// Refuses a destination that must not be overwritten or has too little free space.
 fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure> {
     if args.file.to_string_lossy().contains("://") {
         let what = format!(
@@ -66,7 +66,7 @@ fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure>
     let file = std::path::absolute(&args.file)
         .map_err(|error| Failure::io("inspecting", &args.file, &error))?;
     let there = file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
-    // Leaves are packed here, so the half of it that a restore reckons with is enough.
+    // Leaf pages are written densely, so half of a restore's estimate is enough.
     let (free, mut need) = (free_space(there)?, largest_size(&history.source.backend()?) / 2);
     if free < need && history.compact_revision.is_some() {
         need = history.leaf_bytes()?;
@@ -84,7 +84,7 @@ fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure>
     Ok(())
 }
 
-/// A snapshot that has its name.
+/// A snapshot file that was written and verified.
 struct Exported {
     database: Database,
     digest: Sha256Digest,
@@ -132,7 +132,7 @@ fn export(
     Ok(Exported { database, digest, hash, is_compacted: history.compact_revision.is_some() })
 }
 
-/// The digest of what was written, read back.
+/// Computes the checksum by reading the file back. Stores the number of bytes read in `read`.
 fn digest(part: &Path, stop: &AtomicBool, read: &AtomicU64) -> Result<Sha256Digest, Failure> {
     let failed = |error| Failure::io("reading", part, &error);
     let file = FileSource::open(part).map_err(failed)?;
@@ -151,7 +151,8 @@ fn digest(part: &Path, stop: &AtomicBool, read: &AtomicU64) -> Result<Sha256Dige
     Ok(digest.of_all())
 }
 
-/// Checks every page and record of what was written, and that it is the keyspace of the base.
+/// Checks every page and key version of the written file, and compares its HashKV with the
+/// backup's.
 fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<HashKv, Failure> {
     let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
     let backend = Backend::open(file)?;
@@ -159,7 +160,7 @@ fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<Hash
     let hash = backend.hash_kv(&history.hash_request())?;
     let known = match history.compact_revision {
         Some(_) => Some(history.expected_hash()?.hash),
-        // What nobody has asked a member for at that very revision can only be sound.
+        // If no hash was recorded at this revision, only the structure can be checked.
         None => base.is_as_saved().then_some(base.base.hash),
     };
     match status.is_sound() && known.is_none_or(|known| known == hash.hash) {

@@ -1,4 +1,4 @@
-//! What a user is told of an archive's errors.
+//! Maps archive and storage errors to exit codes and remedies.
 
 use crate::failure::{Code, Failure};
 use rekindle_archive::format::Generation;
@@ -171,7 +171,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What the errors about keys mean, and what to do about them.
+/// The exit code and remedy for an error about encryption or signing keys.
 fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
     Some(match error {
         Error::Closed { why, generation, .. } => closed(why, *generation),

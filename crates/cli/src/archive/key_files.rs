@@ -1,7 +1,7 @@
-//! Files with keys: read only where nobody else can read them, written once and for their owner only.
+//! Reads and creates key files.
 //!
-//! What may never happen here: a secret in a message; a file that is overwritten; a secret that others
-//! could read even for a moment.
+//! Invariants: no message contains a secret, no file is overwritten, and a secret is never
+//! accessible to other users, even briefly. Secret files that other users can access are refused.
 
 use super::key_args::{ReadKeys, WriteKeys};
 use crate::configured;
@@ -14,15 +14,15 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Most bytes of a key file.
+/// Maximum number of bytes read from a key file.
 const BYTES_MAX: usize = 1 << 20;
 
-/// The archive with what these identities open; where it is not encrypted, as it is.
+/// Unlocks an archive with the given private keys. An unencrypted archive is returned unchanged.
 pub(crate) fn unlock(archive: Archive, keys: &ReadKeys) -> Result<Archive, Failure> {
     unlock_by(archive, keys, Archive::with_identities)
 }
 
-/// The same, where sealed keys may be lost that a copy of the archive still has.
+/// Like [`unlock`], but reads missing key objects from a copy of the archive.
 pub(super) fn unlock_with_copy(
     archive: Archive,
     keys: &ReadKeys,
@@ -66,7 +66,7 @@ fn unlock_by(
     Ok(open(archive, &identities)?)
 }
 
-/// What was given to open something that is encrypted: by flags, else as it is configured, else by the environment.
+/// Reads the private keys from the first source that names any: flags, configuration, environment.
 pub(crate) fn identities(
     place: &str,
     keys: &ReadKeys,
@@ -86,7 +86,7 @@ pub(crate) fn identities(
     Ok(identities)
 }
 
-/// The archive with the key that signs for it, where it wants one.
+/// Attaches the signing key if the archive requires signatures, and checks that it is writable.
 pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeys) -> Result<Archive, Failure> {
     let from_environment = || environment("REKINDLE_SIGNING_KEY").map(PathBuf::from);
     let configured = || configured::archive(archive.store())?.signing_key.clone();
@@ -101,25 +101,25 @@ pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeys) -> Result<Arc
     Ok(archive)
 }
 
-/// The signing key in a file.
+/// Reads a signing key file.
 pub(crate) fn read_signing_key(path: &Path) -> Result<SigningKey, Failure> {
     SigningKey::parse_file(&read_secret(path)?).map_err(|fault| no_key(path, fault))
 }
 
-/// Writes a new signing key into a file; whose signatures are good from now on.
+/// Creates a signing key file, and returns the public key.
 pub(crate) fn make_signing_key(path: &Path) -> Result<Signer, Failure> {
     let key = SigningKey::generate()?;
     NewKeyFile::write(path, "rekindle-signing-key.txt", &key.file_text())?.keep();
     Ok(key.public())
 }
 
-/// The identities in a file.
+/// Reads the private keys in a file.
 pub(super) fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
     let text = read_secret(path)?;
     Identity::parse_file(&text).map_err(|fault| no_key(path, fault))
 }
 
-/// The public keys in a file, one a line.
+/// Reads the public keys in a file, one per line.
 pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
     let text = read(path, |_| Ok(()))?;
     let lines = text.lines().map(str::trim).enumerate();
@@ -147,7 +147,7 @@ fn no_key(path: &Path, fault: KeyFault) -> Failure {
     }
 }
 
-/// A file that only its owner may read.
+/// Reads a file, and refuses it if users other than its owner have access.
 fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     read(path, |file| {
         let found = file.metadata().map_err(|error| Failure::io("inspecting", path, &error))?;
@@ -173,7 +173,7 @@ fn read(
     let failure = |error| Failure::io("reading", path, &error);
     let file = File::open(path).map_err(failure)?;
     check(&file)?;
-    // A buffer that grows would leave a part of the secret behind in the one before.
+    // Allocated once, because growing the buffer would leave part of the secret in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX));
     file.take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(failure)?;
     let text = std::str::from_utf8(&bytes)
@@ -181,7 +181,7 @@ fn read(
     Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
 }
 
-/// A file with a key that was just written; it goes again unless it is kept.
+/// A newly written key file. It is removed on drop unless [`Self::keep`] was called.
 #[derive(Debug)]
 pub(super) struct NewKeyFile {
     pub path: PathBuf,
@@ -189,7 +189,8 @@ pub(super) struct NewKeyFile {
 }
 
 impl NewKeyFile {
-    /// Writes a file that is not there yet, for its owner only. In a directory it is called `name`.
+    /// Creates a file with mode 0600, and never overwrites. If `path` is a directory, the file is
+    /// `name` inside it.
     pub(super) fn write(path: &Path, name: &str, text: &str) -> Result<Self, Failure> {
         let path = if path.is_dir() { path.join(name) } else { path.to_owned() };
         let mut options = OpenOptions::new();
@@ -211,7 +212,7 @@ impl NewKeyFile {
         Ok(new)
     }
 
-    /// It stays.
+    /// Prevents the removal of the file.
     pub(super) fn keep(&mut self) {
         self.kept = true;
     }
@@ -225,7 +226,7 @@ impl Drop for NewKeyFile {
     }
 }
 
-/// Writes a new identity, and reads it back as it will be read some day.
+/// Creates a private key file, and verifies it by reading it back the normal way.
 pub(super) fn generate_identity(path: &Path) -> Result<(NewKeyFile, Identity), Failure> {
     let identity = Identity::generate();
     let file = NewKeyFile::write(path, "rekindle-identity.txt", &identity.file_text())?;

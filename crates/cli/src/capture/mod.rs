@@ -1,4 +1,4 @@
-//! `rekindle capture`: following a cluster into archives, in the foreground.
+//! `rekindle capture`: continuous backup in the foreground.
 
 mod reaching;
 mod words;
@@ -24,11 +24,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use words::Words;
 
-/// Shortest time between two segments: each is an object, and a request.
+/// Minimum flush interval. Each flush costs an object and a request.
 const FLUSH_MIN: Duration = Duration::from_secs(1);
-/// Fewest bytes of the journal: what comes in a busy minute should find room.
+/// Minimum journal size in bytes, enough for about a minute of heavy writes.
 const JOURNAL_MIN: u64 = 16 << 20;
-/// Shortest time between two bases: etcd copies its whole database for each.
+/// Minimum interval between base backups. etcd sends its entire database for each.
 const BASES_MIN: Duration = Duration::from_secs(60);
 
 /// Back up a cluster continuously, so that every revision is a restore point
@@ -81,7 +81,8 @@ pub(crate) struct CaptureArgs {
 
 pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     keep_to_ourselves();
-    // It runs for months beside etcd, and half-used huge pages would be a third of its memory.
+    // Capture runs beside etcd for months, and partly used huge pages would be a third of its
+    // memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let settings = settings(args)?;
     let spool = Spool::new(args.spool.directory(), "capture")?;
@@ -142,10 +143,10 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
     }
 }
 
-/// Whether an archive is a directory that has this one below it.
+/// Whether `place` is a local archive that contains `directory`.
 fn holds(place: &str, directory: &Path) -> bool {
     let place = Path::new(place);
-    // The spool may not be there yet, and either may be named through a link.
+    // The staging directory may not exist yet, and either path may contain symbolic links.
     let nearest = directory.ancestors().find_map(|it| it.canonicalize().ok());
     place.join("archive.json").exists()
         && nearest.zip(place.canonicalize().ok()).is_some_and(|(it, place)| it.starts_with(place))

@@ -1,4 +1,5 @@
-//! Coming by archives, each by itself: one that is away, or wrong, keeps the cluster from none of the others.
+//! Opens the archives of `capture` independently, so that an unreachable or wrong archive does not
+//! block the others.
 
 use crate::archive::{Pin, WriteKeys, open_at, with_signing_key};
 use crate::args::StoreArgs;
@@ -13,22 +14,24 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What does not answer within this time is waited for while the cluster is followed.
+/// Time to wait for the archives at startup. After it, capture starts and keeps waiting in the
+/// background.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What archives are reached with.
+/// The settings needed to open archives.
 pub(super) struct Reaching {
     pub store: StoreArgs,
     pub signing_key: Option<PathBuf>,
-    /// What the keys of archives are said to be, by their places.
+    /// Expected key fingerprints, by archive location.
     pub said: BTreeMap<String, Fingerprint>,
-    /// Where is remembered what their keys are.
+    /// The staging directory, in which the archives' keys are pinned.
     pub spool: PathBuf,
-    /// Where each was found.
+    /// The archives opened so far.
     pub found: Found,
 }
 
-/// Places of archives, by their ids: of two that have the same one the spool could not tell which of them has what.
+/// Archive locations by archive ID. The staging directory tracks progress by ID, so two archives
+/// must not share one.
 #[derive(Default)]
 pub(super) struct Found(Mutex<BTreeMap<ArchiveId, String>>);
 
@@ -50,7 +53,7 @@ impl Found {
     }
 }
 
-/// The places that are named, as their stores call them.
+/// Normalizes the archive locations, and refuses duplicates.
 pub(super) fn places(named: &[String], store: &StoreArgs) -> Result<Vec<String>, Failure> {
     let mut places = Vec::new();
     for named in named {
@@ -63,7 +66,7 @@ pub(super) fn places(named: &[String], store: &StoreArgs) -> Result<Vec<String>,
     Ok(places)
 }
 
-/// Which archive each fingerprint is said of.
+/// Assigns each `--fingerprint` to its archive.
 pub(super) fn said(
     fingerprints: &[(Option<String>, Fingerprint)],
     archives: &[String],
@@ -97,7 +100,7 @@ pub(super) fn said(
 }
 
 impl Reaching {
-    /// Ways to these archives. Fails where it is known that none of them can be had, now or later.
+    /// Returns a function to open each archive. Fails only if every archive fails permanently.
     pub(super) fn ways(self, places: &[String]) -> Result<Vec<Reach>, Failure> {
         let this = Arc::new(self);
         let (tell, told) = channel();
@@ -124,16 +127,18 @@ impl Reaching {
         is_any_to_be_had(&told).map(|()| ways)
     }
 
-    /// What the first search has found comes first.
+    /// Returns a function that yields the result of the initial attempt first, and then opens the
+    /// archive again on each call.
     fn way(self: Arc<Self>, place: String, first: Receiver<Result<Archive, Failure>>) -> Reach {
         Box::new(move || {
-            // Whoever searched first has ended.
+            // The channel is closed once the result of the initial attempt has been taken.
             let found = first.recv().unwrap_or_else(|_| self.reach(&place, None));
             found.map_err(|failure| failure.what.replace('\n', "; "))
         })
     }
 
-    /// What was named earlier comes first: of an archive and its copy it is always the same one that is followed into.
+    /// Opens an archive. Archives listed earlier take precedence, so the choice between an archive
+    /// and its copy is deterministic.
     fn reach(&self, place: &str, earlier: Option<Receiver<()>>) -> Result<Archive, Failure> {
         let archive = match open_at(place, &self.store) {
             Err(failure) if failure.code == Code::NotFound => {
@@ -142,7 +147,8 @@ impl Reaching {
             }
             opened => opened?,
         };
-        // Nothing is sent: it ends when those are found or not.
+        // Nothing is sent on this channel. It closes when the earlier archive's attempt has
+        // finished.
         let _ = earlier.map(|earlier| earlier.recv_timeout(PATIENCE));
         self.found.note(archive.id(), place)?;
         let said = configured::fingerprint(self.said.get(place).copied(), archive.store());
@@ -154,8 +160,7 @@ impl Reaching {
     }
 }
 
-/// Waits for the first that is there; fails with the first failure where all fail, and none of them may be over
-/// soon.
+/// Waits until one archive opens. Returns the first failure if all archives fail permanently.
 fn is_any_to_be_had(told: &Receiver<Result<(), Failure>>) -> Result<(), Failure> {
     let until = Instant::now() + PATIENCE;
     let mut fault: Option<Failure> = None;
@@ -176,7 +181,8 @@ mod tests {
     use rekindle_archive::Store;
     use rekindle_archive::format::header::Moment;
 
-    /// Their digest tables were one file, and each base of either was written in full.
+    /// An archive and its copy would share one digest table, so every base backup would be written
+    /// in full.
     #[test]
     fn of_an_archive_and_its_copy_only_one_is_followed_into() {
         let (found, one, other) = (Found::default(), ArchiveId([1; 16]), ArchiveId([2; 16]));
@@ -188,7 +194,8 @@ mod tests {
         assert!(refused.code == Code::Refused && refused.what.starts_with("/c is a copy of /a"));
     }
 
-    /// Which of them was refused depended on which answered first, and might be the other one after a restart.
+    /// The choice must not depend on which archive responds first, or it could change after a
+    /// restart.
     #[test]
     fn it_is_the_copy_that_is_refused() {
         let folder = tempfile::tempdir().unwrap();
@@ -214,7 +221,7 @@ mod tests {
         }
     }
 
-    /// One was once said of all archives: after a change of the keys of one of them the others were refused.
+    /// Changing the keys of one archive must not cause the others to be refused.
     #[test]
     fn each_archive_has_its_own_fingerprint() {
         let [one, other] =
@@ -251,7 +258,7 @@ mod tests {
         check(&[Ok(())], None);
         check(&[Err(Code::NotFound), Ok(())], None);
         check(&[Err(Code::NotFound), Err(Code::Refused)], Some("0"));
-        // It may be there tomorrow: until then the journal has what comes.
+        // An unreachable archive may return later. Until then, the journal holds the changes.
         check(&[Err(Code::NotFound), Err(Code::Transient)], None);
     }
 }

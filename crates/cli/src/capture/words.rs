@@ -1,4 +1,4 @@
-//! What capture says: a line for what happens, and on a terminal a line that shows how far it is.
+//! The output of `capture`: a log line for each event, and a live status line on a terminal.
 
 use crate::archive::shown;
 use crate::output::{self, grouped};
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often the state is told where there is no terminal.
+/// Interval between status lines if there is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10 * 60);
-/// How often a failure that goes on is told again.
+/// Interval at which an ongoing failure is logged again.
 const FAILURE_EVERY: Duration = Duration::from_secs(10 * 60);
-/// So many failures are known by what they say.
+/// Maximum number of distinct failure messages remembered to suppress repeats.
 const FAILURES_MAX: usize = 32;
 
 const SPOOL_FULL: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
@@ -39,13 +39,13 @@ fn joined(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Says it.
+/// Prints the events and the status of a capture.
 pub(super) struct Words {
     places: Vec<String>,
     bar: Option<ProgressBar>,
     line: Option<Instant>,
     failures: BTreeMap<String, Instant>,
-    /// Somebody listens to standard output; this ends all where he does not any more.
+    /// The stop flag, if JSON lines are printed. It is set when standard output is closed.
     listener: Option<Arc<AtomicBool>>,
 }
 
@@ -78,7 +78,7 @@ impl Words {
         self.print_line(&line);
     }
 
-    /// What is told, for programs and in words.
+    /// Converts an event to its JSON line, which includes the message for people.
     fn line(&self, told: &Told) -> Line {
         let note = |text: String| Line::Note { failed: false, archive: None, text };
         let failed = |text: String| Line::Note { failed: true, archive: None, text };
@@ -181,7 +181,7 @@ impl Words {
         }
     }
 
-    /// Programs that have started this want to know what it does; where none listens any more, it ends.
+    /// Prints a JSON line for the parent process. Stops the capture if the reader has gone.
     fn print_line(&self, line: &Line) {
         if let Some(stop) = &self.listener
             && writeln!(std::io::stdout(), "{}", line.print()).is_err()
@@ -190,7 +190,7 @@ impl Words {
         }
     }
 
-    /// Nothing is shown any more.
+    /// Removes the live status line.
     pub(super) fn end(&mut self) {
         if let Some(bar) = self.bar.take() {
             progress::remove_bar(&bar);
@@ -201,7 +201,7 @@ impl Words {
         self.places.get(archive).map_or("an archive", String::as_str)
     }
 
-    /// The same failure again and again is told now and then.
+    /// Logs a failure, unless the same message was logged recently.
     fn fail(&mut self, what: &str) {
         self.failures.retain(|_, told| told.elapsed() < FAILURE_EVERY);
         if !self.failures.contains_key(what) {
@@ -372,7 +372,7 @@ impl Words {
     }
 }
 
-/// What is known of an archive beside how far it is.
+/// Details of an archive for the status line: compression, last base backup and last verification.
 fn facts(archive: &ArchiveStatus) -> String {
     let mut facts = Vec::new();
     let (records, stored) = (archive.record_bytes, archive.stored_bytes);
@@ -394,7 +394,7 @@ fn facts(archive: &ArchiveStatus) -> String {
     }
 }
 
-/// That members have said the same.
+/// The message for members whose hashes match.
 fn agreeing(members: usize, revision: rekindle_etcd::Revision, lagging: &[MemberId]) -> String {
     let names: Vec<_> = lagging.iter().map(ToString::to_string).collect();
     let lagging = match lagging.len() {

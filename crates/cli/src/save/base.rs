@@ -1,4 +1,4 @@
-//! A snapshot that becomes a base of an archive.
+//! Saves a snapshot as a base backup in an archive.
 
 use super::{Checked, Saved, of_member};
 use crate::archive::{Pin, ReadKeys, now, shown, unlock, with_signing_key};
@@ -19,25 +19,25 @@ use std::time::Duration;
 /// Minimum wait for a running `capture` to confirm a timeline: four default flush intervals.
 const CAPTURE_WAIT: Duration = Duration::from_secs(20);
 
-/// An archive that a base is saved into.
+/// The archive that a base backup is saved to.
 pub(super) struct Place {
     archive: Archive,
     /// The same archive, opened with a private key if this host is configured with one.
     reader: Archive,
     pin: Pin,
-    /// All records are written anew.
+    /// Whether to write all key versions again instead of sharing stored ones.
     full: bool,
-    /// What its log had before the cluster was asked for anything.
+    /// The ranges of the change log, read before the first request to the cluster.
     logged: Vec<LogRange>,
-    /// The snapshot on its way.
+    /// The staging file for the snapshot.
     pub spool: Spool,
 }
 
 impl Place {
     pub(super) fn new(archive: Archive, args: &SaveArgs) -> Result<Self, Failure> {
-        // Of one archive only one save goes on at a time on this host: the second is told so.
+        // The file name is per archive, so a second concurrent save on this host is refused.
         let spool = Spool::new(args.spool.directory(), &format!("{}.db", archive.id()))?;
-        // Before anything is asked of the cluster.
+        // The keys are checked before the first request to the cluster.
         let said = crate::configured::fingerprint(args.keys.fingerprint, archive.store());
         let pin = Pin::check(spool.directory(), &archive, said)?;
         let archive = with_signing_key(archive, &args.keys)?;
@@ -48,8 +48,9 @@ impl Place {
         Ok(Self { archive, reader, pin, full: args.full, logged, spool })
     }
 
-    /// Makes a base of the snapshot at `part`, if it is judged good. The outer failure is the
-    /// snapshot's, the inner one is not.
+    /// Stores the snapshot at `part` as a base backup if `judge` accepts it. The outer error is a
+    /// problem with the snapshot, so another member may succeed. The inner error is any other
+    /// problem.
     pub(super) fn add(
         &self,
         part: &Path,
@@ -65,7 +66,7 @@ impl Place {
         let position = || walked.load(Ordering::Relaxed);
         let work = || {
             Ok::<_, Failure>(std::thread::scope(|threads| {
-                // What is archived is what came over the wire.
+                // Confirms that the archived file matches the bytes that were received.
                 let same = threads.spawn(|| source.verify_crc(crc, stop));
                 let progress = Progress { walked: &walked, stop };
                 let plain = BaseRequest::new(&self.archive, origin, &now, progress);
@@ -110,7 +111,7 @@ impl Place {
             Ok(written) => written,
             Err(error) => return Ok(Err(error.into())),
         };
-        // The base is there; what goes wrong now does not undo it.
+        // The base backup is already stored, so a failure here is only a warning.
         if let Err(failure) = self.pin.keep() {
             eprintln!("warning: {}", failure.what);
         }
@@ -131,7 +132,7 @@ fn report(notice: ContinuityNotice) {
     }
 }
 
-/// A base that was written.
+/// A stored base backup.
 pub(super) struct Base<'a> {
     archive: &'a Archive,
     written: BaseWritten,
@@ -179,7 +180,8 @@ impl Base<'_> {
         out
     }
 
-    /// What the snapshot contradicts, if it does: the base was saved, and somebody has to look.
+    /// The failure to exit with if the snapshot conflicts with the archive. The base backup was
+    /// saved, but the conflict must be investigated.
     pub(super) fn alarm(&self) -> Option<Failure> {
         let Comparison::Contradicted { older, contradiction } = &self.written.comparison else {
             return None;
@@ -210,7 +212,7 @@ impl Base<'_> {
     }
 }
 
-/// The comparison with the last base, for people.
+/// Describes the comparison with the previous base backup.
 fn compared(comparison: &Comparison) -> String {
     match comparison {
         Comparison::First => "none: this is the first base backup of its timeline".to_owned(),

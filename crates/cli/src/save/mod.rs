@@ -1,5 +1,5 @@
-//! `rekindle save`: a snapshot of a running cluster, proven before it gets its name, becomes a base of
-//! an archive, or is seen in a store.
+//! `rekindle save`: takes a snapshot of a running cluster, and verifies it before it becomes
+//! visible as a file, an object or a base backup.
 
 mod base;
 mod encrypted;
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
             calls: &calls,
         };
         match attempt.save(member) {
-            // Another member may do what this one did not, and have what this one has lost.
+            // Another member may be reachable, or have intact data.
             Err(failure)
                 if matches!(failure.code, Code::Transient | Code::BadData)
                     && !chosen.members.is_empty() =>
@@ -76,24 +76,24 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
     }
 }
 
-/// What was saved, and what is wrong nevertheless.
+/// The result of a save, and a problem to report even though the save succeeded.
 struct Done {
     output: Output,
     alarm: Option<Failure>,
 }
 
-/// Where a snapshot goes.
+/// The destination of a snapshot.
 enum Target {
     File {
         file: PathBuf,
-        /// Where is remembered what was mounted.
+        /// The directory in which known mount points are recorded.
         known: PathBuf,
         /// Holds the plaintext if the file is encrypted.
         spool: Option<Spool>,
     },
-    /// It becomes a base.
+    /// A base backup in an archive.
     Archive(Box<base::Place>),
-    /// It becomes an object of a store.
+    /// A single object in object storage.
     Object(Box<object::Object>),
 }
 
@@ -167,7 +167,7 @@ impl Target {
         Ok(Previous::at(storage, &name)?.or_else(|| Previous::in_series(pattern, &args.store)))
     }
 
-    /// The file that is written first.
+    /// The file that receives the stream.
     fn file(&self) -> &Path {
         match self {
             Self::File { file, spool: None, .. } => file,
@@ -175,7 +175,7 @@ impl Target {
         }
     }
 
-    /// Where the snapshot lies meanwhile, if not where it stays.
+    /// The staging file, unless the snapshot is written directly to its destination.
     fn spool(&self) -> Option<&Spool> {
         match self {
             Self::File { spool, .. } => spool.as_ref(),
@@ -185,7 +185,7 @@ impl Target {
     }
 }
 
-/// A name with its date patterns filled in.
+/// Expands the date fields in a name.
 fn filled(text: &str) -> Result<String, Failure> {
     time::fill_pattern(text, jiff::Timestamp::now()).map_err(|fault| {
         Failure::usage(format!("invalid date pattern in \"{text}\": {fault}")).remedy(
@@ -194,11 +194,11 @@ fn filled(text: &str) -> Result<String, Failure> {
     })
 }
 
-/// What makes a directory an archive.
+/// The file that marks a directory as an archive.
 const ARCHIVE: &str = "archive.json";
 
-/// The file that is meant: date patterns filled in, no directory; if it is there, one that may be
-/// replaced.
+/// Expands the date fields in a file name. Refuses a directory, and an existing file that must not
+/// be overwritten.
 fn target(text: &str) -> Result<PathBuf, Failure> {
     if text.is_empty() || text == "-" {
         return Err(Failure::usage(format!("invalid snapshot file name \"{text}\"")).remedy(
@@ -229,7 +229,8 @@ fn target(text: &str) -> Result<PathBuf, Failure> {
     Ok(path)
 }
 
-/// Whether a file is empty, begins as bbolt's do (`common/meta.go`), or is a snapshot that `save` encrypted.
+/// Whether a file is empty, starts with bbolt's magic number (`common/meta.go`), or is a snapshot
+/// that `save` encrypted.
 fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
     const MAGIC_AT: usize = 16;
     const MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
@@ -244,7 +245,7 @@ fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
         || start.get(MAGIC_AT..MAGIC_AT + MAGIC.len()) == Some(&MAGIC))
 }
 
-/// Refuses what is no file, and a file that is at work: an etcd locks its database.
+/// Refuses anything but a regular file, and a locked file, such as the database of a running etcd.
 pub(crate) fn replaceable(path: &Path) -> Result<(), Failure> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found.file_type(),
@@ -270,7 +271,7 @@ pub(crate) fn replaceable(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The directories above a file that are not there yet, the highest first.
+/// The missing parent directories of a file, outermost first.
 pub(crate) fn missing_directories(target: &Path) -> Vec<&Path> {
     let above = target.ancestors().skip(1).filter(|path| !path.as_os_str().is_empty());
     let mut missing: Vec<_> = above.take_while(|path| !path.exists()).collect();
@@ -278,7 +279,7 @@ pub(crate) fn missing_directories(target: &Path) -> Vec<&Path> {
     missing
 }
 
-/// A client of every member; where they cannot be listed, of the endpoints that were given.
+/// A client for all members. Falls back to the given endpoints if the members cannot be listed.
 async fn all_members(client: Client) -> Result<Client, Failure> {
     Ok(match client.of_all_members().await {
         Ok(all) => all,
@@ -292,7 +293,7 @@ async fn all_members(client: Client) -> Result<Client, Failure> {
     })
 }
 
-/// Members that a snapshot can be taken from, the best first.
+/// The members that a snapshot can be taken from, best first.
 struct Chosen {
     members: Vec<(Member, MemberStatus)>,
     /// The snapshot must not be older than this revision.
@@ -329,7 +330,7 @@ async fn pick(
     Ok(Chosen { members, floor })
 }
 
-/// One try, from one member.
+/// One attempt to save, from one member.
 struct Attempt<'a> {
     target: &'a Target,
     /// Public keys to encrypt a file or object to; empty for no encryption.
@@ -340,7 +341,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// The outer failure is the member's, and another member may do better; the inner one is not.
+    /// The outer error is a problem with the member, so another member may succeed. The inner error
+    /// is any other problem.
     fn save(
         &self,
         (member, member_status): (Member, MemberStatus),
@@ -372,7 +374,7 @@ impl Attempt<'_> {
             let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
             let next = move || self.calls.wait(next_batch(&mut stream));
             match receive(next, now, sinks, &received) {
-                // The store's failure is none of the member's.
+                // Another member would not help with a storage failure.
                 Err(ReceiveFault::Store(fault)) => Ok(Err(fault.into())),
                 received => Ok::<_, Failure>(Ok(received?)),
             }
@@ -406,7 +408,7 @@ impl Attempt<'_> {
         })
     }
 
-    /// Begins the file, and the directories above it.
+    /// Creates the file and its parent directories.
     fn begin(&self) -> Result<NewSnapshot<'static>, Failure> {
         let missing = missing_directories(self.target.file());
         let begin = match self.target.spool() {
@@ -420,7 +422,7 @@ impl Attempt<'_> {
         Ok(snapshot)
     }
 
-    /// Makes a base of the file. The failures are as [`Self::save`] has them.
+    /// Stores the file as a base backup. The nested errors are as in [`Self::save`].
     fn archive<'p>(
         &self,
         place: &'p base::Place,
@@ -439,14 +441,14 @@ impl Attempt<'_> {
         place.add(part, &origin, said.crc, &judge, self.calls.stop())
     }
 
-    /// Checks the whole file while it becomes durable.
+    /// Verifies the entire file while it is synced to disk.
     fn check(&self, snapshot: &mut NewSnapshot<'_>) -> Result<Checked, Failure> {
         let part = snapshot.part().to_owned();
         let (checked, synced) = std::thread::scope(|threads| {
             let checked = threads.spawn(|| read_back(&part));
             let synced = match self.target.spool() {
                 None => snapshot.sync(),
-                // It goes as soon as the base or the object is there.
+                // A staging file needs no sync, because it is removed once the backup is stored.
                 Some(_) => Ok(()),
             };
             let panicked = |_| {
@@ -463,7 +465,7 @@ impl Attempt<'_> {
         Ok(checked)
     }
 
-    /// The snapshot is as new as it has to be, and sound.
+    /// Checks that the snapshot is recent enough and not corrupt.
     fn judge(&self, Checked { status, facts }: &Checked) -> Result<(), Failure> {
         let revision = facts.revision();
         if revision.get() < self.floor {
@@ -484,21 +486,21 @@ impl Attempt<'_> {
     }
 }
 
-/// What a member and its stream said of a snapshot.
+/// The facts about a snapshot that come from the member and the stream.
 struct Said<'a> {
     status: &'a MemberStatus,
-    /// CRC-32C of what came.
+    /// CRC-32C of the received bytes.
     crc: u32,
     state: Moment,
 }
 
-/// What a walk over a snapshot has found out.
+/// The results of verifying a snapshot.
 struct Checked {
     status: Status,
     facts: Facts,
 }
 
-/// What is wrong with a snapshot is wrong with the member's database.
+/// Attributes corruption in a snapshot to the member's database.
 fn of_member(failure: Failure) -> Failure {
     match failure.code {
         Code::BadData => damaged(&failure.what),
@@ -519,7 +521,7 @@ fn read_back(part: &Path) -> Result<Checked, Failure> {
         .map_err(|error| Failure::io("opening", part, &error))?
         .reading_ahead();
     let backend = Backend::open(source)?;
-    // Memory stays small, however many keys there are.
+    // Computing the key count this way needs constant memory.
     Ok(Checked { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
 }
 
@@ -529,11 +531,11 @@ fn warn_of_version(version: &str) {
     }
 }
 
-/// A snapshot that has its name.
+/// A snapshot that was received and verified.
 struct Saved {
     digest: Sha256Digest,
     checked: Checked,
-    /// Bytes of the file.
+    /// File size in bytes.
     size: u64,
     streamed: Duration,
     endpoint: String,
@@ -621,7 +623,7 @@ impl From<ReceiveFault<Self>> for Failure {
     }
 }
 
-/// What the client says, with what an administrator can do.
+/// Adds an exit code and a remedy to an error of the etcd client.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         explain(error)

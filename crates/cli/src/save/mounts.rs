@@ -1,5 +1,6 @@
-//! File systems that this host has saved snapshots to, or mounts by itself: where one is not mounted, nothing is written
-//! to the directory that lies there instead, on a disk that goes with the host.
+//! Refuses to save below a mount point that is not mounted, because the backup would land on the
+//! host's own disk and be lost with the host. Mount points are known from fstab and from earlier
+//! saves.
 
 use crate::failure::Failure;
 use crate::restore::{mount_points, unescape};
@@ -8,25 +9,24 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// A mount point a line.
+/// File in the staging directory that lists known mount points, one per line.
 const NAME: &str = "mounts";
 
-/// What this host mounts: fstab(5).
+/// The host's configured mounts; see fstab(5).
 const FSTAB: &str = "/etc/fstab";
 
-/// The number of the file system that a path is on.
+/// Returns the device number of the file system that holds a path.
 type Device<'a> = &'a dyn Fn(&Path) -> Option<u64>;
 
-/// Refuses a file below a mount point where nothing is mounted.
+/// Refuses a file below a known mount point that is not mounted.
 pub(super) fn check(spool: &Path, file: &Path) -> Result<(), Failure> {
     check_with(spool, file, &device)?;
     let fstab = fs::read_to_string(FSTAB).unwrap_or_default();
-    // Where nobody says what is mounted, nothing is known to be missing.
+    // If the active mounts cannot be read, the fstab check is skipped.
     mount_points().map_or(Ok(()), |mounted| check_fstab(&fstab, file, &mounted))
 }
 
-/// Remembers where the file system of a file that was saved is mounted. What cannot be remembered does not spoil
-/// the backup.
+/// Records the mount point of a saved file. A failure is only a warning.
 pub(super) fn remember(spool: &Path, file: &Path) {
     if let Err(error) = remember_with(spool, file, &device) {
         let (path, file) = (spool.join(NAME), file.display());
@@ -57,7 +57,8 @@ fn check_with(spool: &Path, file: &Path, device: Device<'_>) -> Result<(), Failu
     )))
 }
 
-/// What is mounted may be of the same file system as what lies above it: a directory that is bound to another place.
+/// Uses the list of active mounts, because a bind mount can have the same device number as its
+/// parent.
 fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Failure> {
     let whole = whole(file);
     let is_away = |mount: &PathBuf| whole.starts_with(mount) && !mounted.contains(mount);
@@ -68,7 +69,7 @@ fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Fail
         .remedy(format!("run `mount {mount}`, or choose another destination")))
 }
 
-/// Where fstab(5) wants something mounted: the second field of each line.
+/// The mount points in fstab(5): the second field of each line.
 fn wanted(fstab: &str) -> impl Iterator<Item = PathBuf> {
     let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
     let points = lines.filter_map(|line| line.split_whitespace().nth(1)).map(unescape);
@@ -101,7 +102,7 @@ fn is_mount(path: &Path, device: Device<'_>) -> bool {
     device(path).is_some_and(|its| Some(its) != above)
 }
 
-/// The path without symlinks, as far as it is there.
+/// The absolute path, with symbolic links resolved in the part that exists.
 fn whole(file: &Path) -> PathBuf {
     let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let known = path.ancestors().find_map(|above| Some((fs::canonicalize(above).ok()?, above)));
@@ -124,7 +125,7 @@ mod tests {
         let mounted = |path: &Path| path.exists().then(|| 1 + u64::from(path.starts_with(&mount)));
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         let check = |device: Device<'_>| check_with(&spool, &file, device);
-        // On the disk of the host there is nothing to be remembered.
+        // The root file system is not recorded.
         remember_with(&spool, &file, &root_only).unwrap();
         assert!(!spool.exists());
         check(&root_only).unwrap();
@@ -138,11 +139,11 @@ mod tests {
         assert!(refused.what.contains(&mount.display().to_string()), "{refused}");
         fs::remove_dir_all(&mount).unwrap();
         check(&root_only).unwrap_err();
-        // Elsewhere it says nothing.
+        // Paths outside the mount point are not affected.
         check_with(&spool, &root.join("backups/snapshot.db"), &root_only).unwrap();
     }
 
-    /// The first backup of a host once landed on its own disk, where that for backups was not mounted.
+    /// A host's first backup has no recorded mount points, so only fstab can protect it.
     #[test]
     fn what_the_host_should_mount_is_not_written_over() {
         let fstab = "# /dev/sda1 /backup/old ext4\n/dev/sda1 / ext4 defaults 0 1\nUUID=1 none swap sw 0 0\n\n\

@@ -1,23 +1,23 @@
-//! A snapshot that becomes one object of a store.
+//! Saves a snapshot as one object in object storage.
 //!
-//! It goes into the store in parts while it comes from etcd, and into the spool, where it is checked.
-//! Nobody sees it in the store before all of that is good.
+//! The snapshot is uploaded in parts while it is received, and is also written to the staging
+//! directory for verification. The object becomes visible only after verification succeeds.
 
 use crate::args::SaveArgs;
 use crate::failure::Failure;
 use crate::spool::Spool;
 use rekindle_archive::{Place, Store, Upload};
 
-/// Longest name of a file in the spool, but for its ending.
+/// Maximum length of a staging file's name, without the extension.
 const NAME_MAX: usize = 100;
 
-/// Where a snapshot goes.
+/// The destination object.
 pub(super) struct Object {
     pub store: Store,
     pub name: String,
-    /// With the place.
+    /// The object's full URL.
     pub shown: String,
-    /// The snapshot while it is checked.
+    /// The staging file in which the snapshot is verified.
     pub spool: Spool,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn spool_for(pattern: &str, args: &SaveArgs) -> Result<Spool, Failure
 }
 
 impl Object {
-    /// `text` is the place with its date patterns filled in, `pattern` as it was named.
+    /// `pattern` is the URL as given, and `text` is the URL with its date fields expanded.
     pub(super) fn new(text: &str, pattern: &str, args: &SaveArgs) -> Result<Self, Failure> {
         let place = Place::parse(text)?;
         let folder = text.ends_with('/');
@@ -49,7 +49,7 @@ impl Object {
         Ok(Self { store, name, shown, spool })
     }
 
-    /// Begins to upload. Dropped before it is completed, it leaves nothing.
+    /// Starts the upload. An upload that is dropped before completion leaves nothing behind.
     pub(super) fn upload(&self) -> Upload {
         self.store.upload(&self.name)
     }

@@ -1,4 +1,4 @@
-//! Protects the previous snapshot when a new one shows that the cluster went back.
+//! Protects the previous snapshot when a new one shows that the cluster was rolled back.
 
 use crate::archive::now;
 use crate::args::StoreArgs;

@@ -1,4 +1,5 @@
-//! Keeps the last snapshot from before the cluster went back, whatever the retention rules say.
+//! Keeps the last snapshot from before a rollback of the cluster, regardless of the retention
+//! rules.
 
 use super::{Dated, Storage};
 use crate::failure::Failure;
@@ -12,7 +13,7 @@ struct Examined<'a> {
     index: usize,
     name: &'a str,
     lineage: Lineage,
-    /// Whether the next readable snapshot is of another history.
+    /// Whether the next readable snapshot belongs to another timeline.
     is_abandoned: bool,
 }
 

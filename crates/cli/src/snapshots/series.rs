@@ -37,7 +37,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// Finds everything whose whole name the pattern could have produced.
+    /// Finds all files or objects whose full name matches the pattern.
     pub(crate) fn find(
         pattern: &str,
         store: &StoreArgs,
@@ -76,7 +76,7 @@ impl Series {
     }
 }
 
-/// The folders that have no date.
+/// The leading directories of a pattern that contain no date field.
 fn fixed_part(pattern: &str) -> &str {
     let date = pattern.find('%').unwrap_or(pattern.len());
     let end = pattern.get(..date).and_then(|fixed| fixed.rfind('/')).map_or(0, |slash| slash + 1);
@@ -117,7 +117,7 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
     Ok(())
 }
 
-/// The date in a name, as archives tell time.
+/// Parses the date in a name that matches the pattern.
 fn date_of(pattern: &str, name: &str) -> Option<Moment> {
     date_in(pattern, name).map(|at| Moment(at.as_millisecond()))
 }

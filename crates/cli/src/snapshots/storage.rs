@@ -24,7 +24,7 @@ pub(crate) enum Storage {
     Objects(Store),
 }
 
-/// What can be read of a stored snapshot without a private key.
+/// The properties of a stored snapshot that are readable without a private key.
 pub(crate) struct Stored {
     pub modified: Moment,
     pub is_encrypted: bool,
@@ -83,13 +83,13 @@ impl Storage {
         }
     }
 
-    /// When a snapshot was marked as the last one before the cluster went back.
+    /// The time at which a snapshot was marked as the last one before a rollback.
     pub(crate) fn marked_at(&self, name: &str) -> Result<Option<Moment>, Failure> {
         self.modified(&marker_of(name))
     }
 
-    /// Marks a snapshot as the last one before the cluster went back. The marker outlives the evidence, which is in the
-    /// snapshots that follow and may be pruned.
+    /// Marks a snapshot as the last one before a rollback. The marker outlives the evidence, which
+    /// is in later snapshots that may be pruned.
     pub(crate) fn mark(&self, name: &str) -> Result<(), Failure> {
         if self.marked_at(name)?.is_some() {
             return Ok(());
