@@ -112,28 +112,6 @@ impl From<Error> for Failure {
             Error::Damaged { fault, .. } if fault.is_too_new() => {
                 Self::refused(what).remedy(NEWER_REKINDLE)
             }
-            Error::Lagging => Self::new(Code::Transient, what).remedy(
-                "list all members in --endpoints so that an up-to-date member can be used, and \
-                 try again",
-            ),
-            Error::TooLate | Error::Vanished { .. } => Self::new(Code::Transient, what)
-                .remedy("run the command again; the base backup will then be written in full"),
-            Error::ClockAhead { .. } => Self::refused(what).remedy(
-                "correct the clock that is wrong; otherwise recent restore points may be treated \
-                 as old",
-            ),
-            Error::Overtaken { .. } => Self::new(Code::Refused, what).remedy(
-                "stop the other process that writes to this archive, or leave the writing to that \
-                 process; an archive allows one writer at a time",
-            ),
-            Error::ClaimGone { .. } => Self::new(Code::NotFound, what).remedy(
-                "check that the archive's file system is mounted, and never delete files from an \
-                 archive manually",
-            ),
-            Error::Spool { .. } | Error::Journal { .. } => Self::new(Code::Failed, what).remedy(
-                "check the free space and permissions of the staging directory, or choose another \
-                 with --spool; each capture process needs its own staging directory",
-            ),
             Error::Missing { .. } | Error::LogMissing { .. } | Error::Log { .. } => {
                 Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
             }
@@ -163,12 +141,47 @@ impl From<Error> for Failure {
             Error::Damaged { .. } | Error::Json { .. } | Error::Stranger { .. } => {
                 Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
             }
-            error => match of_keys(&error) {
+            error => match of_writing(&error).or_else(|| of_keys(&error)) {
                 Some((code, remedy)) => Self::new(code, what).remedy(remedy),
                 None => Self::new(Code::Failed, what),
             },
         }
     }
+}
+
+/// The exit code and remedy for an error that occurs while writing a backup.
+fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
+    Some(match error {
+        Error::Lagging => (
+            Code::Transient,
+            "list all members in --endpoints so that an up-to-date member can be used, and \
+             try again",
+        ),
+        Error::TooLate | Error::Vanished { .. } => {
+            (Code::Transient, "run the command again; the base backup will then be written in full")
+        }
+        Error::ClockAhead { .. } => (
+            Code::Refused,
+            "correct the clock that is wrong; otherwise recent restore points may be treated \
+             as old",
+        ),
+        Error::Overtaken { .. } => (
+            Code::Refused,
+            "stop the other process that writes to this archive, or leave the writing to that \
+             process; an archive allows one writer at a time",
+        ),
+        Error::ClaimGone { .. } => (
+            Code::NotFound,
+            "check that the archive's file system is mounted, and never delete files from an \
+             archive manually",
+        ),
+        Error::Spool { .. } | Error::Journal { .. } => (
+            Code::Failed,
+            "check the free space and permissions of the staging directory, or choose another \
+             with --spool; each capture process needs its own staging directory",
+        ),
+        _ => return None,
+    })
 }
 
 /// The exit code and remedy for an error about encryption or signing keys.

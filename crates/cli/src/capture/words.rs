@@ -96,19 +96,14 @@ impl Words {
             Told::Disagreement(disagreement) => {
                 Line::Members { differ: true, text: contradicting(disagreement) }
             }
-            Told::NoWitness { cause } => {
-                failed(format!("cannot compare the members' hashes: {cause}"))
-            }
+            Told::NoWitness { cause } => failed(format!("cannot compare member hashes: {cause}")),
             Told::WitnessFailed { archive, error } => {
                 let place = self.place(*archive);
                 failed(format!("cannot store the member hashes in {place}: {error}"))
             }
             Told::Unreadable { archive, cause } => {
                 let place = self.place(*archive);
-                failed(format!(
-                    "taking the base backup in {place} without reusing earlier data that cannot \
-                     be read: {cause}"
-                ))
+                failed(format!("cannot reuse earlier data for the base backup in {place}: {cause}"))
             }
             Told::Brought { archive, cluster, until } => {
                 let (place, until) = (self.place(*archive), grouped(until.get()));
@@ -131,8 +126,7 @@ impl Words {
             Told::Strangers { endpoints } => failed(format!("{STRANGERS}: {}", joined(endpoints))),
             Told::SnapshotFailed { cause } => failed(format!("cannot take a snapshot: {cause}")),
             Told::ArchiveFailed { archive, cause } => {
-                let place = self.place(*archive);
-                let text = format!("cannot write to archive {place}: {cause}");
+                let text = format!("cannot write to archive {}: {cause}", self.place(*archive));
                 of_archive(true, *archive, text)
             }
             Told::ArchiveBack { archive } => {
@@ -141,11 +135,8 @@ impl Words {
             }
             Told::StandingBy { archive, host } => {
                 let place = self.place(*archive);
-                of_archive(
-                    false,
-                    *archive,
-                    format!("standing by: host {host} is writing to {place}"),
-                )
+                let text = format!("standing by: host {host} is writing to {place}");
+                of_archive(false, *archive, text)
             }
             Told::Writing { archive } => {
                 of_archive(false, *archive, format!("writing to archive {}", self.place(*archive)))
