@@ -52,7 +52,10 @@ fn read(path: &Path) -> std::io::Result<String> {
         _ => Box::new(std::fs::File::open(path)?),
     };
     let mut text = String::new();
-    input.take(SETTINGS_MAX).read_to_string(&mut text)?;
+    if input.take(SETTINGS_MAX + 1).read_to_string(&mut text)? as u64 > SETTINGS_MAX {
+        let message = "the file is larger than 4 MiB, the limit for settings";
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, message));
+    }
     Ok(text)
 }
 
@@ -73,6 +76,13 @@ mod tests {
         let made: Vec<_> = made.map(read).collect();
         assert!(!made.is_empty());
         made
+    }
+
+    #[test]
+    fn oversized_settings_are_rejected_instead_of_truncated() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(super::SETTINGS_MAX + 1).unwrap();
+        assert!(super::read(file.path()).is_err());
     }
 
     #[test]
