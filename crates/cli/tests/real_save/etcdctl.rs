@@ -1,7 +1,8 @@
 //! etcdctl's commands give the output of the real etcdctl.
 
 use crate::command::{Target, done, endpoints, rekindle};
-use rekindle_testkit::etcd::{Cluster, Members, Version, etcdutl};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members, etcdutl};
 use serde_json::Value;
 
 /// The output of a command, with the flags before the verb.
@@ -27,7 +28,7 @@ fn check_same(cluster: &Cluster, line: &str) {
 
 #[test]
 fn queries_print_what_etcdctl_prints() {
-    let cluster = Cluster::start(Version::V3_6, Members::One);
+    let cluster = Cluster::start(Version::V3_6, Members(1));
     cluster.etcdctl(["put", "key", "value"]);
     // Defragmenting commits the backend, so that its size stays the same from here on.
     assert!(
@@ -56,7 +57,7 @@ fn queries_print_what_etcdctl_prints() {
 
 #[test]
 fn a_stopped_member_is_unhealthy_and_blocks_defragmentation() {
-    let cluster = Cluster::start(Version::V3_4, Members::Three);
+    let cluster = Cluster::start(Version::V3_4, Members(3));
     let first = cluster.member(0).client_url();
     assert_eq!(ours(first, "endpoint health --cluster").lines().count(), 3);
     assert_eq!(ours(first, "defrag --cluster").lines().count(), 3);
