@@ -3,6 +3,7 @@
 //! Every line that is printed is of something that was seen. The first thing that does not come out as it must ends
 //! it, with the end of the machine's journal.
 
+mod init;
 pub mod machine;
 mod recover;
 mod steps;

@@ -40,9 +40,9 @@ const EXPOSURE_MAX: [(&str, f64); 2] = [(AGENT, 2.0), (SAVE, 2.2)];
 pub struct Trial {
     pub(super) machine: Machine,
     pub(super) programs: PathBuf,
-    site: Site,
+    pub(super) site: Site,
     _etcd: Etcd,
-    rekindle: PathBuf,
+    pub(super) rekindle: PathBuf,
     _folder: TempDir,
 }
 
@@ -83,6 +83,7 @@ impl Trial {
     pub fn run(&self) -> Result<()> {
         type Step = fn(&Trial) -> Result<String>;
         const STEPS: &[(&str, Step)] = &[
+            ("init", Trial::runs_as_init_prints),
             ("installed", Trial::install),
             ("exposure", Trial::is_little_exposed),
             ("deaf", Trial::is_not_active_while_nobody_hears_it),

@@ -42,8 +42,10 @@ pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
     }
-    let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
-    run_step(plan, "verification of the backup", &verify)?;
+    if plan.verifies {
+        let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
+        run_step(plan, "verification of the backup", &verify)?;
+    }
     run_step(plan, "the configuration check", &["agent", "--check", "--strict"])?;
     Ok(Outcome { fingerprint: archive.fingerprint(), backup })
 }

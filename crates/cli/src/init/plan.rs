@@ -14,6 +14,8 @@ use crate::manifest::KUBEADM;
 use crate::recover::quoted;
 use rekindle_agent::config::{Cluster, Config, EffectiveRetention};
 use rekindle_archive::{Archive, Error, Identity, Place, Recipient};
+use rustix::process::geteuid;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Everything that `init` will do.
@@ -30,9 +32,11 @@ pub(super) struct Plan {
     pub keys: Vec<PlannedFile>,
     /// All other files. The configuration follows the files that it refers to.
     pub files: Vec<PlannedFile>,
-    /// False if this host has already saved into the archive. The agent may own the archive by then, and could not read
-    /// files that root adds.
+    /// False if this host has already saved into the archive.
     pub takes_backup: bool,
+    /// False if a local archive already belongs to the agent's user. Verification stores its result in the archive, and
+    /// the agent could not read that file.
+    pub verifies: bool,
     /// Description of the cluster.
     pub etcd: String,
     pub retention: Vec<EffectiveRetention>,
@@ -47,7 +51,7 @@ impl Plan {
         config: Option<&Path>,
         name: &str,
     ) -> Result<Self, Failure> {
-        let is_root = rustix::process::geteuid().is_root();
+        let is_root = geteuid().is_root();
         let paths = Paths::new(args, config, is_root, &environment)?;
         let place = match Place::parse(&args.store.place(args.archive.as_deref())?)? {
             Place::Directory(path) => Place::Directory(absolute(&path)?),
@@ -77,6 +81,7 @@ impl Plan {
             keys: Vec::new(),
             files: etcd.password.into_iter().chain(storage.files).chain([config_file]).collect(),
             takes_backup: true,
+            verifies: true,
             retention: config.clusters.iter().flat_map(Cluster::retention).collect(),
             service_commands: Vec::new(),
             paths,
@@ -167,6 +172,8 @@ impl Plan {
             )));
         }
         self.takes_backup = Pin::check(spool, archive, None)?.is_new();
+        let owner = directory_of(place).and_then(|path| path.metadata().ok()).map(|it| it.uid());
+        self.verifies = self.takes_backup || owner.is_none_or(|uid| uid == geteuid().as_raw());
         self.keys.push(PlannedFile::new(path, AGENT_KEY, PRIVATE, &[]).kept());
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(super) fn output(plan: &Plan, outcome: Option<&Outcome>) -> Output {
     out.add("recoveryKeyFile", "Recovery key file", recovery_key);
     out.add("fingerprint", "Fingerprint", outcome.map(|it| it.fingerprint.to_string()));
     out.add("revision", "Revision", outcome.and_then(|it| Some(it.backup.as_ref()?.revision)));
-    out.add("verified", "Verified", outcome.is_some());
+    out.add("verified", "Verified", outcome.is_some() && plan.verifies);
     let file =
         |file: &PlannedFile| json!({"path": shown(&file.path), "new": file.content.is_some()});
     out.json.insert("files".to_owned(), plan.all_files().map(file).collect::<Value>());
@@ -49,7 +49,8 @@ pub(super) fn plan_text(plan: &Plan) -> String {
     };
     let backup = match plan.takes_backup {
         true => "will take the first backup and verify it",
-        false => "will verify the latest backup",
+        false if plan.verifies => "will verify the latest backup",
+        false => "will keep the existing backups, which the agent verifies",
     };
     let mut schedule =
         "continuous backup, hourly base backups, daily prune and drill, weekly verification"
@@ -73,7 +74,8 @@ pub(super) fn plan_text(plan: &Plan) -> String {
 fn result_text(plan: &Plan, outcome: &Outcome) -> String {
     let backup = match &outcome.backup {
         Some(backup) => format!("saved and verified revision {}", backup.revision),
-        None => "verified the latest backup".to_owned(),
+        None if plan.verifies => "verified the latest backup".to_owned(),
+        None => "kept the existing backups".to_owned(),
     };
     let rows = [
         ("archive", plan.place.to_string()),

@@ -7,6 +7,7 @@ use super::files::{PUBLIC, PlannedFile};
 use super::paths::{Paths, SYSTEM_STATE};
 use crate::agent::CONFIG;
 use crate::recover::quoted;
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -18,18 +19,24 @@ const UNIT_DIRECTORIES: [&str; 3] =
 
 /// The parts of the service that are already installed.
 pub(super) struct Installed {
-    has_unit: bool,
+    /// The program that the installed unit runs. `None` if the unit is not installed.
+    unit_program: Option<PathBuf>,
     has_user: bool,
+    /// The running executable.
     program: PathBuf,
 }
 
 impl Installed {
     pub(super) fn detect(program: &Path) -> Self {
-        let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let read =
+            |directory: &&str| fs::read_to_string(format!("{directory}/rekindle.service")).ok();
+        let started_by = |unit: String| {
+            let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart="));
+            command.and_then(|it| it.split(' ').next()).map_or(program.to_owned(), PathBuf::from)
+        };
         Self {
-            has_unit: UNIT_DIRECTORIES
-                .iter()
-                .any(|it| Path::new(it).join("rekindle.service").exists()),
+            unit_program: UNIT_DIRECTORIES.iter().find_map(read).map(started_by),
             has_user: users.lines().any(|line| line.starts_with("rekindle:")),
             program: program.to_owned(),
         }
@@ -63,11 +70,11 @@ pub(super) fn service(access: &Access<'_>, installed: &Installed) -> Service {
     }
     commands.push(format!("chown rekindle: {}", list(&access.secrets)));
     commands.push(format!("chown -R rekindle: {}", list(&access.writable())));
-    let program = if installed.has_unit { &installed.program } else { Path::new(UNIT_PROGRAM) };
-    if program != installed.program {
+    let program = installed.unit_program.as_deref().unwrap_or(Path::new(UNIT_PROGRAM));
+    if installed.unit_program.is_none() && program != installed.program {
         commands.push(format!("install {} {UNIT_PROGRAM}", shell(&installed.program)));
     }
-    let unit = (!installed.has_unit).then(|| UNIT.to_owned());
+    let unit = installed.unit_program.is_none().then(|| UNIT.to_owned());
     for (name, purpose, target, text) in [
         ("rekindle.service", "systemd unit", "rekindle.service", unit),
         (
@@ -156,7 +163,11 @@ mod tests {
         let access = Access { paths: &paths, archive, secrets, inputs: inputs.to_vec() };
         service(
             &access,
-            &Installed { has_unit: true, has_user: true, program: "/usr/bin/rekindle".into() },
+            &Installed {
+                unit_program: Some("/usr/bin/rekindle".into()),
+                has_user: true,
+                program: "/usr/bin/rekindle".into(),
+            },
         )
     }
 

@@ -1,17 +1,19 @@
 //! `rekindle agent --check` finds each setting that would stop backups.
 
 use crate::harness::{rekindle, told};
-use crate::init::Servers;
-use rekindle_testkit::HeldPort;
+use crate::init::{Host, Servers};
 use rekindle_testkit::certs::Ca;
-use rekindle_testkit::etcd::{ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::stores::Minio;
+use rekindle_testkit::{HeldPort, Version};
+use serde_json::json;
 use std::fs;
 use std::net::TcpListener;
 
 #[test]
 fn wrong_settings_fail_only_the_strict_check() {
     let servers = Servers::start();
-    let host = servers.host();
+    let host = Host::new();
     host.expect(0, servers.init(&host).arg("--yes"));
     host.expect(0, &mut host.command(["archive", "init", "other", "--generate-keys=other.txt"]));
     servers.cluster.etcdctl(["user", "add", &format!("reader:{ROOT_PASSWORD}")]);
@@ -56,26 +58,53 @@ fn wrong_settings_fail_only_the_strict_check() {
         ("127.0.0.1:0", &taken.local_addr().unwrap().to_string(), "dashboard"),
     ];
     for (from, to, subject) in rows {
-        let (strict, lenient) = (check(from, to, &["--strict"]), check(from, to, &[]));
-        assert_eq!(
-            (strict.status.code(), lenient.status.code()),
-            (Some(1), Some(0)),
-            "{}",
-            told(&strict)
-        );
-        for report in [told(&strict), told(&lenient)] {
-            assert!(report.contains(&format!("FAILED  {subject}")), "{from}: {report}");
-            assert!(!report.contains("canary") && !report.contains("timed out"), "{report}");
+        let strict = check(from, to, &["--strict"]);
+        let report = told(&strict);
+        assert_eq!(strict.status.code(), Some(1), "{report}");
+        assert!(report.contains(&format!("FAILED  {subject}")), "{from}: {report}");
+        assert!(!report.contains("canary") && !report.contains("timed out"), "{report}");
+        if to == closed {
+            let lenient = check(from, to, &[]);
+            assert!(
+                lenient.status.success() && told(&lenient).contains("FAILED"),
+                "{}",
+                told(&lenient)
+            );
         }
     }
+}
 
-    let read_only = r#"{"Version": "2012-10-17", "Statement": [
-        {"Effect": "Allow", "Action": ["s3:GetObject", "s3:ListBucket"], "Resource": "arn:aws:s3:::*"}]}"#;
-    let read_only = servers.minio.limited(&servers.bucket, read_only);
-    let (head, rest) = valid.split_once("      env:").unwrap();
-    let without_env = format!("{head}{}", &rest[rest.find("    identityFiles").unwrap()..]);
-    fs::write(host.path("changed.yaml"), without_env).unwrap();
-    let mut strict = host.command(["agent", "--check", "--strict", "--config=changed.yaml"]);
-    host.expect(0, strict.envs(servers.bucket.variables.clone()));
-    host.expect(1, strict.envs(read_only.variables));
+#[test]
+fn credentials_need_the_permissions_that_the_jobs_use() {
+    let (cluster, minio, host) =
+        (Cluster::start(Version::LATEST, Members(1)), Minio::start(), Host::new());
+    let bucket = minio.bucket("backup");
+    let mut init = host.command(["archive", "init", "s3://backup/etcd", "--unencrypted"]);
+    host.expect(
+        0,
+        init.args(["--endpoint-url", &bucket.endpoint_url]).envs(bucket.variables.clone()),
+    );
+    let (read, write) = (
+        json!(["s3:GetObject", "s3:ListBucket"]),
+        json!(["s3:GetObject", "s3:ListBucket", "s3:PutObject"]),
+    );
+    for (actions, prune, code) in [
+        (&read, "", 1),
+        (&write, "", 0),
+        (&write, "prune: {}, ", 1),
+        (&json!(["s3:*"]), "prune: {}, ", 0),
+    ] {
+        let config = format!(
+            "stateDir: {}\nlisten: off\nclusters:\n- name: a\n  endpoints: ['{}']\n  \
+             archives: [{{url: 's3://backup/etcd', {prune}storage: {{endpointUrl: '{}'}}}}]\n",
+            host.path("state").display(),
+            cluster.member(0).client_url(),
+            bucket.endpoint_url
+        );
+        fs::write(host.path("config.yaml"), config).unwrap();
+        let statement = json!({"Effect": "Allow", "Action": actions, "Resource": "arn:aws:s3:::*"});
+        let policy = json!({"Version": "2012-10-17", "Statement": [statement]}).to_string();
+        let mut check = host.command(["agent", "--check", "--strict", "--config=config.yaml"]);
+        host.expect(code, check.envs(minio.limited(&bucket, &policy).variables));
+    }
 }

@@ -17,7 +17,7 @@ use std::time::Instant;
 pub struct Host(tempfile::TempDir);
 
 impl Host {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
@@ -64,7 +64,9 @@ impl Host {
 
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    // Each verification replaces the stored result of the previous one.
+    for path in paths.filter(|path| !path.ends_with("verified")) {
         if path.is_dir() {
             found.extend(contents(&path));
         }
@@ -78,7 +80,7 @@ pub struct Servers {
     pub cluster: Cluster,
     pub etcd_ca: Ca,
     client: CertFiles,
-    pub minio: Minio,
+    _minio: Minio,
     pub store_ca: Ca,
     pub bucket: Bucket,
 }
@@ -91,11 +93,7 @@ impl Servers {
         let minio = Minio::start_tls(&store_ca.issue("minio", &Leaf::server()));
         let (bucket, client) =
             (minio.bucket("backup"), etcd_ca.issue("backup", &Leaf::client("backup")));
-        Self { cluster, etcd_ca, client, minio, store_ca, bucket }
-    }
-
-    pub fn host(&self) -> Host {
-        Host::new()
+        Self { cluster, etcd_ca, client, _minio: minio, store_ca, bucket }
     }
 
     /// `init` with all credentials in the environment.
@@ -117,7 +115,7 @@ impl Servers {
 #[test]
 fn the_agent_runs_from_the_written_configuration_with_an_empty_environment() {
     let servers = Servers::start();
-    let host = servers.host();
+    let host = Host::new();
     let init = || {
         let mut init = servers.init(&host);
         init.arg("--yes");
