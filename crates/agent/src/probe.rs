@@ -1,19 +1,19 @@
-//! What must be there after a restore, as a user says it.
+//! Probes: keys that must exist after a test restore.
 
-/// Keys with this prefix, of which there must be so many.
+/// A requirement that a minimum number of keys have a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// The prefix.
+    /// The key prefix.
     pub prefix: String,
-    /// At least so many keys.
+    /// Minimum number of keys, at least 1.
     pub least: i64,
 }
 
 impl Probe {
-    /// Reads `PREFIX` or `PREFIX=COUNT`; a prefix with `=` in it needs the count.
+    /// Parses `PREFIX` or `PREFIX=COUNT`. A prefix that contains `=` requires the count.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The prefix is empty, or the count is not a positive integer.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (prefix, least) = match text.rsplit_once('=') {
             None => (text, Some(1)),

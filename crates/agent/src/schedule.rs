@@ -1,7 +1,7 @@
-//! When a job is due.
+//! Job schedules.
 //!
-//! A schedule has slots: moments that every agent reckons in the same way, so that they can agree on who does
-//! the job of one.
+//! A schedule is a series of slots. Every agent computes the same slot times, so agents can agree
+//! on which of them runs the job for a slot.
 
 use crate::config::Period;
 use croner::Cron;
@@ -11,19 +11,20 @@ use jiff::{SignedDuration, Timestamp};
 use std::fmt;
 use std::time::Duration;
 
-/// Shortest time between two slots.
+/// Minimum interval of an `@every` schedule.
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// So many slots tell how close they lie: those of an hour, each second.
+/// Number of slots sampled to find the shortest interval. It covers one hour of a schedule that
+/// fires every second.
 const SLOTS_LOOKED_AT: usize = 3601;
 
-/// When something is due, again and again.
+/// A recurring schedule: a fixed interval or a cron expression.
 #[derive(Clone, Debug)]
 pub struct Schedule(When);
 
 #[derive(Clone, Debug)]
 enum When {
-    /// At whole multiples of it since 1970.
+    /// Slots are at multiples of this interval since the Unix epoch.
     Every(Duration),
     Cron {
         cron: Box<Cron>,
@@ -43,11 +44,12 @@ impl fmt::Display for Schedule {
 }
 
 impl Schedule {
-    /// Reads `@every TIME`, or a cron expression: five fields, or six with seconds before them; `@daily` and the
-    /// like. `zone` is a name of the time zone database such as `Europe/Berlin`; without one it is UTC.
+    /// Parses `@every DURATION` or a cron expression: five fields, six with leading seconds, or a
+    /// shortcut such as `@daily`. `zone` is an IANA time zone such as `Europe/Berlin`; the default
+    /// is UTC.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The schedule or the zone is invalid, or the schedule never fires.
     pub fn parse(text: &str, zone: Option<&str>) -> Result<Self, String> {
         if let Some(every) = text.trim().strip_prefix("@every") {
             let every = crate::config::parse_duration(every.trim())?;
@@ -85,7 +87,7 @@ impl Schedule {
         }
     }
 
-    /// The first slot behind a moment; none where none comes any more.
+    /// The first slot after `after`, or `None` if there are no more slots.
     #[must_use]
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.0 {
@@ -101,7 +103,7 @@ impl Schedule {
         }
     }
 
-    /// The last slot at a moment or before it, if it lies behind `after`: what was missed is caught up once.
+    /// The latest slot in `(after, now]`. Several missed slots therefore cause only one run.
     #[must_use]
     pub fn latest(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let found = match &self.0 {
@@ -118,8 +120,8 @@ impl Schedule {
         (found > after).then_some(found)
     }
 
-    /// When a job is late that succeeded last at a moment, and was to be done `runs` times since: as long after the last of
-    /// these slots as that success was after its own.
+    /// The time at which a job becomes overdue: `runs` slots after its last success, plus the time
+    /// that this success took after its own slot.
     #[must_use]
     pub fn late(&self, succeeded: Timestamp, runs: u32) -> Option<Timestamp> {
         let slots = std::iter::successors(self.next(succeeded), |slot| self.next(*slot));
@@ -128,7 +130,7 @@ impl Schedule {
         due.checked_add(succeeded.duration_since(own)).ok()
     }
 
-    /// The shortest time between two of the slots that follow each other within a while.
+    /// The shortest interval between consecutive slots, in a sample of the schedule.
     #[must_use]
     pub fn shortest(&self) -> Duration {
         let slots =
@@ -141,7 +143,7 @@ impl Schedule {
         between.min().unwrap_or(Duration::MAX)
     }
 
-    /// How far its slots lie from each other about this moment.
+    /// The interval between the next two slots after `about`.
     #[must_use]
     pub fn period(&self, about: Timestamp) -> Duration {
         let first = self.next(about);
@@ -151,11 +153,12 @@ impl Schedule {
     }
 }
 
-/// When the job of a slot begins: up to `jitter` later, at a time that job and slot decide.
+/// The start time of a job's run: up to `jitter` after the slot. The delay depends only on the job
+/// name and the slot.
 #[must_use]
 pub fn jittered(slot: Timestamp, job: &str, jitter: Duration) -> Timestamp {
     let ms = u64::try_from(jitter.as_millis()).unwrap_or(u64::MAX);
-    // FNV-1a: nothing but spread is wanted of it.
+    // FNV-1a is sufficient, because the hash only spreads start times.
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = job.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, mix);
     let hash = slot.as_millisecond().to_le_bytes().iter().fold(hash, mix);
@@ -175,7 +178,7 @@ mod tests {
         let hourly = schedule("@hourly");
         let done = at("2026-11-20T10:05:00Z");
         assert_eq!(hourly.late(done, 2), Some(at("2026-11-20T12:05:00Z")));
-        // Over a weekend nothing is late that is done on workdays.
+        // A job that runs on workdays is not overdue during the weekend.
         let workdays = schedule("0 3 * * 1-5");
         let friday = at("2026-11-20T03:10:00Z");
         assert_eq!(workdays.late(friday, 2), Some(at("2026-11-24T03:10:00Z")));
@@ -208,7 +211,8 @@ mod tests {
         assert_eq!(slots("@daily", None, "2026-11-20T02:30:00Z", 1), ["2026-11-21T00:00:00Z"]);
     }
 
-    /// On the night when clocks go forward 02:30 is no time, and on that when they go back it is two.
+    /// 02:30 does not exist on the night when daylight saving time starts, and exists twice when it
+    /// ends.
     #[test]
     fn a_job_of_the_night_runs_once_a_night() {
         let spring = slots("30 2 * * *", Some("Europe/Berlin"), "2026-03-28T00:00:00Z", 3);
@@ -228,7 +232,7 @@ mod tests {
         let before = at("2026-11-10T01:00:00Z");
         let slot = at("2026-11-19T19:00:00Z");
         assert_eq!(cron.latest(before, now), Some(slot));
-        // It is due from its very moment on.
+        // A slot is due from exactly its own time.
         assert_eq!(cron.latest(before, slot), Some(slot));
     }
 

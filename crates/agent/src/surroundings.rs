@@ -1,4 +1,5 @@
-//! What makes backups go down with what they are of: where they lie, and where the keys to them do.
+//! Detects setups in which one failure could destroy both the cluster and its backups or their
+//! keys.
 
 use crate::config::{Archive, Cluster, Store};
 use rekindle_archive::Identity;
@@ -8,31 +9,32 @@ use std::path::{Path, PathBuf};
 /// Name of the second private key that `rekindle init` writes next to the agent's own. The user must move it off the host.
 pub const RECOVERY_KEY_FILE: &str = "recovery-key.txt";
 
-/// Something that is not as it should be, though all is done as it should.
+/// A risk in the setup. Backups still work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// What kind of thing it is.
+    /// Name of the alert.
     pub name: &'static str,
-    /// The archive, or the file.
+    /// The archive or file that is at risk; empty for the entire cluster.
     pub subject: String,
-    /// What is wrong.
+    /// Description of the risk.
     pub summary: String,
-    /// What to do.
+    /// Advice for the user.
     pub remedy: &'static str,
 }
 
-/// What is to be known of the host and its archives.
+/// Facts about the host and its archives, supplied by the caller.
 #[derive(Clone, Copy)]
 pub struct Look<'a> {
-    /// Where Kubernetes has the keys with which it encrypts at rest, if it is on this host and does.
+    /// Path of the Kubernetes encryption configuration, if this host has one.
     pub at_rest: Option<&'a str>,
-    /// How many owners an archive has beside those whose identities are on this host; none where that cannot be known.
+    /// Counts an archive's recipients whose private keys are not on this host. Returns `None` if
+    /// that is unknown.
     pub other_owners: &'a dyn Fn(&Archive) -> Option<usize>,
-    /// The number of the disk that a path is on.
+    /// Returns the device number of the disk that holds a path.
     pub disk: &'a dyn Fn(&Path) -> Option<u64>,
 }
 
-/// All of it.
+/// Returns every risk in a cluster's setup.
 #[must_use]
 pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
     let mut found = Vec::new();
@@ -94,7 +96,7 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
     found
 }
 
-/// Where backups go, each disk and each bucket once.
+/// The distinct disks and buckets that receive backups.
 fn destinations(cluster: &Cluster, look: Look<'_>) -> BTreeSet<String> {
     let archives = cluster.archives.iter().map(|archive| (&archive.place, &archive.store));
     let snapshots =
@@ -113,7 +115,7 @@ fn destinations(cluster: &Cluster, look: Look<'_>) -> BTreeSet<String> {
     archives.chain(snapshots).map(destination).collect()
 }
 
-/// Why an archive lies in what it guards.
+/// Explains why an archive depends on the cluster that it backs up, if it does.
 fn guarded_place(cluster: &Cluster, archive: &Archive) -> Option<&'static str> {
     let host = host_of(archive.store.endpoint_url.as_deref()?);
     let in_cluster = [".svc", ".cluster.local"].iter().any(|end| host.ends_with(end));
@@ -124,7 +126,7 @@ fn guarded_place(cluster: &Cluster, archive: &Archive) -> Option<&'static str> {
     cluster.endpoints.iter().any(is_same).then_some("is stored on the host of an etcd member")
 }
 
-/// Whether this host is a member's.
+/// Whether this host runs a member of the cluster.
 fn is_on_member(cluster: &Cluster) -> bool {
     let is_own = |endpoint: &String| {
         let host = host_of(endpoint);
@@ -133,7 +135,7 @@ fn is_on_member(cluster: &Cluster) -> bool {
     cluster.manifest.is_some() || cluster.endpoints.iter().any(is_own)
 }
 
-/// The host of a URL, or of a host and port.
+/// The host part of a URL or of `HOST:PORT`.
 fn host_of(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or_default();
@@ -143,7 +145,8 @@ fn host_of(url: &str) -> &str {
     authority.rsplit_once(':').map_or(authority, |(host, _)| host)
 }
 
-/// How many owners an archive has whose identities are not on this host, as far as these open it.
+/// Counts an archive's recipients whose private keys are not on this host. Returns `None` if this
+/// host cannot decrypt the archive.
 pub fn other_owners(
     archive: &Archive,
     open: impl FnOnce() -> Option<rekindle_archive::Archive>,

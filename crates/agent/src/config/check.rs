@@ -1,4 +1,5 @@
-//! What a type cannot say of a configuration: what belongs together, what makes sense, what would do harm.
+//! Validates what the configuration's types cannot express: related keys, value ranges and harmful
+//! settings.
 
 use super::aliases;
 use super::load::Fault;
@@ -16,24 +17,24 @@ use rekindle_client::Endpoint;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Longest name of a cluster or a job.
+/// Maximum length of a cluster or job name.
 const NAME_MAX: usize = 63;
-/// What is shorter is guessed.
+/// Minimum length of an access token. A shorter one could be guessed.
 pub(super) const TOKEN_MIN: usize = 16;
-/// Nobody wants to hear of the same more often, or of a job only after so many runs.
+/// Minimum interval between repeated notifications of an alert.
 const REPEAT_MIN: Duration = Duration::from_secs(60);
 const MISSED_MAX: u32 = 1000;
-/// Shortest time between two bases: etcd copies its whole database for each.
+/// Minimum interval between base backups. etcd copies its entire database for each.
 const BASES_MIN: Duration = Duration::from_secs(60);
 
-/// All that is wrong with a configuration that could be read.
+/// Returns every error in a parsed configuration. Key paths use the current key names.
 pub(super) fn check(config: &Config) -> Vec<Fault> {
     let mut check = Check { faults: Vec::new() };
     check.config(config);
     check.faults
 }
 
-/// Two moments that no date has both of.
+/// Two timestamps that differ in every date and time field.
 const MOMENTS: [Timestamp; 2] = [Timestamp::UNIX_EPOCH, Timestamp::constant(1_000_000_001, 0)];
 
 struct Check {
@@ -421,7 +422,7 @@ impl Check {
         }
     }
 
-    /// An agent has no directory of its own that a path could begin in.
+    /// Requires an absolute path or a URL, because the agent has no defined working directory.
     fn whole_path(&mut self, at: &str, place: &str) {
         if !place.contains("://") && !place.starts_with('/') {
             self.fault(at, format!("\"{place}\" must be an absolute path or a URL"));
@@ -439,7 +440,7 @@ fn whole(place: &str) -> String {
     whole.trim_end_matches('/').to_owned()
 }
 
-/// Whether an endpoint ends with a port, or is a socket's.
+/// Whether an endpoint has a port or is a Unix socket.
 fn has_port(endpoint: &str) -> bool {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let port = rest.trim_end_matches('/').rsplit_once(':').map(|(_, port)| port);

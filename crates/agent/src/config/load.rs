@@ -1,4 +1,4 @@
-//! Reading a configuration: every fault with its place.
+//! Parses a configuration, and reports each error with its key path and line.
 
 use super::{Config, aliases, check};
 use rekindle_archive::Place;
@@ -7,11 +7,11 @@ use serde_saphyr::Spanned;
 use std::fmt;
 use std::path::PathBuf;
 
-/// No configuration is larger.
+/// Maximum size of a configuration file.
 const BYTES_MAX: usize = 4 << 20;
-/// Names that are so alike are taken for each other.
+/// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
 const ALIKE: f64 = 0.75;
-/// What the reader says, and what a person wants to know.
+/// Prefixes of the YAML parser's messages, each with a clearer replacement.
 const WORDS: [(&str, &str); 8] = [
     ("invalid u", "expected a non-negative integer"),
     ("invalid boolean", "expected true or false"),
@@ -23,14 +23,14 @@ const WORDS: [(&str, &str); 8] = [
     ("unclosed bracket ", "unclosed bracket: "),
 ];
 
-/// Something that is wrong with a configuration.
+/// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Where, such as `clusters[0].archives[1].place`.
+    /// Key path as spelled in the file, such as `clusters[0].archives[1].url`.
     pub path: String,
-    /// In which line, from 1 on.
+    /// Line number, starting at 1.
     pub line: Option<u64>,
-    /// What.
+    /// Description of the error.
     pub what: String,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for Fault {
 impl std::error::Error for Fault {}
 
 impl Config {
-    /// Archives by the one name that their places always have.
+    /// Rewrites each archive location in its canonical form, so that locations can be compared.
     fn normalize(&mut self) {
         for archive in self.clusters.iter_mut().flat_map(|cluster| &mut cluster.archives) {
             if let Ok(place) = Place::parse(&archive.place) {
@@ -58,7 +58,8 @@ impl Config {
         }
     }
 
-    /// The state that a text names which may be no good configuration.
+    /// Finds the state directory in a configuration that may be invalid. Falls back to the default
+    /// directory.
     #[must_use]
     pub fn state_in(text: &str) -> PathBuf {
         let named = text
@@ -69,10 +70,10 @@ impl Config {
         named.filter(|value| !value.is_empty()).map_or_else(super::default_state, PathBuf::from)
     }
 
-    /// Reads a configuration. Secrets are not looked at.
+    /// Parses and validates a configuration. Secret files and variables are not read.
     ///
     /// # Errors
-    /// All that is wrong with it; where it cannot be read at all, the first fault.
+    /// All validation errors, or the first error if the text cannot be deserialized.
     pub fn parse(text: &str) -> Result<Self, Vec<Fault>> {
         if text.len() > BYTES_MAX {
             let what = format!(
@@ -110,11 +111,11 @@ impl Config {
     }
 }
 
-/// What the reader says, in fewer words.
+/// Converts an error of the YAML parser into a short [`Fault`].
 fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
     let error = error.without_snippet();
     let is_missing = matches!(error, serde_saphyr::Error::SerdeMissingField { .. });
-    // That something is missing is known at the end of what should have it.
+    // A missing key is detected at the end of its mapping, so that line would mislead.
     let line = error.location().filter(|_| !is_missing).map(|location| location.line());
     let what = match error {
         serde_saphyr::Error::SerdeUnknownField { field, expected, .. } => {
@@ -127,7 +128,7 @@ fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
             format!("required key {field} is missing")
         }
         other => {
-            // It ends with where that was, which is said already.
+            // Drop the trailing location, because the fault has its own line number.
             let text = other.to_string();
             let end = text.rfind(" at line ").or_else(|| text.find(" (line "));
             plain(text.get(..end.unwrap_or(text.len())).unwrap_or_default())
@@ -159,7 +160,7 @@ fn unknown(kind: &str, name: &str, accepted: &[&'static str]) -> String {
     }
 }
 
-/// A document without what its values mean.
+/// The structure of a YAML document without its scalar values, for finding line numbers.
 enum Node {
     Map(Vec<(String, Spanned<Node>)>),
     List(Vec<Spanned<Node>>),

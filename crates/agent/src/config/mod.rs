@@ -1,7 +1,7 @@
-//! The configuration of an agent: what it guards, where backups go, and when.
+//! The agent's configuration: the clusters to back up, the destinations and the schedules.
 //!
-//! One YAML file. What it says is checked as a whole before anything is done, and every fault is named with
-//! its place. `docs/configuration.md` is made from what is written here.
+//! The YAML file is validated completely before the agent acts on it. The doc comments on these
+//! types are the descriptions in the JSON schema and in `docs/configuration.md`.
 
 mod aliases;
 mod check;
@@ -319,10 +319,10 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// The public keys to encrypt to.
+    /// Parses the public keys to encrypt to.
     ///
     /// # Errors
-    /// Why one is invalid. The text is not repeated, because it may be a private key.
+    /// A key is invalid. The message does not repeat it, because it may be a private key.
     pub fn parsed_recipients(&self) -> Result<Vec<Recipient>, String> {
         let parse = |(index, text): (usize, &String)| {
             text.parse().map_err(|fault| format!("invalid recipient {}: {fault}", index + 1))
@@ -367,13 +367,13 @@ pub struct Keep {
 }
 
 impl Keep {
-    /// What is kept where `prune` has no rules of its own.
+    /// The default rules, used if `prune` has none.
     #[must_use]
     pub fn usual() -> Self {
         Self { log: Some(days::<7>()), daily: 7, weekly: 4, monthly: 6, ..Self::default() }
     }
 
-    /// No rule is given.
+    /// Whether no rule is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -385,7 +385,7 @@ impl Keep {
         self.max_age.map(|age| age.0.as_secs()).or(self.ttl)
     }
 
-    /// As archives know it.
+    /// Converts the rules to the archive's retention policy.
     #[must_use]
     pub fn policy(&self) -> Policy {
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
@@ -504,7 +504,7 @@ pub enum VerifyLevel {
 }
 
 impl VerifyLevel {
-    /// As the command line names it.
+    /// The value of `--level` for this level.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -663,14 +663,14 @@ fn fingerprint<'de, D: serde::Deserializer<'de>>(
     })
 }
 
-/// Reads a variable of the environment.
+/// A function that looks up an environment variable.
 pub type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Config {
-    /// Where the dashboard, the API and metrics are served, if anywhere.
+    /// The address of the HTTP server, or `None` if it is disabled.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The address is invalid.
     pub fn listen(&self) -> Result<Option<SocketAddr>, String> {
         if self.listen == "off" {
             return Ok(None);
@@ -687,7 +687,7 @@ impl Config {
         })
     }
 
-    /// The cluster with a name; the only one where none is named.
+    /// Finds a cluster by name. Without a name, returns the cluster only if there is exactly one.
     #[must_use]
     pub fn cluster(&self, name: Option<&str>) -> Option<&Cluster> {
         match (name, &self.clusters[..]) {
@@ -697,13 +697,13 @@ impl Config {
         }
     }
 
-    /// What this host remembers of a cluster.
+    /// The directory with this host's state for a cluster.
     #[must_use]
     pub fn state_of(&self, cluster: &Cluster) -> PathBuf {
         self.state.join("clusters").join(&cluster.name)
     }
 
-    /// Whether secrets are written in it.
+    /// Whether the file contains a secret literally, instead of a reference to a file or variable.
     #[must_use]
     pub fn has_secrets(&self) -> bool {
         let headers = self.webhooks.iter().flat_map(|webhook| webhook.headers.values());
@@ -719,7 +719,8 @@ impl Config {
             .any(|secret| secret.literal().is_some())
     }
 
-    /// Where snapshots of a cluster lie on their way, its journal, and what is known of archives' keys.
+    /// The cluster's spool directory, which holds snapshots in transit, the journal and pinned
+    /// archive fingerprints.
     #[must_use]
     pub fn spool_of(&self, cluster: &Cluster) -> PathBuf {
         self.state_of(cluster).join("spool")
@@ -727,13 +728,13 @@ impl Config {
 }
 
 impl Cluster {
-    /// Whether it is followed, revision by revision.
+    /// Whether continuous backup runs for this cluster.
     #[must_use]
     pub fn is_followed(&self) -> bool {
         self.capture.enabled && !self.archives.is_empty()
     }
 
-    /// The files for TLS, where there are any.
+    /// The TLS files for etcd, or `None` if none is set.
     #[must_use]
     pub fn tls(&self) -> Option<TlsFiles> {
         let tls = TlsFiles {
@@ -745,10 +746,10 @@ impl Cluster {
         (tls.ca_cert.is_some() || tls.cert.is_some() || tls.key.is_some()).then_some(tls)
     }
 
-    /// Who asks it.
+    /// The etcd user and password, if a user is set.
     ///
     /// # Errors
-    /// The password cannot be had.
+    /// The password is missing or cannot be read.
     pub fn credentials(&self, env: Env<'_>) -> Result<Option<Credentials>, String> {
         let Some(user) = &self.user else { return Ok(None) };
         let password = self.password.as_ref().map(|secret| secret.reveal(env)).transpose();
@@ -759,7 +760,7 @@ impl Cluster {
             .map_err(|error| error.to_string())
     }
 
-    /// The archive at a place.
+    /// Finds the configured archive at a location.
     #[must_use]
     pub fn archive(&self, place: &str) -> Option<&Archive> {
         self.archives.iter().find(|archive| is_same(&archive.place, place))
@@ -772,7 +773,8 @@ impl Cluster {
         self.snapshots.iter().find(|job| job.to.iter().any(matches))
     }
 
-    /// How the store at a place is reached: that of the archive there, or of snapshots that go there.
+    /// The storage settings for a location: those of the archive there, or else of a snapshot job
+    /// that writes to the same bucket.
     #[must_use]
     pub fn store_of(&self, place: &str) -> Option<&Store> {
         let of_archive = self.archive(place).map(|archive| &archive.store);
@@ -790,7 +792,7 @@ impl Cluster {
     }
 }
 
-/// Whether two texts name one place.
+/// Whether two paths or URLs name the same location.
 fn is_same(one: &str, other: &str) -> bool {
     let whole = |text: &str| match Place::parse(text) {
         // A directory that does not exist yet cannot be canonicalised.
@@ -803,10 +805,10 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 impl Store {
-    /// As stores are opened with it, in an environment.
+    /// Combines these settings with the process environment into options for opening the store.
     ///
     /// # Errors
-    /// A secret or a file cannot be had.
+    /// A secret or the CA file cannot be read.
     pub fn options(
         &self,
         mut environment: BTreeMap<String, String>,

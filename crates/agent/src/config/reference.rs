@@ -1,4 +1,4 @@
-//! What a configuration can say, as JSON schema and as a page for people, made from the types.
+//! Generates the JSON schema and the reference page of the configuration from its types.
 
 use super::Config;
 use super::aliases::{self, ALIASES, Alias};
@@ -37,7 +37,7 @@ pub fn schema() -> Value {
     schema
 }
 
-/// `docs/configuration.md`.
+/// The configuration part of `docs/configuration.md`.
 #[must_use]
 pub fn reference() -> String {
     let schema = schema();
@@ -71,7 +71,7 @@ fn items<'a>(value: &'a Value, name: &str) -> &'a [Value] {
     value.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// The lines of a comment as one.
+/// A schema entry's description, joined into one line.
 fn description(of: &Value) -> String {
     text(of, "description").split_whitespace().collect::<Vec<_>>().join(" ")
 }

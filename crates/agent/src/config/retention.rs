@@ -1,5 +1,5 @@
-//! The retention that a configuration results in, in words. Rules that are given replace all default rules, which is easy
-//! to overlook.
+//! Describes the effective retention of a configuration. Explicit rules replace all default rules,
+//! which is easy to overlook.
 
 use super::{Archive, Cluster, Keep, Period, Snapshots};
 use crate::jobs::is_dated;
@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct EffectiveRetention {
     /// The archive or job, such as `archive main`.
     pub subject: String,
-    /// What is kept.
+    /// Description of the backups that are kept.
     pub summary: String,
     /// Set if the rules drop or shorten the window for point-in-time recovery.
     pub warning: Option<String>,
@@ -50,7 +50,8 @@ impl Cluster {
     }
 }
 
-/// A limit removes even the base backups that the kept change log starts from.
+/// Warns if `maxAge` or `maxBackups` can delete the base backups that the kept change log starts
+/// from.
 fn limit_warning(keep: &Keep, log: Period) -> Option<String> {
     let limit = match (keep.max_age_seconds(), keep.max_backups) {
         (Some(age), _) if age < log.0.as_secs() && keep.ttl.is_some() => "ttl",
@@ -72,7 +73,7 @@ fn snapshot_retention(job: &Snapshots) -> EffectiveRetention {
     EffectiveRetention { subject: format!("snapshots {}", job.name), summary, warning: None }
 }
 
-/// All rules except `log`.
+/// Describes all rules except `pitrWindow`.
 fn describe(keep: &Keep) -> String {
     let counts = [
         (keep.last, "newest"),

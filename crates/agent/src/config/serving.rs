@@ -1,4 +1,4 @@
-//! Who may look at the dashboard and use the API, and how an agent is reached from elsewhere.
+//! TLS and access control settings for the dashboard and the API.
 
 use super::Secret;
 use schemars::JsonSchema;
@@ -67,10 +67,10 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
+    /// Every role.
     pub const ALL: [Self; 3] = [Self::View, Self::SeeSecrets, Self::Operate];
 
-    /// As it is written.
+    /// The role's name in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

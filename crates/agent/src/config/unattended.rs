@@ -1,4 +1,4 @@
-//! Bringing a cluster back unasked: who takes part, and how patient they are.
+//! Settings for automatic recovery: the participating hosts and the timeouts.
 
 use super::{Cluster, Period, main_name, seconds};
 use rekindle_archive::Signer;
@@ -53,7 +53,7 @@ pub struct UnattendedHost {
 }
 
 impl Unattended {
-    /// What makes no sense: fields, and why.
+    /// Validates the section. Each error is a key path relative to the section, and a message.
     pub(super) fn faults(&self, cluster: &Cluster) -> Vec<(String, String)> {
         let mut faults = Vec::new();
         let mut fault = |field: &str, what: String| faults.push((field.to_owned(), what));

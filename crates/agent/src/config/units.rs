@@ -1,4 +1,4 @@
-//! Values as people write them: times, bytes, secrets.
+//! Parsers for durations, sizes, date patterns and secrets.
 
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
@@ -9,11 +9,11 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// Reads a length of time as Go's flags take it: `500ms`, `5s`, `1m30s`; days (of 24 hours) and
-/// weeks as well: `7d`. Nought needs no unit.
+/// Parses a duration in Go's syntax (`500ms`, `5s`, `1m30s`), with 24-hour days and weeks added
+/// (`7d`). `0` needs no unit.
 ///
 /// # Errors
-/// What it should look like.
+/// The text is not a non-negative duration. The message shows valid examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong =
         || format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s or 7d");
@@ -25,16 +25,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Duration::try_from(duration).map_err(|_| wrong())
 }
 
-/// Fills the date patterns (`%Y`, `%m`, …) of a name, in UTC.
+/// Expands the date patterns (`%Y`, `%m`, …) in a name, in UTC.
 ///
 /// # Errors
-/// What is wrong with them.
+/// A pattern is invalid.
 pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
     let now = now.to_zoned(TimeZone::UTC);
     jiff::fmt::strtime::format(name, &now).map_err(|error| error.to_string())
 }
 
-/// The date in a name, where the pattern, filled in with it, gives that very name.
+/// The inverse of [`fill_pattern`]: returns the time for which `pattern` expands to exactly `name`.
 #[must_use]
 pub fn date_in(pattern: &str, name: &str) -> Option<Timestamp> {
     let parsed = jiff::fmt::strtime::parse(pattern, name).ok()?;
@@ -46,10 +46,10 @@ pub fn date_in(pattern: &str, name: &str) -> Option<Timestamp> {
     (fill_pattern(pattern, at).ok()? == name).then_some(at)
 }
 
-/// Reads a number of bytes, such as `50MiB`.
+/// Parses a positive size in bytes, such as `50MiB`.
 ///
 /// # Errors
-/// What it should look like.
+/// The text is not a valid size. The message shows valid examples.
 pub fn parse_bytes(text: &str) -> Result<NonZeroU64, String> {
     const UNITS: &[(&str, u64)] = &[
         ("KiB", 1 << 10),
@@ -69,7 +69,7 @@ pub fn parse_bytes(text: &str) -> Result<NonZeroU64, String> {
     })
 }
 
-/// A length of time, such as `5s` or `7d`.
+/// A duration, such as `5s` or `7d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Period(pub Duration);
 
@@ -102,7 +102,7 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// Makes a type one that is written as text.
+/// Implements serialization and a JSON schema for a newtype that is written as a string.
 macro_rules! as_text {
     ($name:ident, $parse:expr, $format:literal) => {
         impl<'de> Deserialize<'de> for $name {
@@ -137,24 +137,26 @@ macro_rules! as_text {
 as_text!(Period, parse_duration, "time");
 as_text!(Bytes, parse_bytes, "bytes");
 
-/// A value that is shown nowhere: as it is written, `${NAME}` of the environment, or `file:PATH`, of which
-/// the first line counts.
+/// A value that is never printed. It is written literally, as `${NAME}` for an environment
+/// variable, or as `file:PATH` for the first line of a file.
 #[derive(Clone, PartialEq, Eq, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// What it is, if that is written here.
+    /// The value, if the configuration contains it literally.
     #[must_use]
     pub(super) fn literal(&self) -> Option<&str> {
         let is_elsewhere = self.0.starts_with("file:") || self.0.starts_with("${");
         (!is_elsewhere).then_some(&*self.0)
     }
 
-    /// What it is. `env` reads a variable of the environment.
+    /// Resolves the value. `env` looks up environment variables. A byte order mark in a file is
+    /// ignored.
     ///
     /// # Errors
-    /// The variable or the file is not there; without any of what is in them.
+    /// The variable is not set, or the file is unreadable or empty. The message never contains the
+    /// secret.
     pub fn reveal(&self, env: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
         if let Some(name) = self.0.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
             return env(name).ok_or_else(|| format!("environment variable {name} is not set"));
@@ -200,7 +202,7 @@ mod tests {
         assert_eq!(parsed("500ms"), Some(Duration::from_millis(500)));
         assert_eq!(parsed("1m30s"), Some(Duration::from_secs(90)));
         assert_eq!(parsed("7d"), Some(Duration::from_secs(7 * 86_400)));
-        // Once the help of a flag said 0, which was refused.
+        // Help texts show a bare 0, so it must be accepted.
         assert_eq!(parsed("0"), Some(Duration::ZERO));
         assert_eq!(parsed("1w 2h"), Some(Duration::from_secs(7 * 86_400 + 7200)));
         for bad in ["", "5", "-5s", "five", "1mo", "1y"] {

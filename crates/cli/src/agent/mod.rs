@@ -1,4 +1,4 @@
-//! `rekindle agent`: guarding clusters day and night.
+//! `rekindle agent`: runs the agent, and sends commands to a running one.
 
 mod check;
 
@@ -28,11 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-/// Where a configuration is, if nobody says.
+/// Default path of the configuration file.
 pub(crate) const CONFIG: &str = "/etc/rekindle/config.yaml";
-/// How often is looked whether a request was answered.
+/// Interval between polls for the result of a backup request.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long somebody at a page waits for what is inside of a backup.
+/// Timeout for a command that reads a backup's contents for the dashboard.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
 /// Run continuous backup, scheduled jobs and health checks as a service
@@ -104,7 +104,7 @@ pub(crate) struct BackupNowArgs {
     pub timeout: Duration,
 }
 
-/// `config` and `cluster` are the command line's.
+/// Runs the command. `config` and `cluster` are the values of `--config` and `--config-cluster`.
 pub(crate) fn run(
     args: &AgentArgs,
     config: Option<&Path>,
@@ -128,14 +128,14 @@ pub(crate) fn run(
     }
 }
 
-/// `docs/configuration.md`.
+/// The text of `docs/configuration.md`.
 pub(crate) fn reference() -> String {
     [config::reference(), rekindle_agent::alarms::reference(), rekindle_agent::metrics::reference()]
         .concat()
 }
 
-/// The configuration that an agent works with: that of the file, or where that was changed and is not good the one
-/// before.
+/// The configuration that the agent uses. If the file has become invalid while an agent runs, this
+/// is the agent's copy of the last valid one.
 fn of_agent(path: &Path) -> Result<Config, Failure> {
     configured::read(path).or_else(|failure| {
         let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -149,7 +149,7 @@ fn of_agent(path: &Path) -> Result<Config, Failure> {
     })
 }
 
-/// The state of the cluster that is named, or of all of the agent.
+/// The state directory of the named cluster, or the agent's own if no cluster is named.
 fn state_of(config: &Config, cluster: Option<&str>) -> Result<PathBuf, Failure> {
     let Some(name) = cluster else { return Ok(config.state.clone()) };
     let found = config.cluster(Some(name));
@@ -203,7 +203,7 @@ fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
     print(if resumed { "Resumed scheduled jobs.\n" } else { "There was no pause to end.\n" })
 }
 
-/// Why nothing is done by schedule with a cluster, and what ends that.
+/// If a cluster's scheduled jobs are paused, returns the reason and how to resume them.
 fn paused(config: &Config, cluster: &config::Cluster) -> Option<(String, String)> {
     if let Some(why) = &cluster.paused {
         return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
@@ -257,7 +257,7 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
     told(&records)
 }
 
-/// An agent is at work.
+/// Fails unless an agent is running.
 fn check_guarded(config: &Config) -> Result<(), Failure> {
     if is_guarded(config) {
         return Ok(());
@@ -358,7 +358,7 @@ fn log_retention(config: &Config) {
     }
 }
 
-/// Begins to serve the dashboard, the API and metrics.
+/// Starts the HTTP server for the dashboard, the API and metrics.
 fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
     let (listen, log) = (settings.listen, Arc::clone(&settings.log));
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
@@ -374,8 +374,8 @@ fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An archive to keep records in: where another one has come in the place of the one that this host knows, none are
-/// written there.
+/// Opens an archive for the job history. Refuses one that differs from the archive that this host
+/// has pinned at the location.
 fn open_pinned(archive: &config::Archive, spool: &Path) -> Result<Archive, String> {
     let opened = open_configured(archive).and_then(|opened| {
         Pin::check(spool, &opened, archive.fingerprint)?;

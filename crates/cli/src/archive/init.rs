@@ -1,4 +1,4 @@
-//! `rekindle archive init`: makes an archive of an empty place.
+//! `rekindle archive init`: creates an archive in an empty location.
 
 use super::key_args::ProtectArgs;
 use super::key_files::{NewKeyFile, generate_identity, read_recipients};
@@ -33,7 +33,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The store at a place; a directory is made.
+/// Opens the store at a location, and creates the directory if it is a local one.
 pub(super) fn new_store(place: &Place, args: &StoreArgs) -> Result<Store, Failure> {
     if let Place::Directory(path) = place {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -42,7 +42,7 @@ pub(super) fn new_store(place: &Place, args: &StoreArgs) -> Result<Store, Failur
     args.open(place)
 }
 
-/// Nothing is tried out where something lies already.
+/// Fails unless the location is empty. Call it before probing, which writes test objects.
 pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
     let place = store.place().to_owned();
     match Archive::open(store.clone()) {
@@ -63,11 +63,11 @@ fn warn_of_others(path: &Path) {
     }
 }
 
-/// What is said of an archive with one owner only.
+/// Warning for an archive with a single recipient.
 pub(super) const ONE_OWNER: &str = "warning: the archive has only one recipient. If that private key is lost, no backup in the \
      archive can be restored. Add a second recipient with rekindle archive rekey --add";
 
-/// Nothing is left unsaid about who will be able to read.
+/// Requires an explicit choice between encryption and `--unencrypted`.
 fn check_said(args: &ProtectArgs) -> Result<(), Failure> {
     let sealed = !args.recipients.is_empty()
         || !args.recipients_files.is_empty()
@@ -83,13 +83,13 @@ fn check_said(args: &ProtectArgs) -> Result<(), Failure> {
     ))
 }
 
-/// The keys of an archive that is to be made, and the files that were written for it.
+/// The keys of a new archive, and the key files written for it.
 struct NewKeys {
     unencrypted: bool,
     owners: Vec<Recipient>,
     identities: Vec<Identity>,
     signers: Vec<rekindle_archive::Signer>,
-    /// What each file is.
+    /// Each new key file with its label in the output.
     files: Vec<(&'static str, NewKeyFile)>,
 }
 
@@ -134,8 +134,8 @@ impl NewKeys {
         Protection { sealing, signers: self.signers.clone() }
     }
 
-    /// Makes the archive that they are for. Where no answer came it may be there all the same, and nothing but
-    /// these files would ever open it: then they stay.
+    /// Creates the archive. If the store's response is lost, the archive may exist anyway. The key
+    /// files are then kept, because nothing else could decrypt it.
     fn init(&mut self, store: Store) -> Result<Archive, Failure> {
         let place = store.place().to_owned();
         let made = Archive::init(store, now(), &self.protection());
@@ -153,7 +153,7 @@ impl NewKeys {
         })
     }
 
-    /// What is said of files that stay although nobody knows whether there is an archive.
+    /// Extends a failure with advice on the key files that were kept because the archive may exist.
     fn kept_for(&self, place: &str, failure: Failure) -> Failure {
         let files: Vec<_> =
             self.files.iter().map(|(_, it)| it.path.display().to_string()).collect();
@@ -170,7 +170,7 @@ impl NewKeys {
             ))
     }
 
-    /// Each new identity opens the archive, alone.
+    /// Checks that each new private key decrypts the archive on its own.
     fn test(&self, archive: &Archive) -> Result<(), Failure> {
         for identity in &self.identities {
             let opened = archive.clone().with_identities(std::slice::from_ref(identity));
@@ -217,7 +217,7 @@ impl NewKeys {
     }
 }
 
-/// Who reads what is written now, and whose signatures it must have.
+/// Describes an archive's current recipients and required signers.
 pub(super) fn protection_text(archive: &Archive, owners: &[Recipient]) -> String {
     let mut lines = vec![match archive.is_sealed() {
         true => "encrypted to these recipients:".to_owned(),
@@ -237,8 +237,9 @@ mod tests {
     use crate::archive::key_files::read_identities;
     use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 
-    /// Makes an archive of which one request fails. What was said, if any did; whether the new identity is there
-    /// still, and whether it opens the archive. Where there is none, the next try makes it.
+    /// Creates an archive while request number `at` fails. Returns the error, whether the new key
+    /// file still exists, and whether it decrypts the archive. Asserts that a retry is possible if
+    /// no archive was created.
     fn init_with(fault: Fault, at: u64) -> (Option<String>, bool, bool) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("identity");
@@ -260,8 +261,8 @@ mod tests {
         (said, path.exists(), opens)
     }
 
-    /// The archive was there, sealed to an identity whose file had gone with the failure: whatever was saved into
-    /// it nobody could ever have read.
+    /// If the key file were removed after a lost response, nothing saved into the archive could
+    /// ever be read.
     #[test]
     fn a_lost_answer_does_not_cost_the_only_identity() {
         let mut opened = 0;

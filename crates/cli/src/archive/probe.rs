@@ -1,4 +1,5 @@
-//! `rekindle archive probe`: what a place really does.
+//! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
+//! uses.
 
 use crate::args::ProbeArgs;
 use crate::failure::Failure;
@@ -14,7 +15,7 @@ pub(super) fn run(args: &ProbeArgs) -> Result<(), Failure> {
     verdict(&store, &probe.findings)
 }
 
-/// Probes a store.
+/// Runs the probe with object names that are unique to this process.
 fn probe(store: &Store) -> Result<Probe, Failure> {
     let unique = format!("{}-{}", std::process::id(), super::now().0);
     Ok(Probe::run_with_snapshots(store, &unique)?)
