@@ -82,7 +82,11 @@ impl<'a> History<'a> {
 
     /// A lower bound of the new database's size. Reads all records.
     pub(crate) fn leaf_bytes(&self) -> Result<u64, Failure> {
-        let survivors = self.survivors(&AtomicBool::new(false));
+        let read = || self.survivors(&AtomicBool::new(false));
+        let survivors = match self.source.path.to_string_lossy().contains("://") {
+            true => crate::terminal::transferring("measuring the database", read),
+            false => read(),
+        };
         survivors.map(Survivors::leaf_bytes).map_err(|failure| match self.source.kind {
             Kind::Base(_) => failure,
             _ => failure.at(&self.source.path),
