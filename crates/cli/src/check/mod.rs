@@ -275,7 +275,7 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     let unchecked = observed.members.iter().filter(|it| it.unchecked && it.votes).count();
     out.text += &match health.verdict {
         Verdict::Unreached => {
-            format!("unreachable: cannot get the member list from any endpoint\n")
+            "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }
         _ if unchecked > 0 => format!(
             "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"

@@ -54,7 +54,10 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
                 Ok(true) => _ = kill_process(getpid(), Signal::HUP),
                 Ok(false) => {}
                 Err(error) => {
-                    tell(Level::Warning, format!("cannot check for configuration updates: {error}"))
+                    tell(
+                        Level::Warning,
+                        format!("cannot check for configuration updates: {error}"),
+                    );
                 }
             }
         }
