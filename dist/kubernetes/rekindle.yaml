@@ -36,7 +36,7 @@ spec:
       name: Newest point
       type: date
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
-      name: What
+      name: Message
       priority: 1
       type: string
     - jsonPath: .metadata.creationTimestamp
@@ -45,55 +45,64 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Which etcd is backed up, when, and to where. Deleting one deletes
-          no backup.
+        description: 'Configures the backups of one etcd cluster: the schedule, the
+          storage and the retention. Deleting this resource does not delete any backup.'
         properties:
           spec:
-            description: Which etcd is backed up, when, and to where.
+            description: 'Backup settings for one etcd cluster: what to back up, the
+              schedule and the storage.'
             properties:
               capture:
-                description: 'The cluster is followed, revision by revision, into
-                  an archive in each storage: any second can be brought back.'
+                description: |-
+                  Enables continuous backup: every revision is written to an archive in each storage location,
+                  which allows point-in-time recovery.
                 nullable: true
                 properties:
                   bases:
-                    description: When bases are made, as a schedule; without it every
-                      hour. A restore reads one, and what came since.
+                    description: |-
+                      Schedule for base backups. The default is every hour. A restore reads one base backup and
+                      the changes after it.
                     maxLength: 100
                     nullable: true
                     type: string
                   flushInterval:
-                    description: 'What has come is written so often, such as `5s`
-                      (which it is without this): what came since is what a disaster
-                      costs.'
+                    description: |-
+                      How often changes are written to the archive. The default is `5s`. Changes since the last
+                      write are lost in a disaster (RPO).
                     maxLength: 20
                     nullable: true
                     pattern: ^([0-9]+(ms|s|m|h))+$
                     type: string
                 type: object
               drill:
-                description: The newest restore point of each archive, and another
-                  by chance, are restored for a trial.
+                description: |-
+                  Enables scheduled drills: test restores of each archive's newest restore point and of one
+                  random restore point.
                 nullable: true
                 properties:
                   schedule:
-                    description: When; without it once a day.
+                    description: Schedule for drills (test restores). The default
+                      is once a day.
                     maxLength: 100
                     nullable: true
                     type: string
                 type: object
               encryption:
-                description: Who can read archives and remote snapshots.
+                description: |-
+                  Encryption settings for archives and snapshots. Keep a recipient's private key outside the
+                  cluster, because a restore needs it.
                 nullable: true
                 properties:
                   identitySecretRef:
                     description: |-
-                      Secret with an owner's identity in `identity`: verifying, pruning and drills of encrypted archives need one. Whoever
-                      reads the Secret can read the archives, too.
+                      Secret with a recipient's private key (age identity) in the key `identity`. Verification,
+                      pruning and drills of encrypted archives require it. Anyone who can read this Secret can
+                      decrypt the archives.
                     nullable: true
                     properties:
                       name:
-                        description: Its name.
+                        description: Name of the Secret, which must be in the same
+                          namespace.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -103,8 +112,9 @@ spec:
                     type: object
                   recipients:
                     description: |-
-                      Public keys of age, `age1…`, of those who can: two at least, for one may be lost. Each new snapshot is
-                      encrypted to this list. An archive takes it when it is created; `rekindle archive rekey` changes it there.
+                      Public age keys (`age1…`) to which backups are encrypted. List at least two, in case one
+                      private key is lost. Each new snapshot is encrypted to this list. An archive uses the list
+                      from the time of its creation; change that with `rekindle archive rekey`.
                     items:
                       maxLength: 120
                       pattern: ^age1[a-z0-9]+$
@@ -124,21 +134,24 @@ spec:
                     type: string
                   unencrypted:
                     default: false
-                    description: Whoever reads the storage can.
+                    description: If true, backups are not encrypted, and anyone with
+                      access to the storage can read them.
                     type: boolean
                 type: object
                 x-kubernetes-validations:
-                - message: 'give recipients, or unencrypted: true'
+                - message: 'set either recipients or unencrypted: true, but not both'
                   rule: self.unencrypted != (has(self.recipients) && self.recipients.size()
                     > 0)
               etcd:
-                description: Another etcd than that of this cluster's control-plane
-                  nodes, which is found by its static pods.
+                description: |-
+                  Connection settings for an external etcd cluster. If omitted, the etcd on this Kubernetes
+                  cluster's control-plane nodes is backed up; it is discovered from its static pods.
                 nullable: true
                 properties:
                   endpoints:
-                    description: Where its members are, such as `https://10.0.0.1:2379`;
-                      one is enough.
+                    description: |-
+                      Client URLs of the etcd members, such as `https://10.0.0.1:2379`. One URL is enough; the
+                      other members are discovered.
                     items:
                       maxLength: 250
                       type: string
@@ -146,15 +159,17 @@ spec:
                     minItems: 1
                     type: array
                     x-kubernetes-validations:
-                    - message: an endpoint looks like https://10.0.0.1:2379
+                    - message: 'invalid endpoint: expected a URL such as https://10.0.0.1:2379'
                       rule: self.all(it, it.matches('^https?://[A-Za-z0-9.:_\\[\\]-]+:[0-9]+$'))
                   tlsSecretRef:
-                    description: Secret with `ca.crt`, and where the cluster wants
-                      a client certificate `tls.crt` and `tls.key`.
+                    description: |-
+                      Secret with etcd's CA certificate in `ca.crt`. If etcd requires a client certificate, the
+                      Secret must also contain `tls.crt` and `tls.key`.
                     nullable: true
                     properties:
                       name:
-                        description: Its name.
+                        description: Name of the Secret, which must be in the same
+                          namespace.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -163,12 +178,13 @@ spec:
                     - name
                     type: object
                   userSecretRef:
-                    description: Secret with `username` and `password`, where the
-                      cluster asks for them.
+                    description: Secret with the keys `username` and `password`. Required
+                      if etcd has authentication enabled.
                     nullable: true
                     properties:
                       name:
-                        description: Its name.
+                        description: Name of the Secret, which must be in the same
+                          namespace.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -181,40 +197,42 @@ spec:
                 type: object
               hostFiles:
                 description: |-
-                  Certificates, keys and manifests of each control-plane node, all of `/etc/kubernetes`, are kept in each archive whenever they
-                  have changed: `rekindle restore-files` brings them back.
+                  Backs up `/etc/kubernetes` (certificates, keys and manifests) of each control-plane node to
+                  each archive whenever the files change. Restore them with `rekindle restore-files`.
                 nullable: true
                 properties:
                   schedule:
-                    description: When is looked whether they have changed; without
-                      it every quarter of an hour.
+                    description: Schedule for checking the node's files for changes.
+                      The default is every 15 minutes.
                     maxLength: 100
                     nullable: true
                     type: string
                 type: object
               localStorage:
-                description: A directory of each control-plane node.
+                description: Stores backups in a directory on each control-plane node.
                 nullable: true
                 properties:
                   path:
                     description: |-
-                      Its whole path; it is made where it is missing, and should be for backups alone. Not on etcd's own disk, where there
-                      is another.
+                      Absolute path of the backup directory, which is created if it is missing. Use a dedicated
+                      directory, preferably not on etcd's disk.
                     maxLength: 200
                     minLength: 2
                     type: string
                     x-kubernetes-validations:
-                    - message: write the whole path, such as /var/backups/etcd, of
-                        letters, digits, dots and hyphens, without . and ..
+                    - message: 'invalid path: expected an absolute path such as /var/backups/etcd,
+                        with only letters, digits, dots, underscores and hyphens,
+                        and no . or .. components'
                       rule: self.matches('^(/[A-Za-z0-9._-]+)+$') && !self.matches('/[.][.]?(/|$)')
-                    - message: 'that directory is the system''s: name one for backups
-                        alone, such as /var/backups/etcd'
+                    - message: 'the path is a system directory: use a dedicated directory
+                        such as /var/backups/etcd'
                       rule: '!self.matches(''^/(bin|boot|dev|etc|lib|lib64|proc|root|run|sbin|sys|tmp|usr|var/run|var/lib/(etcd|kubelet|containerd|docker|rekindle))(/|$)'')
                         && !(self in [''/home'', ''/media'', ''/mnt'', ''/opt'', ''/srv'',
                         ''/var'', ''/var/lib'', ''/var/log''])'
                   ttl:
-                    description: Snapshots older than this go, in seconds; the newest
-                      stays.
+                    description: |-
+                      Maximum age of local snapshots, in seconds. Older snapshots are deleted, but the newest
+                      snapshot is always kept.
                     format: int64
                     maximum: 3.1536e+09
                     minimum: 60
@@ -224,34 +242,42 @@ spec:
                 - path
                 type: object
               moreRemoteStorage:
-                description: Further object stores, such as a bucket of another region.
+                description: |-
+                  Additional object storage locations that receive a copy of the backups, such as a bucket in
+                  another region.
                 items:
-                  description: An object store besides those of `remoteStorage`.
+                  description: An object storage location in addition to those in
+                    `remoteStorage`.
                   properties:
                     azure:
-                      description: Azure Blob Storage.
+                      description: Stores backups in Azure Blob Storage.
                       nullable: true
                       properties:
                         container:
-                          description: Its name.
+                          description: Name of the Azure Blob Storage container.
                           maxLength: 63
                           minLength: 3
                           pattern: ^[a-z0-9][a-z0-9-]+$
                           type: string
                         dir:
-                          description: What all names in it begin with.
+                          description: Prefix (directory) in the container under which
+                            backups are stored.
                           maxLength: 200
                           nullable: true
                           type: string
                           x-kubernetes-validations:
-                          - message: letters, digits, dots, hyphens and single slashes,
-                              without . and ..
+                          - message: 'invalid dir: use only letters, digits, dots,
+                              underscores, hyphens and single slashes, and no . or
+                              .. components'
                             rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                         secretRef:
-                          description: Secret with `ACCOUNT` and `ACCOUNT_KEY`.
+                          description: |-
+                            Secret with the Azure storage account name in `ACCOUNT` and the account key in
+                            `ACCOUNT_KEY`.
                           properties:
                             name:
-                              description: Its name.
+                              description: Name of the Secret, which must be in the
+                                same namespace.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -264,29 +290,33 @@ spec:
                       - secretRef
                       type: object
                     gcs:
-                      description: Google Cloud Storage.
+                      description: Stores backups in Google Cloud Storage.
                       nullable: true
                       properties:
                         bucket:
-                          description: Its name.
+                          description: Name of the Google Cloud Storage bucket.
                           maxLength: 63
                           minLength: 3
                           pattern: ^[a-z0-9][a-z0-9._-]+$
                           type: string
                         dir:
-                          description: What all names in it begin with.
+                          description: Prefix (directory) in the bucket under which
+                            backups are stored.
                           maxLength: 200
                           nullable: true
                           type: string
                           x-kubernetes-validations:
-                          - message: letters, digits, dots, hyphens and single slashes,
-                              without . and ..
+                          - message: 'invalid dir: use only letters, digits, dots,
+                              underscores, hyphens and single slashes, and no . or
+                              .. components'
                             rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                         secretRef:
-                          description: Secret with a service account's key in `key.json`.
+                          description: Secret with a Google Cloud service account
+                            key in `key.json`.
                           properties:
                             name:
-                              description: Its name.
+                              description: Name of the Secret, which must be in the
+                                same namespace.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -299,32 +329,36 @@ spec:
                       - secretRef
                       type: object
                     name:
-                      description: What its backups are called, as in `snapshot-NAME`.
+                      description: Name of this storage location. It appears in job
+                        names such as `snapshot-NAME`.
                       maxLength: 20
                       minLength: 1
                       pattern: ^[a-z0-9]([a-z0-9-]*[a-z0-9])?$
                       type: string
                       x-kubernetes-validations:
-                      - message: 'these are called so already: give it another name'
+                      - message: 'the name is reserved: choose a name other than local,
+                          s3, gcs, azure, etcd or encryption'
                         rule: '!(self in [''local'', ''s3'', ''gcs'', ''azure'', ''etcd'',
                           ''encryption''])'
                     s3:
-                      description: Amazon S3, or what speaks as it does.
+                      description: Stores backups in Amazon S3 or S3-compatible storage.
                       nullable: true
                       properties:
                         bucket:
-                          description: Its bucket.
+                          description: Name of the S3 bucket.
                           maxLength: 63
                           minLength: 3
                           pattern: ^[A-Za-z0-9][A-Za-z0-9._-]+$
                           type: string
                         caSecretRef:
-                          description: Secret with the authority of the store's certificate
-                            in `ca.crt`, where that is no public one.
+                          description: |-
+                            Secret with the CA certificate of the S3 server in `ca.crt`. Required if a private CA signed
+                            the server's certificate.
                           nullable: true
                           properties:
                             name:
-                              description: Its name.
+                              description: Name of the Secret, which must be in the
+                                same namespace.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -333,37 +367,41 @@ spec:
                           - name
                           type: object
                         dir:
-                          description: What all names in it begin with.
+                          description: Prefix (directory) in the bucket under which
+                            backups are stored.
                           maxLength: 200
                           nullable: true
                           type: string
                           x-kubernetes-validations:
-                          - message: letters, digits, dots, hyphens and single slashes,
-                              without . and ..
+                          - message: 'invalid dir: use only letters, digits, dots,
+                              underscores, hyphens and single slashes, and no . or
+                              .. components'
                             rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                         endpoint:
-                          description: Where the store is, if not at Amazon, such
-                            as `https://minio.example:9000`.
+                          description: URL of an S3-compatible server, such as `https://minio.example:9000`.
+                            Omit it for Amazon S3.
                           maxLength: 250
                           nullable: true
                           type: string
                           x-kubernetes-validations:
-                          - message: an endpoint looks like https://minio.example:9000
+                          - message: 'invalid endpoint: expected a URL such as https://minio.example:9000'
                             rule: self.matches('^https?://[A-Za-z0-9.:_\\[\\]-]+/?$')
-                          - message: that is where a cloud tells machines their secrets,
-                              and no store
+                          - message: the endpoint must not be a cloud metadata address,
+                              because that service exposes credentials
                             rule: '!self.matches(''^https?://(169[.]254[.]|100[.]100[.]100[.]200|metadata|\\[fe80:|\\[fd00:ec2:)'')'
                         region:
-                          description: Its region.
+                          description: Region of the S3 bucket, such as `eu-central-1`.
                           maxLength: 64
                           nullable: true
                           pattern: ^[A-Za-z0-9-]+$
                           type: string
                         secretRef:
-                          description: Secret with `ACCESS_KEY` and `SECRET_KEY`.
+                          description: Secret with the S3 credentials in the keys
+                            `ACCESS_KEY` and `SECRET_KEY`.
                           properties:
                             name:
-                              description: Its name.
+                              description: Name of the Secret, which must be in the
+                                same namespace.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -374,22 +412,22 @@ spec:
                         skipTLSVerify:
                           default: false
                           description: |-
-                            Take any certificate for the store's: whoever is on the way there can then read plain snapshots, and take them away. Give
-                            `caSecretRef` instead.
+                            If true, the S3 server's TLS certificate is not verified. An attacker on the network can
+                            then read unencrypted snapshots and delete backups. Prefer `caSecretRef`.
                           type: boolean
                       required:
                       - bucket
                       - secretRef
                       type: object
                       x-kubernetes-validations:
-                      - message: 'with skipTLSVerify nobody looks at the authority
-                          of caSecretRef: leave one of them out'
+                      - message: 'skipTLSVerify and caSecretRef cannot be used together:
+                          skipTLSVerify would ignore the CA certificate'
                         rule: '!self.skipTLSVerify || !has(self.caSecretRef)'
                   required:
                   - name
                   type: object
                   x-kubernetes-validations:
-                  - message: 'name one store: s3, gcs or azure'
+                  - message: 'set exactly one storage provider: s3, gcs or azure'
                     rule: '(has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure)
                       ? 1 : 0) == 1'
                 maxItems: 5
@@ -399,37 +437,42 @@ spec:
                 x-kubernetes-list-type: map
               paused:
                 default: false
-                description: Nothing is done by schedule while this is true; capture
-                  goes on.
+                description: If true, scheduled jobs do not run. Continuous backup
+                  (`capture`) keeps running.
                 type: boolean
               remoteStorage:
-                description: Object stores; each gets its own copy.
+                description: Stores backups in object storage. Each configured provider
+                  receives its own copy.
                 nullable: true
                 properties:
                   azure:
-                    description: Azure Blob Storage.
+                    description: Stores backups in Azure Blob Storage.
                     nullable: true
                     properties:
                       container:
-                        description: Its name.
+                        description: Name of the Azure Blob Storage container.
                         maxLength: 63
                         minLength: 3
                         pattern: ^[a-z0-9][a-z0-9-]+$
                         type: string
                       dir:
-                        description: What all names in it begin with.
+                        description: Prefix (directory) in the container under which
+                          backups are stored.
                         maxLength: 200
                         nullable: true
                         type: string
                         x-kubernetes-validations:
-                        - message: letters, digits, dots, hyphens and single slashes,
-                            without . and ..
+                        - message: 'invalid dir: use only letters, digits, dots, underscores,
+                            hyphens and single slashes, and no . or .. components'
                           rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                       secretRef:
-                        description: Secret with `ACCOUNT` and `ACCOUNT_KEY`.
+                        description: |-
+                          Secret with the Azure storage account name in `ACCOUNT` and the account key in
+                          `ACCOUNT_KEY`.
                         properties:
                           name:
-                            description: Its name.
+                            description: Name of the Secret, which must be in the
+                              same namespace.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -442,29 +485,32 @@ spec:
                     - secretRef
                     type: object
                   gcs:
-                    description: Google Cloud Storage.
+                    description: Stores backups in Google Cloud Storage.
                     nullable: true
                     properties:
                       bucket:
-                        description: Its name.
+                        description: Name of the Google Cloud Storage bucket.
                         maxLength: 63
                         minLength: 3
                         pattern: ^[a-z0-9][a-z0-9._-]+$
                         type: string
                       dir:
-                        description: What all names in it begin with.
+                        description: Prefix (directory) in the bucket under which
+                          backups are stored.
                         maxLength: 200
                         nullable: true
                         type: string
                         x-kubernetes-validations:
-                        - message: letters, digits, dots, hyphens and single slashes,
-                            without . and ..
+                        - message: 'invalid dir: use only letters, digits, dots, underscores,
+                            hyphens and single slashes, and no . or .. components'
                           rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                       secretRef:
-                        description: Secret with a service account's key in `key.json`.
+                        description: Secret with a Google Cloud service account key
+                          in `key.json`.
                         properties:
                           name:
-                            description: Its name.
+                            description: Name of the Secret, which must be in the
+                              same namespace.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -477,22 +523,24 @@ spec:
                     - secretRef
                     type: object
                   s3:
-                    description: Amazon S3, or what speaks as it does.
+                    description: Stores backups in Amazon S3 or S3-compatible storage.
                     nullable: true
                     properties:
                       bucket:
-                        description: Its bucket.
+                        description: Name of the S3 bucket.
                         maxLength: 63
                         minLength: 3
                         pattern: ^[A-Za-z0-9][A-Za-z0-9._-]+$
                         type: string
                       caSecretRef:
-                        description: Secret with the authority of the store's certificate
-                          in `ca.crt`, where that is no public one.
+                        description: |-
+                          Secret with the CA certificate of the S3 server in `ca.crt`. Required if a private CA signed
+                          the server's certificate.
                         nullable: true
                         properties:
                           name:
-                            description: Its name.
+                            description: Name of the Secret, which must be in the
+                              same namespace.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -501,37 +549,40 @@ spec:
                         - name
                         type: object
                       dir:
-                        description: What all names in it begin with.
+                        description: Prefix (directory) in the bucket under which
+                          backups are stored.
                         maxLength: 200
                         nullable: true
                         type: string
                         x-kubernetes-validations:
-                        - message: letters, digits, dots, hyphens and single slashes,
-                            without . and ..
+                        - message: 'invalid dir: use only letters, digits, dots, underscores,
+                            hyphens and single slashes, and no . or .. components'
                           rule: self.matches('^/?([A-Za-z0-9._-]+/?)*$') && !self.matches('(^|/)[.][.]?(/|$)')
                       endpoint:
-                        description: Where the store is, if not at Amazon, such as
-                          `https://minio.example:9000`.
+                        description: URL of an S3-compatible server, such as `https://minio.example:9000`.
+                          Omit it for Amazon S3.
                         maxLength: 250
                         nullable: true
                         type: string
                         x-kubernetes-validations:
-                        - message: an endpoint looks like https://minio.example:9000
+                        - message: 'invalid endpoint: expected a URL such as https://minio.example:9000'
                           rule: self.matches('^https?://[A-Za-z0-9.:_\\[\\]-]+/?$')
-                        - message: that is where a cloud tells machines their secrets,
-                            and no store
+                        - message: the endpoint must not be a cloud metadata address,
+                            because that service exposes credentials
                           rule: '!self.matches(''^https?://(169[.]254[.]|100[.]100[.]100[.]200|metadata|\\[fe80:|\\[fd00:ec2:)'')'
                       region:
-                        description: Its region.
+                        description: Region of the S3 bucket, such as `eu-central-1`.
                         maxLength: 64
                         nullable: true
                         pattern: ^[A-Za-z0-9-]+$
                         type: string
                       secretRef:
-                        description: Secret with `ACCESS_KEY` and `SECRET_KEY`.
+                        description: Secret with the S3 credentials in the keys `ACCESS_KEY`
+                          and `SECRET_KEY`.
                         properties:
                           name:
-                            description: Its name.
+                            description: Name of the Secret, which must be in the
+                              same namespace.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -542,45 +593,49 @@ spec:
                       skipTLSVerify:
                         default: false
                         description: |-
-                          Take any certificate for the store's: whoever is on the way there can then read plain snapshots, and take them away. Give
-                          `caSecretRef` instead.
+                          If true, the S3 server's TLS certificate is not verified. An attacker on the network can
+                          then read unencrypted snapshots and delete backups. Prefer `caSecretRef`.
                         type: boolean
                     required:
                     - bucket
                     - secretRef
                     type: object
                     x-kubernetes-validations:
-                    - message: 'with skipTLSVerify nobody looks at the authority of
-                        caSecretRef: leave one of them out'
+                    - message: 'skipTLSVerify and caSecretRef cannot be used together:
+                        skipTLSVerify would ignore the CA certificate'
                       rule: '!self.skipTLSVerify || !has(self.caSecretRef)'
                 type: object
                 x-kubernetes-validations:
-                - message: 'name a store: s3, gcs or azure'
+                - message: 'set at least one storage provider: s3, gcs or azure'
                   rule: has(self.s3) || has(self.gcs) || has(self.azure)
               retention:
                 description: |-
-                  Which backups stay. Without it all snapshots do that no `ttl` takes away, and of archives the log of 7 days, and of 7
-                  days, 4 weeks and 6 months one restore point each. Rules given here replace those daily, weekly and monthly
-                  defaults. An encrypted archive is pruned only with `encryption.identitySecretRef`. The last snapshot from before the
-                  cluster went back is kept in spite of all rules.
+                  Retention rules that select the backups to keep. By default, snapshots are kept unless
+                  `localStorage.ttl` expires them, and archives keep 7 days of change log plus 7 daily, 4
+                  weekly and 6 monthly restore points. Rules set here replace the daily, weekly and monthly
+                  defaults. An encrypted archive is pruned only if `encryption.identitySecretRef` is set. The
+                  newest backup is always kept, and so is the last snapshot taken before the cluster was
+                  rolled back.
                 nullable: true
                 properties:
                   daily:
-                    description: Of so many days, in UTC.
+                    description: 'Number of daily backups to keep: the newest backup
+                      of each day (UTC).'
                     format: int32
                     maximum: 100000
                     minimum: 0
                     nullable: true
                     type: integer
                   hourly:
-                    description: The newest of each of so many hours.
+                    description: 'Number of hourly backups to keep: the newest backup
+                      of each hour.'
                     format: int32
                     maximum: 100000
                     minimum: 0
                     nullable: true
                     type: integer
                   last:
-                    description: So many of the newest.
+                    description: Number of most recent backups to keep.
                     format: int32
                     maximum: 100000
                     minimum: 0
@@ -594,21 +649,24 @@ spec:
                     pattern: ^([0-9]+(s|m|h|d))+$
                     type: string
                   monthly:
-                    description: Of so many months.
+                    description: 'Number of monthly backups to keep: the newest backup
+                      of each month.'
                     format: int32
                     maximum: 100000
                     minimum: 0
                     nullable: true
                     type: integer
                   weekly:
-                    description: Of so many weeks.
+                    description: 'Number of weekly backups to keep: the newest backup
+                      of each week.'
                     format: int32
                     maximum: 100000
                     minimum: 0
                     nullable: true
                     type: integer
                   within:
-                    description: All that are so young, such as `36h`.
+                    description: Keep all backups that are newer than this duration,
+                      such as `36h`.
                     maxLength: 20
                     nullable: true
                     pattern: ^([0-9]+(s|m|h|d))+$
@@ -616,89 +674,102 @@ spec:
                 type: object
               schedule:
                 description: |-
-                  When snapshots are made, as files that etcd's own tools read: a cron of five fields, `@daily` and the like, or
-                  `@every 10m`.
+                  Schedule for snapshots, which are files that etcdutl can restore: a five-field cron
+                  expression, a shortcut such as `@daily`, or an interval such as `@every 10m`.
                 maxLength: 100
                 minLength: 1
                 nullable: true
                 type: string
                 x-kubernetes-validations:
-                - message: no schedule such as 0 */6 * * *, @daily or @every 10m
+                - message: 'invalid schedule: expected a value such as 0 */6 * * *,
+                    @daily or @every 10m'
                   rule: self.matches('^[@A-Za-z0-9*/,?# -]+$')
               timeZone:
-                description: Zone of all schedules here, such as `Europe/Berlin`;
-                  without it UTC.
+                description: |-
+                  Time zone of all schedules in this configuration, such as `Europe/Berlin`. The default is
+                  UTC.
                 maxLength: 64
                 minLength: 1
                 nullable: true
                 type: string
                 x-kubernetes-validations:
-                - message: no zone such as Europe/Berlin
+                - message: 'invalid time zone: expected a name such as Europe/Berlin'
                   rule: self.matches('^[A-Za-z0-9_+/-]+$')
               verify:
-                description: Archives are read, and compared with what the cluster
-                  said.
+                description: |-
+                  Scheduled verification, which reads each archive and compares it with the hashes that the
+                  etcd members reported.
                 nullable: true
                 properties:
                   schedule:
-                    description: When; without it once a week.
+                    description: Schedule for verifying the archives. The default
+                      is once a week.
                     maxLength: 100
                     nullable: true
                     type: string
                 type: object
             type: object
             x-kubernetes-validations:
-            - message: 'nothing says when: give a schedule for snapshots, or capture
-                to follow the cluster'
+            - message: 'no backup is configured: set schedule for snapshots, or capture
+                for continuous backup'
               rule: has(self.schedule) || has(self.capture)
-            - message: 'nothing says where to: give localStorage or remoteStorage'
+            - message: 'no storage is configured: set localStorage or remoteStorage'
               rule: has(self.localStorage) || has(self.remoteStorage) || has(self.moreRemoteStorage)
-            - message: 'localStorage is a directory of control-plane nodes: backups
-                of another etcd go to remoteStorage'
+            - message: 'localStorage cannot be used with etcd: it is a directory on
+                the control-plane nodes, so use remoteStorage for an external etcd
+                cluster'
               rule: '!has(self.etcd) || !has(self.localStorage)'
-            - message: 'capture makes archives: say in encryption who can read them
-                (recipients), or unencrypted: true'
+            - message: 'capture requires encryption: set encryption.recipients, or
+                encryption.unencrypted: true'
               rule: '!has(self.capture) || has(self.encryption)'
-            - message: 'hostFiles are keys of control-plane nodes: they go into archives
-                (capture) that are encrypted (encryption.recipients)'
+            - message: hostFiles requires capture and encryption.recipients, because
+                the files include private keys; it cannot be used for an external
+                etcd cluster
               rule: '!has(self.hostFiles) || (!has(self.etcd) && has(self.capture)
                 && has(self.encryption) && !self.encryption.unencrypted)'
           status:
-            description: What is known of a configuration. The operator writes it;
-              backups need none of it.
+            description: |-
+              Observed state of the configuration, written by the operator. Backups do not depend on this
+              status.
             nullable: true
             properties:
               agents:
-                description: The workload whose agents do what is wanted.
+                description: Name of the DaemonSet or Deployment whose agents run
+                  this configuration.
                 nullable: true
                 type: string
               conditions:
-                description: '`Ready`, `RemoteReachable`, `Capturing`, `Proven` and
-                  `Drilled`, each with what to do where it is False.'
+                description: |-
+                  Conditions of the configuration: `Ready`, `RemoteReachable`, `Capturing` (continuous backup
+                  is running), `Proven` (the archives were verified) and `Drilled` (a test restore succeeded).
+                  If a condition is False, its message explains what to do.
                 items:
-                  description: A state that something is in, or is not.
+                  description: One aspect of the configuration's current state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it is so.
+                      description: Time at which the condition's status last changed.
                       format: date-time
                       type: string
                     message:
                       default: ""
-                      description: Why, and what to do.
+                      description: Human-readable explanation of the condition's status,
+                        with advice on failure.
                       type: string
                     observedGeneration:
-                      description: The generation that it is of.
+                      description: The `metadata.generation` of the configuration
+                        that this condition describes.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
-                      description: Why, in a word.
+                      description: Machine-readable reason for the condition's status,
+                        in CamelCase.
                       type: string
                     status:
-                      description: '`True`, `False` or `Unknown`.'
+                      description: 'Status of the condition: `True`, `False` or `Unknown`.'
                       type: string
                     type:
-                      description: What is said of it.
+                      description: Type of the condition, such as `Ready`.
                       type: string
                   required:
                   - lastTransitionTime
@@ -711,55 +782,59 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               estimatedRestoreSeconds:
-                description: How long the last drill took to restore it.
+                description: Estimated restore time in seconds, as measured by the
+                  last drill.
                 format: int64
                 nullable: true
                 type: integer
               lastSuccess:
-                description: When a backup was last made, anywhere.
+                description: Time of the last successful backup to any storage location.
                 format: date-time
                 nullable: true
                 type: string
               observedGeneration:
-                description: The generation that the rest is of.
+                description: The `metadata.generation` of the configuration that this
+                  status describes.
                 format: int64
                 nullable: true
                 type: integer
               records:
-                description: What was done, the newest first; `rekindle records` has
-                  all.
+                description: Recent job runs, newest first. `rekindle records` shows
+                  the full history.
                 items:
-                  description: A run of a job.
+                  description: One run of a job on one agent.
                   properties:
                     backupTimestamp:
-                      description: When it began.
+                      description: Time at which the job started.
                       format: date-time
                       type: string
                     fileName:
-                      description: The file of a snapshot.
+                      description: File name of the snapshot that the job saved.
                       nullable: true
                       type: string
                     job:
-                      description: What was done, such as `snapshot-local`, `base`
+                      description: Name of the job, such as `snapshot-local`, `base`
                         or `drill-s3`.
                       type: string
                     node:
-                      description: The node, or the pod, that did it.
+                      description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Why it was not done, and what to do.
+                      description: Reason why the job did not succeed, with advice.
                       nullable: true
                       type: string
                     result:
-                      description: '`Done`, `Failed`, `Refused`, `Away` or `Interrupted`.'
+                      description: |-
+                        Result of the job: `Done`, `Failed`, `Refused` (by a safety check), `Away` (etcd or the
+                        storage was unreachable) or `Interrupted`.
                       type: string
                     revision:
-                      description: The revision of what was saved or restored.
+                      description: The etcd revision that the job saved or restored.
                       format: int64
                       nullable: true
                       type: integer
                     size:
-                      description: Bytes that were written.
+                      description: Number of bytes that the job wrote.
                       format: int64
                       nullable: true
                       type: integer
@@ -771,17 +846,17 @@ spec:
                   type: object
                 type: array
               restorePoints:
-                description: What can be brought back.
+                description: Time range of the available restore points.
                 nullable: true
                 properties:
                   newest:
-                    description: The newest one, wherever it is. It is told every
-                      other minute.
+                    description: Time of the newest restore point in any storage location.
+                      Updated every 2 minutes.
                     format: date-time
                     nullable: true
                     type: string
                   oldest:
-                    description: The oldest one of archives.
+                    description: Time of the oldest restore point in any archive.
                     format: date-time
                     nullable: true
                     type: string
@@ -792,7 +867,7 @@ spec:
         title: EtcdBackupConfiguration
         type: object
         x-kubernetes-validations:
-        - message: its name has at most 40 characters, and no dots
+        - message: metadata.name must have at most 40 characters and no dots
           rule: self.metadata.name.size() <= 40 && !self.metadata.name.contains('.')
     served: true
     storage: true
@@ -823,7 +898,7 @@ spec:
       name: Phase
       type: string
     - jsonPath: .status.message
-      name: What
+      name: Message
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
@@ -831,20 +906,22 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A backup that is wanted now. It is made once; deleting this deletes
-          no backup.
+        description: Requests one on-demand backup. Deleting this resource does not
+          delete the backup.
         properties:
           spec:
-            description: A backup that is wanted now.
+            description: Specification of an on-demand backup.
             properties:
               configuration:
-                description: The EtcdBackupConfiguration of which it is wanted.
+                description: Name of the EtcdBackupConfiguration to take a backup
+                  for.
                 maxLength: 63
                 minLength: 1
                 type: string
               ttlSecondsAfterFinished:
-                description: So many seconds after it has ended this resource goes,
-                  as a Job does; what it has made stays. Without it it stays, too.
+                description: |-
+                  Seconds after completion until this EtcdBackup is deleted, as for a Job. The backup itself
+                  is kept. If omitted, the resource is never deleted automatically.
                 format: int64
                 maximum: 2.147483647e+09
                 minimum: 0
@@ -854,24 +931,27 @@ spec:
             - configuration
             type: object
             x-kubernetes-validations:
-            - message: 'it is done once: make another one'
+            - message: 'the spec is immutable: create a new EtcdBackup to take another
+                backup'
               rule: self == oldSelf
           status:
-            description: How far it is.
+            description: Progress and result of an on-demand backup or drill.
             nullable: true
             properties:
               completionTime:
-                description: When the last of it ended.
+                description: Time at which the last job of the request finished.
                 format: date-time
                 nullable: true
                 type: string
               message:
                 default: ""
-                description: What came of it, or what it waits for.
+                description: Result of the request, or the reason why it is still
+                  waiting.
                 type: string
               phase:
                 default: Waiting
-                description: How far it is.
+                description: 'Current phase of the request: `Waiting`, `Running`,
+                  `Done` or `Failed`.'
                 enum:
                 - Waiting
                 - Running
@@ -879,39 +959,42 @@ spec:
                 - Failed
                 type: string
               records:
-                description: What was done, by each agent and for each storage.
+                description: Job runs for this request, one for each agent and storage
+                  location.
                 items:
-                  description: A run of a job.
+                  description: One run of a job on one agent.
                   properties:
                     backupTimestamp:
-                      description: When it began.
+                      description: Time at which the job started.
                       format: date-time
                       type: string
                     fileName:
-                      description: The file of a snapshot.
+                      description: File name of the snapshot that the job saved.
                       nullable: true
                       type: string
                     job:
-                      description: What was done, such as `snapshot-local`, `base`
+                      description: Name of the job, such as `snapshot-local`, `base`
                         or `drill-s3`.
                       type: string
                     node:
-                      description: The node, or the pod, that did it.
+                      description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Why it was not done, and what to do.
+                      description: Reason why the job did not succeed, with advice.
                       nullable: true
                       type: string
                     result:
-                      description: '`Done`, `Failed`, `Refused`, `Away` or `Interrupted`.'
+                      description: |-
+                        Result of the job: `Done`, `Failed`, `Refused` (by a safety check), `Away` (etcd or the
+                        storage was unreachable) or `Interrupted`.
                       type: string
                     revision:
-                      description: The revision of what was saved or restored.
+                      description: The etcd revision that the job saved or restored.
                       format: int64
                       nullable: true
                       type: integer
                     size:
-                      description: Bytes that were written.
+                      description: Number of bytes that the job wrote.
                       format: int64
                       nullable: true
                       type: integer
@@ -956,7 +1039,7 @@ spec:
       name: Phase
       type: string
     - jsonPath: .status.message
-      name: What
+      name: Message
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
@@ -964,21 +1047,23 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: 'A drill that is wanted now: archives are restored for a trial.
-          The cluster is not touched.'
+        description: 'Requests one on-demand drill: a test restore from each archive.
+          The running cluster is not affected.'
         properties:
           spec:
-            description: A drill that is wanted now.
+            description: Specification of an on-demand drill (test restore).
             properties:
               configuration:
-                description: The EtcdBackupConfiguration whose archives are meant;
-                  it has a `drill`.
+                description: |-
+                  Name of the EtcdBackupConfiguration whose archives are tested. That configuration must have
+                  `drill` set.
                 maxLength: 63
                 minLength: 1
                 type: string
               ttlSecondsAfterFinished:
-                description: So many seconds after it has ended this resource goes,
-                  as a Job does; what it has made stays. Without it it stays, too.
+                description: |-
+                  Seconds after completion until this EtcdDrill is deleted, as for a Job. If omitted, the
+                  resource is never deleted automatically.
                 format: int64
                 maximum: 2.147483647e+09
                 minimum: 0
@@ -988,24 +1073,27 @@ spec:
             - configuration
             type: object
             x-kubernetes-validations:
-            - message: 'it is done once: make another one'
+            - message: 'the spec is immutable: create a new EtcdDrill to run another
+                drill'
               rule: self == oldSelf
           status:
-            description: How far it is.
+            description: Progress and result of an on-demand backup or drill.
             nullable: true
             properties:
               completionTime:
-                description: When the last of it ended.
+                description: Time at which the last job of the request finished.
                 format: date-time
                 nullable: true
                 type: string
               message:
                 default: ""
-                description: What came of it, or what it waits for.
+                description: Result of the request, or the reason why it is still
+                  waiting.
                 type: string
               phase:
                 default: Waiting
-                description: How far it is.
+                description: 'Current phase of the request: `Waiting`, `Running`,
+                  `Done` or `Failed`.'
                 enum:
                 - Waiting
                 - Running
@@ -1013,39 +1101,42 @@ spec:
                 - Failed
                 type: string
               records:
-                description: What was done, by each agent and for each storage.
+                description: Job runs for this request, one for each agent and storage
+                  location.
                 items:
-                  description: A run of a job.
+                  description: One run of a job on one agent.
                   properties:
                     backupTimestamp:
-                      description: When it began.
+                      description: Time at which the job started.
                       format: date-time
                       type: string
                     fileName:
-                      description: The file of a snapshot.
+                      description: File name of the snapshot that the job saved.
                       nullable: true
                       type: string
                     job:
-                      description: What was done, such as `snapshot-local`, `base`
+                      description: Name of the job, such as `snapshot-local`, `base`
                         or `drill-s3`.
                       type: string
                     node:
-                      description: The node, or the pod, that did it.
+                      description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Why it was not done, and what to do.
+                      description: Reason why the job did not succeed, with advice.
                       nullable: true
                       type: string
                     result:
-                      description: '`Done`, `Failed`, `Refused`, `Away` or `Interrupted`.'
+                      description: |-
+                        Result of the job: `Done`, `Failed`, `Refused` (by a safety check), `Away` (etcd or the
+                        storage was unreachable) or `Interrupted`.
                       type: string
                     revision:
-                      description: The revision of what was saved or restored.
+                      description: The etcd revision that the job saved or restored.
                       format: int64
                       nullable: true
                       type: integer
                     size:
-                      description: Bytes that were written.
+                      description: Number of bytes that the job wrote.
                       format: int64
                       nullable: true
                       type: integer

@@ -392,7 +392,7 @@ spec:
                     }
                 }
                 Err(failure) => {
-                    assert!(failure.what.starts_with("invalid manifest etcd.yaml: "), "{yaml}")
+                    assert!(failure.what.starts_with("invalid manifest etcd.yaml: "), "{yaml}");
                 }
             }
         }
