@@ -793,7 +793,8 @@ impl Cluster {
 }
 
 /// Whether two paths or URLs name the same location.
-fn is_same(one: &str, other: &str) -> bool {
+#[must_use]
+pub fn is_same(one: &str, other: &str) -> bool {
     let whole = |text: &str| match Place::parse(text) {
         // A directory that does not exist yet cannot be canonicalised.
         Ok(Place::Directory(path)) => std::fs::canonicalize(&path)

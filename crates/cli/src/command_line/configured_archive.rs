@@ -3,6 +3,7 @@
 use super::tokens::Invocation;
 use crate::configured;
 use crate::failure::Failure;
+use rekindle_agent::config::is_same;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -57,6 +58,10 @@ pub(super) fn fill_in(invocation: &mut Invocation) -> Result<(), Failure> {
         invocation.positionals[index].push(point);
     }
     if let Some(index) = missing {
+        // The archive itself was given, so another argument is missing. clap names it.
+        if invocation.positionals.iter().any(|given| is_same_archive(given, &archive)) {
+            return Ok(());
+        }
         invocation.positionals.insert(index, archive);
     }
     Ok(())
@@ -71,6 +76,12 @@ fn missing_argument(invocation: &Invocation) -> Option<usize> {
             let from_backup = invocation.value("from").is_some_and(|from| from == "backup");
             (from_backup || has_point.iter().any(|flag| invocation.has(flag))).then_some(0)
         }
+        // The result would be mistaken for that of the running cluster.
+        ("hashkv" | "status" | "snapshot status" | "keys", []) if invocation.has("endpoints") => {
+            None
+        }
+        // An archive must not be taken for a key, which would then never be erased.
+        ("archive forget" | "history", [only]) if is_source(only) => None,
         (command, []) => ONLY_ARGUMENT.contains(&command).then_some(0),
         ("archive import", [_]) => Some(1),
         ("archive export" | "archive copy" | "archive forget" | "history", [_]) => Some(0),
@@ -78,6 +89,11 @@ fn missing_argument(invocation: &Invocation) -> Option<usize> {
         ("keys" | "get" | "put-back", [only]) => (!is_source(only)).then_some(0),
         _ => None,
     }
+}
+
+fn is_same_archive(given: &OsStr, archive: &OsStr) -> bool {
+    let given = given.to_string_lossy();
+    is_same(given.split('@').next().unwrap_or_default(), &archive.to_string_lossy())
 }
 
 fn takes_point(command: &str) -> bool {

@@ -70,7 +70,10 @@ pub(super) fn add_to(mut root: Command) -> Command {
     for (names, _) in FOREIGN {
         let foreign = |name: &'static str| {
             let rest = Arg::new("rest").num_args(0..).trailing_var_arg(true);
-            Command::new(name).hide(true).arg(rest)
+            Command::new(name)
+                .about("Only etcdctl or etcdutl has this command")
+                .hide(true)
+                .arg(rest)
         };
         root = match names.split_once(' ') {
             Some((parent, name)) => root.mut_subcommand(parent, |it| it.subcommand(foreign(name))),

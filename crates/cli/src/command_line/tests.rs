@@ -52,6 +52,14 @@ fn flags_may_come_before_the_command() {
 }
 
 #[test]
+fn an_error_names_the_mistake_and_not_a_leading_flag() {
+    for (line, mistake) in [("member lst", "'lst'"), ("member list --bogus", "'--bogus'")] {
+        let error = check_syntax(&format!("rekindle --endpoints e {line}")).unwrap_err();
+        assert!(error.contains(mistake), "{error}");
+    }
+}
+
+#[test]
 fn switches_take_true_and_false() {
     check_same("restore f --skip-hash-check=true --yes=false", "restore f --skip-hash-check");
     check_same("restore f --yes --yes=0 --allow-little-space=T", "restore f --skip-space-check");
@@ -106,6 +114,13 @@ fn the_configured_archive_is_the_default() {
         ("archive import f", "archive import f s3://b/a"),
     ] {
         check_same(&format!("--config c {line}"), canonical);
+    }
+    for incomplete in ["archive forget s3://b/a/", "archive copy s3://b/a", "hashkv --endpoints e"]
+    {
+        assert!(
+            check_syntax(&format!("rekindle --config c {incomplete}")).is_err(),
+            "{incomplete}"
+        );
     }
     let parsed = check_syntax("rekindle archive verify --config c").unwrap();
     let Parsed::Archive(archive) = parsed.command else { unreachable!() };

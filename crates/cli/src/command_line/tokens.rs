@@ -16,13 +16,15 @@ pub(super) struct Flag {
 }
 
 /// A command line in canonical order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Invocation {
     program: OsString,
     /// The command and its subcommand, separated by a space.
     pub command: String,
     flags: Vec<Flag>,
     pub positionals: Vec<OsString>,
+    /// Arguments that contain a mistake or a request for help. They are passed to clap unchanged.
+    unparsed: Vec<OsString>,
 }
 
 impl Invocation {
@@ -44,25 +46,45 @@ impl Invocation {
         leading: &[OsString],
         arguments: &[OsString],
     ) -> Option<Self> {
+        let mut mistaken = None;
         for (index, word) in arguments.iter().enumerate() {
             let Some(subcommand) = command.find_subcommand(word) else { continue };
             let (before, after) = arguments.split_at(index);
+            // Only flags and their values can come before a subcommand.
+            let is_flag = |word: &OsString| word.as_bytes().starts_with(b"-");
+            if before.first().is_some_and(|word| !is_flag(word)) {
+                break;
+            }
             let leading = [leading, before].concat();
             if let Some(mut found) = Self::scan_below(root, subcommand, &leading, &after[1..]) {
                 let names = format!("{} {}", subcommand.get_name(), found.command);
                 found.command = names.trim_end().to_owned();
-                return Some(found);
+                if found.unparsed.is_empty() {
+                    return Some(found);
+                }
+                mistaken.get_or_insert(found);
             }
         }
-        let (program, names) = (OsString::new(), String::new());
-        let mut found = Self { program, command: names, flags: vec![], positionals: vec![] };
+        if mistaken.is_some() {
+            return mistaken;
+        }
+        let mut found = Self::default();
+        // A group such as `member` is reached only if its subcommand is missing or mistyped.
+        if command.is_subcommand_required_set() {
+            let unparsed = if arguments.is_empty() { leading } else { arguments }.to_vec();
+            return Some(Self { unparsed, ..found });
+        }
         found.read(root, command, leading)?;
         if !found.positionals.is_empty() {
             return None;
         }
-        found.read(root, command, arguments)?;
-        let names_subcommand = command.has_subcommands() && !found.positionals.is_empty();
-        (!names_subcommand).then_some(found)
+        let is_valid = found.read(root, command, arguments).is_some()
+            && (!command.has_subcommands() || found.positionals.is_empty());
+        if !is_valid {
+            // The mistake goes first, so that clap reports it and not a flag before the command.
+            return Some(Self { unparsed: [arguments, leading].concat(), ..Self::default() });
+        }
+        Some(found)
     }
 
     /// Adds flags and positional arguments. Returns `None` at an unknown or incomplete flag.
@@ -125,6 +147,7 @@ impl Invocation {
     pub(super) fn into_arguments(self) -> Vec<OsString> {
         let mut arguments = vec![self.program];
         arguments.extend(self.command.split(' ').map(OsString::from));
+        arguments.extend(self.unparsed);
         arguments.extend(self.flags.into_iter().flat_map(|flag| flag.arguments));
         if self.positionals.iter().any(|word| word.as_bytes().starts_with(b"-")) {
             arguments.push("--".into());
