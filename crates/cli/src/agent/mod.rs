@@ -2,7 +2,7 @@
 
 mod check;
 
-pub(crate) use check::check_etcd;
+pub(crate) use check::{check_dashboard, check_etcd};
 
 use crate::archive::{Pin, keep_to_ourselves, open_configured};
 use crate::configured;

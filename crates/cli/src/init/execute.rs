@@ -37,16 +37,20 @@ pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure
     let place = plan.place.to_string();
     let mut backup = None;
     if plan.takes_backup {
-        let printed = run_step(plan, "the first backup", &["save", &place, "--write-out=json"])?;
+        let fingerprint = format!("--fingerprint={}", archive.fingerprint());
+        let mut save = vec!["save", place.as_str(), "--write-out=json"];
+        // The user does not have to confirm the keys of an archive that this run has created.
+        save.extend(plan.existing.is_none().then_some(fingerprint.as_str()));
+        let printed = run_step(plan, "the first backup", &save, Stdio::inherit())?;
         backup = Some(serde_json::from_slice(&printed).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
     }
     if plan.verifies {
         let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
-        run_step(plan, "verification of the backup", &verify)?;
+        run_step(plan, "verification of the backup", &verify, Stdio::inherit())?;
     }
-    run_step(plan, "the configuration check", &["agent", "--check", "--strict"])?;
+    run_step(plan, "the configuration check", &["agent", "--check", "--strict"], Stdio::piped())?;
     Ok(Outcome { fingerprint: archive.fingerprint(), backup })
 }
 
@@ -68,8 +72,8 @@ fn create_archive(plan: &Plan, store: &StoreArgs) -> Result<Archive, Failure> {
 }
 
 /// Runs a command as the agent will: with the written configuration, and without credentials in the environment. Returns
-/// its standard output.
-fn run_step(plan: &Plan, step: &str, words: &[&str]) -> Result<Vec<u8>, Failure> {
+/// its standard output. If `stderr` is piped, the error of a failed command is printed after its report.
+fn run_step(plan: &Plan, step: &str, words: &[&str], stderr: Stdio) -> Result<Vec<u8>, Failure> {
     let kept = NETWORK_VARIABLES.into_iter().chain(["PATH", "NO_COLOR"]);
     let output = Command::new(&plan.program)
         .args(words)
@@ -78,13 +82,15 @@ fn run_step(plan: &Plan, step: &str, words: &[&str]) -> Result<Vec<u8>, Failure>
         .env_clear()
         .envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))))
         .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
+        .stderr(stderr)
         .output()
         .map_err(|error| Failure::io("running", &plan.program, &error))?;
+    let messages = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
+        eprint!("{messages}");
         return Ok(output.stdout);
     }
-    eprint!("{}", String::from_utf8_lossy(&output.stdout));
+    eprint!("{}{messages}", String::from_utf8_lossy(&output.stdout));
     let code = match output.status.code() {
         Some(code) if code == Code::Interrupted as i32 => Code::Interrupted,
         code => Code::of_exit(code),

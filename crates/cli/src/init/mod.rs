@@ -22,18 +22,13 @@ use plan::Plan;
 use rekindle_archive::Recipient;
 use std::path::{Path, PathBuf};
 
-const EXAMPLES: &str = "Examples:
-  rekindle init /backup/etcd
-  rekindle init s3://backup/etcd --endpoint-url https://minio.example:9000
-  rekindle init /backup/etcd --endpoints https://10.0.0.1:2379 --cacert ca.crt --user root --dry-run";
-
 /// Set up encrypted continuous backup and take the first backup
 ///
 /// Connects to etcd, tests the storage, and creates an encrypted archive with its private keys. Then writes the agent's
 /// configuration, takes and verifies the first backup, and prints how to start the agent. Passwords and storage credentials
 /// are copied to files with mode 0600. No file is overwritten, and the command can be run again after a failure.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = format!("{ENVIRONMENT}\n\n{EXAMPLES}"))]
+#[command(after_help = ENVIRONMENT)]
 pub(crate) struct SetupArgs {
     /// Location of the archive: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
     #[arg(required_unless_present = "storage_provider")]

@@ -10,6 +10,22 @@ use std::path::{Component, Path, PathBuf};
 /// The state directory of root, and of the systemd service.
 pub(super) const SYSTEM_STATE: &str = "/var/lib/rekindle";
 
+/// The names that Rekindle or the file system creates directly in a state directory.
+const STATE_ENTRIES: [&str; 12] = [
+    "agent.id",
+    "agent.lock",
+    "check.json",
+    "clusters",
+    "config.part",
+    "config.yaml",
+    "lost+found",
+    "pause.json",
+    "pause.part",
+    "requests",
+    "restored",
+    "spool",
+];
+
 /// Absolute paths that can be written to a configuration file.
 #[derive(Debug)]
 pub(super) struct Paths {
@@ -57,31 +73,61 @@ impl Paths {
         self.keys.join(RECOVERY_KEY_FILE)
     }
 
-    /// Refuses locations inside a local archive, and a state directory that holds unrelated files.
+    /// Refuses locations that overlap each other or etcd's data, and a state directory that holds unrelated files.
     pub(super) fn check(&self, archive: Option<&Path>) -> Result<(), Failure> {
-        let flags = [
-            (&self.config, "--write-config"),
-            (&self.keys, "--keys-dir"),
-            (&self.state, "--state-dir"),
-        ];
-        for (path, flag) in flags {
-            if archive.is_some_and(|archive| resolved(path).starts_with(resolved(archive))) {
-                return Err(Failure::usage(format!("{} is inside the archive", path.display()))
-                    .remedy(format!("pass {flag} with a location outside the archive")));
-            }
+        if let Some(archive) = archive {
+            refuse_inside_etcd(archive, "choose an archive location")?;
+        }
+        let (state, archive) = (resolved(&self.state), archive.map(resolved));
+        // The last value is whether the path must be outside the state directory, whose files the agent replaces.
+        for (path, flag, avoids_state) in [
+            (&self.config, "--write-config", true),
+            (&self.keys, "--keys-dir", true),
+            (&self.state, "--state-dir", false),
+        ] {
+            let action = format!("pass {flag} with a location");
+            refuse_inside_etcd(path, &action)?;
+            let real = resolved(path);
+            let container = if archive.as_ref().is_some_and(|archive| real.starts_with(archive)) {
+                "the archive"
+            } else if avoids_state && real.starts_with(&state) {
+                "the state directory"
+            } else {
+                continue;
+            };
+            return Err(Failure::usage(format!("{} is inside {container}", path.display()))
+                .remedy(format!("{action} outside {container}")));
         }
         // The agent's user becomes the owner of everything in the state directory.
-        let names = std::fs::read_dir(&self.state).into_iter().flatten().flatten();
-        let names: Vec<_> =
-            names.map(|it| it.file_name()).filter(|it| it != "lost+found").collect();
-        if !names.is_empty() && !names.iter().any(|name| name == "clusters" || name == "spool") {
-            let what = format!("state directory {} contains unrelated files", self.state.display());
-            return Err(
-                Failure::refused(what).remedy("pass --state-dir with a new or empty directory")
-            );
-        }
-        Ok(())
+        let is_own = |path: &Path| {
+            STATE_ENTRIES.iter().any(|name| path.ends_with(name))
+                || archive.as_ref().is_some_and(|archive| archive.starts_with(path))
+        };
+        let entries = std::fs::read_dir(&state).into_iter().flatten().flatten();
+        let Some(other) = entries.map(|it| it.path()).find(|path| !is_own(path)) else {
+            return Ok(());
+        };
+        let what = format!(
+            "state directory {} contains files that do not belong to Rekindle, such as {}",
+            self.state.display(),
+            other.display()
+        );
+        Err(Failure::refused(what).remedy("pass --state-dir with a new or empty directory"))
     }
+}
+
+/// Refuses a path inside an etcd data directory. `action` is the start of the remedy.
+fn refuse_inside_etcd(path: &Path, action: &str) -> Result<(), Failure> {
+    let real = resolved(path);
+    let Some(data) = real.ancestors().find(|it| it.join("member/snap/db").exists()) else {
+        return Ok(());
+    };
+    let what = format!(
+        "{} is inside etcd's data directory {}, which a restore renames and replaces",
+        path.display(),
+        data.display()
+    );
+    Err(Failure::refused(what).remedy(format!("{action} outside {}", data.display())))
 }
 
 /// Makes a path absolute. Symbolic links are kept, because certificates are often rotated by replacing one.

@@ -5,7 +5,7 @@ use super::files::{PRIVATE, PUBLIC, PlannedFile, read_existing};
 use super::paths::{Paths, absolute};
 use super::systemd::{self, Access, Installed, Service};
 use super::{SetupArgs, etcd, storage};
-use crate::agent::check_etcd;
+use crate::agent::{check_dashboard, check_etcd};
 use crate::archive::{Pin, ReadKeys, ensure_empty, identities};
 use crate::args::StoreArgs;
 use crate::connect::environment;
@@ -71,6 +71,7 @@ impl Plan {
             storage_env: &storage.env,
             host_files,
         })?;
+        check_listen(&config, &config_file)?;
         let program = std::env::current_exe();
         let mut plan = Self {
             program: program
@@ -163,10 +164,10 @@ impl Plan {
         };
         if let Some(key) = self.recipients.iter().find(|key| !opened.recipients().contains(key)) {
             return Err(Failure::refused(format!(
-                "archive {place} already exists without recipient {key}"
+                "archive {place} already exists and is not encrypted to the public key {key} (--recipient)"
             ))
             .remedy(format!(
-                "add the recipient: rekindle archive rekey {} --add {key} --identity {}",
+                "add the public key to the archive: rekindle archive rekey {} --add {key} --identity {}",
                 quoted(&place.to_string()),
                 quoted(&path.to_string_lossy())
             )));
@@ -194,7 +195,7 @@ impl Plan {
             if found.is_some() && found != file.content {
                 let (path, purpose) = (file.path.display(), &file.purpose);
                 eprintln!(
-                    "warning: keeping {path}, which differs from the {purpose} for these settings. Remove the file to have it regenerated"
+                    "warning: keeping {path}, which differs from the {purpose} for these settings. Remove the file and run rekindle init again to regenerate it"
                 );
             }
             self.files.push(if found.is_some() { file.kept() } else { file });
@@ -231,9 +232,21 @@ fn plan_config(settings: &Settings<'_>) -> Result<(PlannedFile, Config), Failure
     }
     let path = quoted(&path.to_string_lossy());
     Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(format!(
-        "move the file away or pass another --write-config. To keep the existing settings, test \
+        "rename the file, or pass another path with --write-config. To keep the existing settings, test \
          them with rekindle agent --config {path} --check --strict"
     )))
+}
+
+/// Tests the dashboard's address before it is written to the configuration, which a later run would not replace.
+fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
+    let remedy = match file.content {
+        Some(_) => "pass --listen with another address, or --listen off".to_owned(),
+        None => format!(
+            "set listen in {} to another address or to off, and pass the same value with --listen",
+            file.path.display()
+        ),
+    };
+    check_dashboard(config).map_err(|failure| failure.remedy(remedy))
 }
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.

@@ -89,7 +89,7 @@ fn result_text(plan: &Plan, outcome: &Outcome) -> String {
             plan.paths.recovery_key().display()
         ),
         false => {
-            "Make sure that a private key of the archive is stored away from this host.".to_owned()
+            "Make sure that a private key of the archive is stored outside this host.".to_owned()
         }
     };
     let mut text = format!(

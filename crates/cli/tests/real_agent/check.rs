@@ -35,7 +35,7 @@ fn wrong_settings_fail_only_the_strict_check() {
     };
     let passed = check("  archives:", &snapshots("s3://backup/snapshots/%F.db"), &["--strict"]);
     assert!(passed.status.success(), "{}", told(&passed));
-    for expected in ["prune-main", "next run 2", "window: 7d", "snapshots s"] {
+    for expected in ["prune-main", "next run 2", "window: 7d", "snapshots s", "    base backup  "] {
         assert!(told(&passed).contains(expected), "{expected}: {}", told(&passed));
     }
 
@@ -63,6 +63,9 @@ fn wrong_settings_fail_only_the_strict_check() {
         assert_eq!(strict.status.code(), Some(1), "{report}");
         assert!(report.contains(&format!("FAILED  {subject}")), "{from}: {report}");
         assert!(!report.contains("canary") && !report.contains("timed out"), "{report}");
+        for flag in ["--endpoint", "--cacert", "--store-ca", "--user", "--identity"] {
+            assert!(!report.contains(flag), "{report}");
+        }
         if to == closed {
             let lenient = check(from, to, &[]);
             assert!(

@@ -8,6 +8,7 @@ use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -201,6 +202,37 @@ fn nothing_is_overwritten_and_every_step_can_be_repeated() {
         assert_eq!(result["fingerprint"] == first["fingerprint"], lacking < 4);
         assert_eq!(fs::read(host.path("keys #1/identity.txt")).unwrap(), identity);
     }
+}
+
+#[test]
+fn unusable_locations_and_a_busy_port_are_refused_before_anything_is_written() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    let init = |archive: &str, keys: &str, state: &str, listen: &str| {
+        let mut init = host.command(["init", archive, "--yes", "--write-config=etc/config.yaml"]);
+        init.args(["--keys-dir", keys, "--state-dir", state, "--listen", listen]);
+        init.args(["--endpoints", cluster.member(0).client_url()]);
+        init
+    };
+    for directory in ["var/spool", "var/log", "data/member/snap"] {
+        fs::create_dir_all(host.path(directory)).unwrap();
+    }
+    fs::write(host.path("data/member/snap/db"), "").unwrap();
+    for (code, archive, keys, state) in [
+        (4, "archive", "keys", "var"),
+        (2, "archive", "state/keys", "state"),
+        (2, "archive", "keys", "etc"),
+        (4, "data/archive", "keys", "state"),
+        (4, "archive", "data/keys", "state"),
+        (4, "archive", "keys", "data/state"),
+    ] {
+        host.expect_unchanged(code, &mut init(archive, keys, state, "off"));
+    }
+    let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = busy.local_addr().unwrap().to_string();
+    host.expect_unchanged(1, &mut init("state/archive", "keys", "state", &address));
+    let output = init("state/archive", "keys", "state", "off").output().unwrap();
+    assert!(output.status.success(), "{}", told(&output));
+    host.expect_unchanged(0, &mut init("state/archive", "keys", "state", "off"));
 }
 
 #[test]

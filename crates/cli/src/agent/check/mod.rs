@@ -2,6 +2,7 @@
 
 mod etcd;
 mod host;
+mod keys;
 mod schedule;
 mod storage;
 
@@ -98,6 +99,11 @@ pub(super) fn run(path: &Path, config: &Config, strict: bool) -> Result<(), Fail
     conclude(&all, strict)
 }
 
+/// Checks that the agent's HTTP server can start, unless the agent is already running.
+pub(crate) fn check_dashboard(config: &Config) -> Result<(), Failure> {
+    host::check_listener(config).map(drop)
+}
+
 fn start_host(config: &Config) -> Vec<Running> {
     let (state, config) = (config.state.clone(), config.clone());
     vec![
@@ -108,7 +114,9 @@ fn start_host(config: &Config) -> Vec<Running> {
 
 fn start_cluster(config: &Config, cluster: &Cluster) -> Vec<Running> {
     let own = cluster.clone();
-    let etcd = move || check_etcd(&connect::check(&own)?).map(Passed::from);
+    let etcd = move || {
+        check_etcd(&connect::check(&own)?).map(Passed::from).map_err(keys::without_timeout_flag)
+    };
     let mut checks = vec![Running::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
         let (subject, spool) = (format!("archive {}", archive.name), config.spool_of(cluster));
@@ -139,7 +147,8 @@ fn report(checks: &[Finished]) -> String {
         Ok(passed) => (format!("  OK      {subject}"), passed.detail.clone()),
         Err(Failure { what, remedy, .. }) => {
             let remedy = remedy.as_ref().map(|remedy| format!("\nwhat to do: {remedy}"));
-            (format!("  FAILED  {subject}"), format!("{what}{}", remedy.unwrap_or_default()))
+            let text = format!("{what}{}", remedy.unwrap_or_default());
+            (format!("  FAILED  {subject}"), keys::instead_of_flags(&text))
         }
     });
     aligned(rows)

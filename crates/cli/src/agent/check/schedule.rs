@@ -19,11 +19,16 @@ pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Fai
         ("    continuous backup".to_owned(), when)
     });
     let jobs = jobs_of(cluster).map_err(Failure::usage)?;
-    let jobs = jobs.iter().map(|job| (format!("    {}", job.name), describe_job(cluster, job)));
+    let jobs = jobs.iter().map(|job| (format!("    {}", label(job)), describe_job(cluster, job)));
     text += &aligned(continuous.into_iter().chain(jobs));
     text += "\n  Retention\n";
     let retention = cluster.retention().into_iter();
     Ok(text + &aligned(retention.map(|it| (format!("    {}", it.subject), it.summary))))
+}
+
+/// The job's name. The jobs `base` and `base-ARCHIVE` are labelled with what they do.
+fn label(job: &Job) -> &str {
+    if job.name == "base" || job.name.starts_with("base-") { "base backup" } else { &job.name }
 }
 
 fn describe_job(cluster: &Cluster, job: &Job) -> String {

@@ -66,7 +66,7 @@ pub(super) fn check_archive(settings: &config::Archive, spool: &Path) -> Result<
     } else {
         let files = settings.identities.clone();
         archive.with_identities(&identities(&settings.place, &ReadKeys::default(), files)?)?;
-        "encrypted; the private key decrypts it"
+        "encrypted; the configured private key matches"
     };
     let detail = format!("{} is writable and {encryption}", settings.place);
     Ok(Passed { detail, is_unencrypted_archive, conflicts })
