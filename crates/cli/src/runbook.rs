@@ -128,7 +128,7 @@ impl<'a> Source<'a> {
             } else {
                 names.join(", ")
             };
-            line(&format!("Credentials: {names}. They are kept at: {BLANK}"));
+            line(&format!("Credentials: {names}. Where they are stored: {BLANK}"));
         }
         let is_sealed = match &self.opened {
             Ok(opened) => {
@@ -153,7 +153,10 @@ impl<'a> Source<'a> {
                     failure.what
                 ));
                 line(&format!("Archive ID {BLANK}, key fingerprint {BLANK}"));
-                line(&format!("Encrypted (yes or no): {BLANK}. If yes, the next item applies."));
+                line(&format!(
+                    "Is the archive encrypted (yes or no)? {BLANK}. If yes, you need a private \
+                     key, as described in the next item."
+                ));
                 true
             }
         };

@@ -72,7 +72,7 @@ pub enum Error {
         reason: String,
     },
     /// Something that this program did not make stands where it would build.
-    #[error("{} already exists, and is not a leftover of an unfinished restore", path.display())]
+    #[error("{} already exists, and was not created by an unfinished restore", path.display())]
     InTheWay {
         /// What it is.
         path: PathBuf,

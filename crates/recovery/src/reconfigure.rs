@@ -157,7 +157,8 @@ fn of_nothing(members: &[Listed], peer_urls: &[String]) -> Start {
     match members.iter().find(is_own) {
         Some(member) if !member.started => Start::Join,
         Some(_) => Start::Refuse(
-            "the member's data is lost, but the cluster still lists it as a started member"
+            "the member's data is lost, but the member is still registered in the cluster and has \
+             run before"
                 .to_owned(),
             REPLACE,
         ),
@@ -180,8 +181,8 @@ fn alone(known: &Known, allow_fresh: bool) -> Start {
              recover`",
         ),
         Known::Away(why) => Start::Wait(format!(
-            "cannot read an archive that may have the newest data of the cluster: {why} (if it is \
-             permanently lost, select another with `rekindle reconfigure ARCHIVE`)"
+            "cannot read an archive that may have the newest data of the cluster: {why}. If that \
+             archive is permanently lost, select another with `rekindle reconfigure ARCHIVE`"
         )),
         Known::Cluster { gone, all } if gone >= all && *all > 0 => Start::Restore,
         Known::Cluster { gone, all } => Start::Wait(format!(

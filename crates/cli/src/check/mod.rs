@@ -49,7 +49,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
     pub timeout: Duration,
     /// Keep check results in this file between runs, so that a member counts as failed only after
-    /// --failure-threshold failed checks. Use it with timers
+    /// --failure-threshold failed checks. Use this flag when a timer or cron job runs the check
     #[arg(long, value_name = "FILE")]
     pub state: Option<PathBuf>,
     /// Number of consecutive failed checks before a member counts as failed (with --state or

@@ -196,7 +196,8 @@ impl Next {
             }
             Step::Compare(name) => format!(
                 "run `rekindle save FILE` with only the endpoint of {name}, then `rekindle diff \
-                 ARCHIVE FILE`. Replace the member only if it lacks data"
+                 ARCHIVE FILE`. Replace the member only if the comparison shows that the member \
+                 is missing data"
             ),
             Step::Recover => {
                 "run `rekindle recover ARCHIVE --host ...` (add --dry-run to see the data loss \

@@ -73,8 +73,8 @@ pub(crate) struct DrillArgs {
     /// Restore only the current version of each key, as restore --compact does.
     #[arg(long)]
     pub compact: bool,
-    /// Quota of the cluster, in bytes; the drill fails if the database does not fit [default: the
-    /// quota in the configured manifest, else no limit]
+    /// Database size limit of the cluster, in bytes. The drill fails if the database is larger
+    /// [default: the quota in the configured manifest, else no limit]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for the temporary etcd to start
@@ -382,19 +382,22 @@ impl Report<'_> {
         let revision = grouped(self.want.revision.get());
         let (said, until) = match seen.booted {
             true => (
-                format!("{verdict}: etcd started; expected HashKV {hash} at revision {revision}"),
+                format!(
+                    "{verdict}: etcd started; expected and actual HashKV were compared (backup: \
+                     {hash} at revision {revision})"
+                ),
                 "to start etcd",
             ),
             false => (
                 format!(
-                    "{verdict}: the restored files are valid; expected HashKV {hash} at \
-                         revision {revision}; {NOT_BOOTED}"
+                    "{verdict}: the restored files are valid; expected and actual HashKV were \
+                         compared (backup: {hash} at revision {revision}); {NOT_BOOTED}"
                 ),
                 "to check the restored files",
             ),
         };
         let took = format!(
-            "{:.1} s: {:.1} s to restore, {:.1} s {until}",
+            "{:.1} s in total ({:.1} s to restore, {:.1} s {until})",
             self.all.as_secs_f64(),
             self.restored.as_secs_f64(),
             seen.took.as_secs_f64()
@@ -437,7 +440,10 @@ impl Seen {
                 let (member, revision) = (entry.facts.member, grouped(entry.facts.last.get()));
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
-            None => "not compared: no member hash was recorded for this restore point".to_owned(),
+            None => {
+                "not compared with the cluster: no member hash was recorded for this restore point"
+                    .to_owned()
+            }
         }
     }
 }

@@ -142,7 +142,10 @@ impl Archives {
             let others = archive.store().list(TIMELINES).map_err(|fault| fault.to_string())?;
             return match others.is_empty() {
                 true => Ok(None),
-                false => Err(format!("archive {place} has data of a cluster, but no base backup")),
+                false => Err(format!(
+                    "archive {place} contains data from a cluster, but has no base backup to \
+                     restore from"
+                )),
             };
         }
         let notes = self.meeting.notes(&archive).map_err(|fault| fault.to_string())?;
@@ -174,7 +177,10 @@ impl Archives {
         std::thread::spawn(move || {
             for place in &archives.places {
                 if let Err(why) = archives.make_amends_in(place, &own, cluster) {
-                    eprintln!("warning: cannot record in {place} that this host has data: {why}");
+                    eprintln!(
+                        "warning: cannot record in archive {place} that this host has etcd data: \
+                         {why}"
+                    );
                 }
             }
             // The receiver may have timed out.
@@ -182,8 +188,8 @@ impl Archives {
         });
         if wait.recv_timeout(AMENDS_WITHIN).is_err() {
             eprintln!(
-                "warning: an archive did not respond in time, so this host's recorded status \
-                 there may be out of date"
+                "warning: an archive did not respond in time. Its record of whether this \
+                       host has etcd data may be out of date"
             );
         }
     }

@@ -60,7 +60,7 @@ pub(crate) enum HostStep {
         #[arg(long)]
         initial_cluster: String,
     },
-    /// Stop etcd and fence its data directory
+    /// Stop etcd and fence its data directory, so that etcd cannot start on it
     Fence {
         #[arg(long)]
         id: String,
@@ -78,7 +78,7 @@ pub(crate) enum HostStep {
         /// etcd binary that first applies the entries that are only in the WAL
         #[arg(long)]
         etcd: Option<PathBuf>,
-        /// Timeout for applying the WAL entries
+        /// Timeout for applying the write-ahead log (WAL) entries to the database
         #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
         serves_within: Duration,
     },
@@ -91,7 +91,8 @@ pub(crate) enum HostStep {
     Stage {
         #[arg(long)]
         id: String,
-        /// Label of the restore source, used to recognise the source when a recovery resumes
+        /// Label of the backup being restored. A resumed recovery uses the label to check that the
+        /// backup is the same
         #[arg(long)]
         from: String,
         #[arg(long)]
@@ -139,7 +140,7 @@ pub(crate) enum Then {
     AsBefore,
     /// Start etcd
     Started,
-    /// Keep etcd stopped, and block its start
+    /// Keep etcd stopped, and prevent it from starting
     Stopped,
 }
 

@@ -25,17 +25,18 @@ use std::time::Duration;
 
 /// Decide how this host's etcd must start (for ExecStartPre in its systemd unit)
 ///
-/// A member with intact data starts unchanged. A member without data joins the running cluster if
-/// it has been added there. It starts a new cluster if the archive has never held one. It is
-/// restored from the archive once all hosts have recorded in the archive's storage that their data
-/// is lost. In every other case the command fails, so etcd does not start, and prints what to do.
+/// A member with intact data starts unchanged. For a member without data, there are three cases. If
+/// the member has been added to a running cluster, it joins that cluster. If the archive has never
+/// contained a cluster, the member starts a new cluster. If all hosts have reported in the
+/// archive's storage that their data is lost, the member is restored from the archive. In every
+/// other case, the command fails and prints what to do, and etcd does not start.
 ///
 /// With --env-file, ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE are written to a file for
 /// the unit's EnvironmentFile=.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ReconfigureArgs {
-    /// Archive to check for an earlier cluster, and to restore from [default: all configured
-    /// archives]
+    /// Archive to restore from. It is also used to check whether a cluster existed before [default:
+    /// all configured archives]
     pub archive: Option<String>,
     /// All members of a new or restored cluster, as NAME=PEER-URL,...
     #[arg(long, value_name = "MEMBERS")]
@@ -50,8 +51,9 @@ pub(crate) struct ReconfigureArgs {
     /// In a restore, write only the current version of each key, and mark all history as compacted.
     #[arg(long)]
     pub compact: bool,
-    /// Quota that etcd will run with, in bytes. A restored database that does not fit is refused [default: the quota in
-    /// the manifest or unit, else etcd's default of 2 GiB unless the backup is larger]
+    /// Database size limit that etcd will run with, in bytes. The restore is refused if the
+    /// database is larger. Defaults to the quota in the manifest or systemd unit. If neither sets a
+    /// quota, etcd's default of 2 GiB is used, unless the backup is already larger
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for the responses of the other members
@@ -217,8 +219,8 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
     if let (true, Some(why)) = (serves(&observed), &observed.unlisted) {
         let what = format!("cannot get the member list, although the cluster is available: {why}");
         return Err(Failure::refused(what).remedy(
-            "add --user with a user that may list members and the correct password, or set both \
-             in the configuration",
+            "add --user with the name and password of an etcd user that may list members, or set \
+             both in the configuration",
         ));
     }
     // An endpoint that rejects our credentials is still a cluster, and must not count as absent.

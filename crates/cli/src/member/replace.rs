@@ -320,7 +320,7 @@ impl Replacing<'_> {
             return failure;
         }
         let why = format!(
-            "etcd started with a different identity from the member that was added. {GO_ON}"
+            "etcd started, but not as the member that was just added to the cluster. {GO_ON}"
         );
         match self.here.fence(&format!("{FENCE}{}-wrong", time::for_names()), &why) {
             Ok(()) => failure,
@@ -403,7 +403,7 @@ impl Replacing<'_> {
             ))
             .remedy("stop etcd on this host first if you want to replace the member anyway"),
             Refusal::NoQuorum { serving, quorum } => Failure::refused(format!(
-                "no quorum: cannot replace a member while only {serving} other members are \
+                "no quorum: cannot replace a member while only {serving} other member(s) are \
                  available (quorum: {quorum})"
             ))
             .remedy(
@@ -432,8 +432,8 @@ impl Replacing<'_> {
         let own = log.and_then(|log| local::metadata(&log)).map(|found| found.member.0);
         if !self.members()?.iter().any(|member| Some(member.id) == own) {
             let what = format!(
-                "{name}: cannot roll back, because the member whose data is in {} is no longer in \
-                 the cluster",
+                "{name}: cannot roll back, because the old member has already been removed from \
+                 the cluster. Its data is in {}",
                 aside.display()
             );
             return Err(Failure::refused(what).remedy(

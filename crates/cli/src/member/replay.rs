@@ -187,7 +187,7 @@ fn end(etcd: &mut Etcd) -> Result<(), Failure> {
         if Instant::now() >= until {
             return Err(Failure::new(
                 Code::Failed,
-                "timed out waiting for the temporary etcd that applied the WAL to stop",
+                "the temporary etcd that applied the WAL did not stop in time",
             ));
         }
         std::thread::sleep(LOOK_EVERY);

@@ -98,9 +98,9 @@ impl Here {
         };
         let what = format!("{}: etcd started as {actual} instead of {expected}", self.name);
         Err(self.stop_after(Failure::new(Code::Failed, what).remedy(
-            "make sure that etcd is started with this data directory and with the given --initial-cluster and \
-             --initial-cluster-state (a start command gets them as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE), then \
-             run this command again",
+            "make sure that etcd is started with this data directory and with the given \
+             --initial-cluster and --initial-cluster-state. A start command receives these values \
+             as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE. Then run this command again",
         )))
     }
 

@@ -98,8 +98,8 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
         give.push(format!("mv {data}/member/wal/* {log}/ && rmdir {data}/member/wal"));
     }
     add(
-        "   Give the data to the owner of the data directory (for a new directory, first run \
-         chown etcd:etcd on it):",
+        "   Make the owner of the data directory also own the copied files (if the directory is \
+         new, first run chown etcd:etcd on it):",
         &give,
     );
     add(

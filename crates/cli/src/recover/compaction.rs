@@ -30,7 +30,10 @@ pub(super) fn check_hosts(
     if old.is_empty() {
         return Ok(());
     }
-    let what = format!("rekindle on the host of {} is too old to compact", old.join(", "));
+    let what = format!(
+        "the rekindle version on the host of {} is too old to support --compact",
+        old.join(", ")
+    );
     if args.compact {
         return Err(
             Failure::refused(what).remedy("upgrade rekindle on those hosts, or remove --compact")
@@ -48,7 +51,8 @@ pub(super) fn nothing_is_restored(hosts: &[Seen]) -> Failure {
     let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));
     let name = newest.map_or("backup", |host| &host.name);
     Failure::refused(
-        "--compact has no effect: a quorum has intact data and would only be restarted",
+        "--compact has no effect: a quorum of members has intact data, so they would be \
+         restarted, not restored",
     )
     .remedy(format!(
         "add --from={} to restore all members from that member's data, or remove --compact",

@@ -22,15 +22,19 @@ impl Recovery<'_> {
 
 fn only_cluster(cluster: u64, mut observed: Observed) -> (Observed, Option<String>) {
     if let Some(other) = observed.cluster.filter(|listed| *listed != cluster) {
-        let why = format!("the endpoints answer as cluster {other:x} instead of {cluster:x}");
+        let why = format!(
+            "the endpoints belong to cluster {other:x} instead of the expected cluster {cluster:x}"
+        );
         return (Observed { unlisted: Some(why.clone()), ..Observed::default() }, Some(why));
     }
     let mut foreign = None;
     for seen in observed.members.iter_mut().flat_map(|member| &mut member.seen) {
         let answered = seen.status.as_ref().ok().map(|status| status.header.cluster_id);
         if let Some(other) = answered.filter(|answered| *answered != cluster) {
-            let why =
-                format!("{} answers as cluster {other:x} instead of {cluster:x}", seen.endpoint);
+            let why = format!(
+                "{} belongs to cluster {other:x} instead of the expected cluster {cluster:x}",
+                seen.endpoint
+            );
             *seen = Seen { status: Err(why.clone()), read: Err(why.clone()), ..seen.clone() };
             foreign = Some(why);
         }

@@ -78,7 +78,8 @@ impl Recovery<'_> {
         ));
         if conflicts {
             failure = failure.and(
-                "the data directories and the backup allow several member lists, and the recovery must be safe for each",
+                "the member list is uncertain: the data directories and the backup indicate \
+                      several possible lists. The recovery must be safe for all of them",
             );
         }
         if !self.args.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
@@ -90,7 +91,8 @@ impl Recovery<'_> {
         let flags: Vec<_> =
             names.iter().map(|name| format!("--exclude-member {}", quoted(name))).collect();
         failure.remedy(format!(
-            "add their hosts with --host. If they are permanently off, add {}",
+            "add the hosts of these members with --host. If those hosts are permanently switched \
+             off, add {}",
             flags.join(" ")
         ))
     }

@@ -83,8 +83,9 @@ pub(crate) struct RecoverArgs {
     /// [default: the source that loses the least data]
     #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
-    /// etcd binary of the cluster's version on the source host. It applies committed entries that
-    /// are only in the WAL to a copy of the data [default: etcd in that host's PATH]
+    /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
+    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
+    /// (WAL) [default: etcd in that host's PATH]
     #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
     /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
@@ -95,8 +96,8 @@ pub(crate) struct RecoverArgs {
     /// All members as NAME=PEER-URL,... (with --members)
     #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
     pub initial_cluster: Option<String>,
-    /// Create the directories of --members even if a cluster still answers at the peer URLs. Stop
-    /// that cluster before you copy them
+    /// With --members, create the data directories even if a cluster is still running at the peer
+    /// URLs. Stop that cluster before you copy the directories
     #[arg(long, requires = "members", help_heading = "Hosts")]
     pub allow_live_peers: bool,
     /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
@@ -113,8 +114,8 @@ pub(crate) struct RecoverArgs {
     /// start again
     #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
     pub without: Vec<String>,
-    /// Do not recover now. Instead, declare the hosts of these members permanently off, so that
-    /// automatic recovery continues without them
+    /// Declare that the hosts of these members are permanently switched off, so that automatic
+    /// recovery continues without them. This command then does not run a recovery itself
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
           conflicts_with_all = ["source", "hosts", "id", "members"], help_heading = "Hosts")]
     pub declare_dead: Vec<String>,
@@ -128,8 +129,9 @@ pub(crate) struct RecoverArgs {
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
-    /// Quota that etcd will run with, in bytes. A database that does not fit is refused [default: the quota that
-    /// each host's manifest or unit gives etcd; with a start command, 2 GiB unless the backup is larger]
+    /// Database size limit that etcd will run with, in bytes. The recovery is refused if the
+    /// database is larger. Defaults to the quota in each host's manifest or systemd unit. On a host
+    /// that uses a start command, the default is 2 GiB, unless the backup is already larger
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy
@@ -138,7 +140,7 @@ pub(crate) struct RecoverArgs {
     /// Resume the interrupted recovery with this ID
     #[arg(long = "resume", alias = "id", value_name = "ID")]
     pub id: Option<String>,
-    /// Roll back the interrupted or failed recovery that --resume names
+    /// Roll back an interrupted or failed recovery. Give its ID with --resume
     #[arg(long = "rollback", alias = "undo", requires = "id")]
     pub undo: bool,
     /// Print the plan and change nothing
@@ -155,9 +157,9 @@ pub(crate) struct RecoverArgs {
     pub keys: ReadKeys,
     #[command(flatten)]
     pub point: PointArgs,
-    /// Which users, roles and passwords to restore if the restore point would grant access that has
-    /// since been revoked: `point` (as at the restore point) or `latest` (as in the newest base
-    /// backup)
+    /// Which users, roles and passwords to restore: `point` (those at the restore point) or
+    /// `latest` (those in the newest base backup). Required if the restore would give back access
+    /// that was later revoked
     #[arg(long, value_name = "WHICH", value_enum)]
     pub accept_auth_from: Option<AuthFrom>,
     #[command(flatten)]
@@ -696,7 +698,10 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
         Hopeless::SeveralClusters => {
             let of = seen.iter().filter_map(|it| Some((&it.name, it.data.as_ref()?.facts())));
             let of = of.map(|(name, data)| {
-                format!("{name} has cluster {:x} up to revision {}", data.cluster, data.revision)
+                format!(
+                    "{name} has data of cluster {:x} up to revision {}",
+                    data.cluster, data.revision
+                )
             });
             let of = of.collect::<Vec<_>>().join(", ");
             Failure::refused(format!("the hosts have data from different clusters: {of}")).remedy(
@@ -710,7 +715,8 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
             let (name, entries) = host.unwrap_or_default();
             Failure::refused(format!(
                 "cannot determine the newest source: the backup is newer than the database of \
-                 {name}, but that member's WAL has {entries} more entries that are not applied yet"
+                 {name}, but that member's write-ahead log (WAL) has {entries} more entries, \
+                 which may be newer than the backup"
             ))
             .remedy(format!(
                 "add `--from {name}` to restore that member's data including its WAL, or `--from \

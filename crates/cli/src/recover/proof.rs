@@ -74,8 +74,8 @@ impl Recovery<'_> {
             staged.hash
         );
         Err(Failure::new(Code::BadData, what).remedy(
-            "keep clients away from this cluster, keep the old data (*.fenced-ID), and restore \
-             from another point",
+            "do not let clients use this cluster. Keep the old data directories (*.fenced-ID), \
+             and restore from another restore point",
         ))
     }
 }

@@ -46,13 +46,13 @@ impl Recovery<'_> {
                 backup.revision
             ))
             .remedy("add --allow-healthy-cluster to restore the cluster from the backup"),
-            None => Failure::refused(format!(
-                "the cluster is serving requests (revision {revision})"
-            ))
-            .remedy(
-                "run `rekindle replace` if only one member is lost, which loses no data. To \
-                     restore from a backup anyway, add --allow-healthy-cluster",
-            ),
+            None => {
+                Failure::refused(format!("the cluster is serving requests (revision {revision})"))
+                    .remedy(
+                        "run `rekindle replace` if only one member is lost. A replacement loses no \
+                     data. To restore from a backup anyway, add --allow-healthy-cluster",
+                    )
+            }
         })
     }
 }

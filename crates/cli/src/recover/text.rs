@@ -142,7 +142,8 @@ impl Plan<'_> {
         let seen = &self.seen[at];
         let mut text = format!("All members will be restored from {}.\n", member(&seen.name));
         text += &self.log.as_ref().map(LogAlone::text).unwrap_or_default();
-        text += "  writes that were committed without this member will be lost\n";
+        text += "  any writes that the cluster committed but this member did not receive will be \
+             lost\n";
         if let Some((backup, own)) = self.backup.zip(seen.data.as_ref()) {
             let lost = own.revision - backup.revision;
             let _ = writeln!(
@@ -195,7 +196,7 @@ impl Plan<'_> {
             ];
             for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
                 let count = grouped(names.len());
-                let _ = writeln!(text, "    {count} keys {fate}: {}", some_of(names));
+                let _ = writeln!(text, "    {count} key(s) {fate}: {}", some_of(names));
             }
             if changed.written > 0 {
                 let count = grouped(changed.written);
@@ -222,7 +223,10 @@ fn keys(seen: &Seen) -> String {
         (true, _) => String::new(),
         (false, true) => format!(" (keys: {})", counts.join(", ")),
         (false, false) => {
-            format!(" (keys: {}; created or deleted by kind: {kinds})", counts.join(", "))
+            format!(
+                " (keys: {}; Kubernetes objects created or deleted: {kinds})",
+                counts.join(", ")
+            )
         }
     }
 }

@@ -25,8 +25,9 @@ impl Recovery<'_> {
             && let Some(revision) = self.serves(&seen)?
         {
             return Err(Failure::refused(format!(
-                "the cluster is serving requests (revision {revision}): a rollback would move \
-                 aside all writes since the recovery"
+                "the cluster is serving requests (revision {revision}): a rollback would remove \
+                 all writes since the recovery from the cluster. The current data would be moved \
+                 aside"
             ))
             .remedy("add --allow-healthy-cluster to roll back anyway"));
         }

@@ -80,15 +80,16 @@ pub(super) fn check_others_know(
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_told => {
             let what = format!(
                 "the default revision bump is too small: the archive or a data directory on this \
-                 host already reached revision {highest}. A bump of {} from revision {} would not \
-                 end safely above that, so clients that saw higher revisions would miss changes",
+                 host already reached revision {highest}. Adding {} to revision {} does not give \
+                 a safely higher revision, so clients that saw the higher revisions would miss \
+                 changes",
                 grouped(DEFAULT_BUMP),
                 plan.revision
             );
             Err(Failure::refused(what).remedy(format!(
-                "restore every host with --bump-revision {} --mark-compacted; if other members \
-                 were already restored from this backup and are running, use their bump amount \
-                 instead",
+                "restore every host with --bump-revision {} --mark-compacted. If other members \
+                 were already restored from this backup and are running, use the same \
+                 --bump-revision value as for those members",
                 bump.amount
             )))
         }

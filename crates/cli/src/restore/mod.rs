@@ -163,9 +163,9 @@ fn tell_of_journal(args: &RestoreArgs, source: &Source) -> bool {
     let lacking = lacking.filter(|_| base.left_out().is_none());
     if let Some(newest) = &lacking {
         eprintln!(
-            "warning: this host's journal has changes up to revision {} ({}) that are not in the \
-             archive. To include them, run rekindle capture --archive {} before you restore; this \
-             works even if the cluster is down",
+            "warning: this host's journal has changes up to revision {} ({}) that were not yet \
+             uploaded to the archive. To include them, run rekindle capture --archive {} before \
+             you restore. That command works even if the cluster is down",
             newest.last,
             shown(newest.state),
             base.archive.store().place()
@@ -564,8 +564,8 @@ fn check_took_no_part(plan: &Plan, target: &Target) -> Result<(), Failure> {
                 plan.index()
             );
             Err(Failure::refused(what).remedy(
-                "restore every member with a new --initial-cluster-token to start over; to \
-                 recover only this member, remove it from the cluster and add it again",
+                "restore every member with a new --initial-cluster-token to create a new cluster. \
+                 To recover only this member, remove it from the cluster and add it again",
             ))
         }
         _ => Ok(()),

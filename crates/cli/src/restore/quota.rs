@@ -102,18 +102,19 @@ impl Quota {
         match self {
             Self::AboveDefault => Some(format!(
                 "the backup is larger than etcd's default quota of {}. Start etcd with the same \
-                 --quota-backend-bytes as before. Add that flag here to check the size",
+                 --quota-backend-bytes as before. Add the same flag to this command to check that \
+                 the database fits",
                 output::bytes(DEFAULT_QUOTA)
             )),
             Self::Assumed if has_nospace(facts) && !history.is_live_only() => Some(
-                "the cluster had reached its quota. Unless you raised the quota, add --compact. \
-                 Add --quota-backend-bytes to check the size"
+                "the cluster had reached its database size quota. Unless you raised the quota, \
+                 add --compact. Add --quota-backend-bytes to check that the restored database fits"
                     .to_owned(),
             ),
             Self::Assumed if has_long_history(history) => Some(
-                "the change log records no compaction, so every version since the base backup will \
-                 be restored. If the cluster compacted its history, add --compact. Add \
-                 --quota-backend-bytes to check the size"
+                "the change log records no compaction, so every key version since the base backup \
+                 will be restored. If the cluster compacted its history, add --compact. Add \
+                 --quota-backend-bytes to check that the restored database fits"
                     .to_owned(),
             ),
             Self::Known(_) | Self::Assumed => None,

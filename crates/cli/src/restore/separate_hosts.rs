@@ -34,7 +34,7 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
             let revision = base.revision();
             let what = format!(
                 "the relative time {age} selects a different restore point on each host, so the \
-                 members would not form one cluster; on this host it currently selects revision \
+                 members would not form one cluster. On this host, it currently selects revision \
                  {revision}"
             );
             let mut remedy =
@@ -85,7 +85,8 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
         );
     }
     Err(failure.remedy(format!(
-        "run this command on every host with --initial-cluster={} (to restore other members on purpose, list those instead)",
+        "run this command on every host with --initial-cluster={}. If you want a different set of \
+         members, list those members instead",
         quoted(&members.join(","))
     )))
 }

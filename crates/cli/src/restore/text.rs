@@ -74,7 +74,8 @@ impl PlanText<'_> {
                 match self.history.is_live_only() {
                     true => "only the current version of each key will be restored".to_owned(),
                     false => format!(
-                        "will start at revision {revision}, where the cluster had compacted it"
+                        "will start at revision {revision}, because the cluster had compacted \
+                         older revisions"
                     ),
                 },
             ));
@@ -111,8 +112,8 @@ impl PlanText<'_> {
             Ok(None) => {
                 let most = output::bytes(CHANGED_BYTES_MAX);
                 return format!(
-                    "\nthe affected keys are not listed, because the later change log is larger \
-                     than {most}"
+                    "\nthe affected keys are not listed, because the change log after this \
+                     restore point is larger than {most}"
                 );
             }
             Err(error) => return format!("\ncannot list the affected keys: {error}"),
@@ -248,8 +249,8 @@ impl PlanText<'_> {
         }
         if let Kind::Database = &self.source.kind {
             warnings.push(
-                "this db file has no checksum, so its integrity cannot be verified; it is not a \
-                 valid backup if it was copied while etcd was running, or if it is truncated"
+                "this db file has no checksum, so its integrity cannot be verified. It is not a \
+                 valid backup if it is truncated, or if it was copied while etcd was running"
                     .into(),
             );
         }
@@ -306,7 +307,7 @@ impl PlanText<'_> {
             if log.segments == 0 || log.damage.is_some() {
                 warnings.push(
                     "the member's WAL is missing or could not be read completely, so writes that \
-                     are only in the WAL will be lost; if the WAL is in another directory, set \
+                     are only in the WAL will be lost. If the WAL is in another directory, set \
                      --source-wal-dir"
                         .into(),
                 );
@@ -367,8 +368,8 @@ pub(crate) fn result_text(
     }
     if restored.unknown_leases > 0 {
         lines.push(format!(
-            "{} leases have no recorded TTL; they will expire with their keys {UNKNOWN_LEASE_S} s \
-             after etcd starts, unless they are renewed",
+            "{} lease(s) have no recorded TTL. Unless they are renewed, they will expire \
+             {UNKNOWN_LEASE_S} s after etcd starts, and their keys will be deleted",
             grouped(restored.unknown_leases)
         ));
     }
@@ -379,9 +380,9 @@ pub(crate) fn result_text(
             restored.mended.len()
         ));
         lines.push(match restored.mended.iter().any(|damage| damage.page.0 < 2) {
-            true => {
-                "one error was in a meta page, so the newest transaction may be missing".to_owned()
-            }
+            true => "one error was in a database header (meta page), so the newest transaction \
+                     may be missing"
+                .to_owned(),
             false => "these errors caused no data loss".to_owned(),
         });
     }

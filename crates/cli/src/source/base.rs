@@ -255,9 +255,9 @@ fn further_history(
                  restored from older data"
             );
             let remedy = format!(
-                "select a timeline: append @{timeline}:latest to the archive name for the one \
-                 with the higher revision, or @{}:latest for the newest one; or select a restore \
-                 point by time",
+                "select a timeline by appending it to the archive name: @{timeline}:latest has \
+                 the higher revision, and @{}:latest is the newest timeline. Alternatively, \
+                 select a restore point by time",
                 own.timeline
             );
             return Ok(Some(Failure::refused(what).remedy(remedy)));
@@ -452,8 +452,10 @@ impl Taken {
         let earlier = archive.as_of(&entry, base, to, before).map_err(|error| match error {
             // Some etcd versions keep no trace of the compacted revision if it was a deletion.
             Error::LogMissing { .. } if Some(to) == compact => {
-                Failure::new(Code::NotFound, format!("revision {to} is not in the archive"))
-                    .remedy("use the next revision; this revision was removed by compaction")
+                Failure::new(Code::NotFound, format!("revision {to} is not in the archive")).remedy(
+                    "use the next higher revision, because compaction removed the requested \
+                     revision",
+                )
             }
             error => error.into(),
         });
@@ -683,8 +685,8 @@ impl ArchivedBase {
             Some(next) if Some(next) == revision.later(1) => return Ok(None),
             Some(next) => format!(
                 "the archive has no timestamps between revisions {revision} and {next}, and the \
-                 requested time falls in this range; some of these revisions may be restorable \
-                 with --to-revision"
+                 requested time falls in this range. You may be able to restore one of these \
+                 revisions with --to-revision"
             ),
             None => {
                 let until = shown(until.unwrap_or(self.time()).max(self.time()));
@@ -700,9 +702,9 @@ impl ArchivedBase {
         let bases = listing.bases.iter().map(|base| &base.header.facts);
         let first = bases.filter(|it| it.cluster == next).min_by_key(|it| it.state)?;
         Some(format!(
-            "; the next cluster is {next}, and its first base backup is at revision {} ({}). Its \
-             earlier revisions have no timestamps, and some may be older than the requested time; \
-             use @{next}:REVISION to select any that was not compacted",
+            "; the next cluster is {next}, and its first base backup is at revision {} ({}). The \
+             earlier revisions of that cluster have no timestamps, and some may be older than the \
+             requested time. Use @{next}:REVISION to select any of them that was not compacted",
             first.last,
             shown(first.state)
         ))
@@ -712,9 +714,9 @@ impl ArchivedBase {
     fn perhaps_later(&self, perhaps: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(perhaps);
         format!(
-            "the timestamps of revisions {next} to {perhaps} are uncertain, and some of these \
-                 revisions may also be older than the requested time; use --to-revision to select \
-                 one"
+            "the timestamps of revisions {next} to {perhaps} are uncertain, so some of these \
+                 revisions may also have been written before the requested time. Use \
+                 --to-revision to select one of them"
         )
     }
 

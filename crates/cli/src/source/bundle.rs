@@ -61,7 +61,7 @@ pub(super) fn extract(
 
 fn report(selection: &Selection, path: &Path, was_named: bool) {
     let (bundle, name) = (path.display(), &selection.used.name);
-    eprintln!("note: using the entry {name} of {bundle}");
+    eprintln!("note: using the file {name} inside {bundle}");
     if !was_named && !selection.others.is_empty() {
         eprintln!(
             "warning: {name} is the only complete snapshot in {bundle}, but the file contains \
@@ -78,9 +78,10 @@ fn report(selection: &Selection, path: &Path, was_named: bool) {
     }
     if selection.has_wal {
         eprintln!(
-            "warning: {bundle} contains a data directory whose WAL is not read, so \
-                   acknowledged writes that are only in the WAL are missing from {name}. To check \
-                   for them, unpack the file and use the directory as the source"
+            "warning: {bundle} contains a data directory, but its write-ahead log (WAL) is \
+                   not read. Acknowledged writes that are only in the WAL are missing from \
+                   {name}. To check for such writes, unpack the file and use the directory as the \
+                   source"
         );
     }
 }

@@ -33,9 +33,9 @@ pub(super) fn check_one_history(
     let (place, facts) = (archive.store().place(), &conflict.base.header.facts);
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
     Err(Failure::refused(what).remedy(format!(
-        "choose a history by its base backup, and remove other restore point flags: use \
-         {place}@{}:{revision} for revision {revision} as stored in the conflicting base backup, \
-         or {place}@{as_found} to use the contradicted data anyway",
+        "choose which history to restore, and remove other restore point flags. Use \
+         {place}@{}:{revision} to restore revision {revision} from the conflicting base backup. \
+         Use {place}@{as_found} to restore the originally selected data despite the conflict",
         file_name(&conflict.base)
     )))
 }

@@ -26,9 +26,10 @@ pub(super) fn check_is_undisputed(
     }
     let (to, before) = (tail.to, first.get() - 1);
     Err(Failure::refused(dispute.to_string()).remedy(format!(
-        "append one of these to the archive name: @{by}:{to} for the data in the later snapshot \
-         (unless it was compacted), @{timeline}:{before} for the last undisputed revision, or \
-         @{timeline}:{to} to use the disputed change log anyway"
+        "append one of these to the archive name. @{by}:{to} restores the data from the later \
+         snapshot (unless that revision was compacted). @{timeline}:{before} restores the last \
+         revision before the conflict. @{timeline}:{to} restores from the change log despite the \
+         conflict"
     )))
 }
 

@@ -475,8 +475,8 @@ impl Source {
     fn read_all(&self, stop: &AtomicBool, mut each: impl FnMut(&[u8])) -> Result<(), Failure> {
         let Bytes::File(file) = &self.bytes else {
             return Err(Failure::usage(
-                "cannot verify a snapshot SHA-256 for a base backup in an archive, because it has \
-                 none",
+                "cannot verify a snapshot SHA-256: the source is a base backup in an archive, and \
+                 it has none",
             ));
         };
         // Hashing is the slowest part of a restore, so prefetch to keep it from waiting on reads.
@@ -507,7 +507,7 @@ fn refuse_keys(path: &Path, keys: &ReadKeys) -> Result<(), Failure> {
         return Ok(());
     }
     let what = format!(
-        "{} is not an archive or an encrypted snapshot, so no keys apply to it",
+        "{} is not an archive or an encrypted snapshot, so encryption keys cannot be used with it",
         path.display()
     );
     Err(Failure::usage(what).remedy("remove --identity and --fingerprint"))

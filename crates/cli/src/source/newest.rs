@@ -24,8 +24,9 @@ pub(super) fn check_nothing_is_missing(
     );
     let left = named(archive, entry, last);
     Err(Failure::new(Code::BadData, what).remedy(format!(
-        "run rekindle archive verify to find the missing objects, and rekindle archive repair \
-         --from COPY to restore them; or use {left}, the newest remaining restore point"
+        "run rekindle archive verify to find the missing objects, then rekindle archive repair \
+         --from COPY to restore them. Alternatively, use {left}, the newest remaining restore \
+         point"
     )))
 }
 

@@ -90,7 +90,7 @@ impl Host {
         let age = moment(SystemTime::now()).0.saturating_sub(emptied);
         let is_old = i64::try_from(young.as_millis()).is_ok_and(|young| age > young);
         let why = if is_old || is_used(&self.here.place.data_dir) {
-            "the new data has been used since then, or was copied there"
+            "the new data directory has been used since then, or data was copied into it"
         } else if self.memory.marked_at.is_some_and(|known| emptied < known) {
             "this host's clock has moved backwards"
         } else if point::newest(self.cluster, pages, Some(Moment(emptied)))?.is_none() {

@@ -23,8 +23,8 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
     match Memory::read()?.fenced {
         Some(Promise { epoch, is_kept: false }) => {
             return Err(Failure::refused(format!(
-                "{}: etcd must not start during automatic recovery: this host has voted in \
-                 attempt {epoch}, which is not decided yet",
+                "{}: etcd must not start during automatic recovery: this host takes part in \
+                 recovery attempt {epoch}, and the hosts have not yet agreed on a plan",
                 here.name
             ))
             .remedy(super::LEAVE_IT));
@@ -89,7 +89,7 @@ pub(crate) fn hold() -> Result<Option<File>, Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(
             Code::Failed,
-            format!("cannot lock out automatic recovery on this host: {error}"),
+            format!("cannot lock this host to prevent a simultaneous automatic recovery: {error}"),
         )
     };
     locked.map_err(failed).map(|()| Some(hand))

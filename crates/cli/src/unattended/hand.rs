@@ -34,8 +34,9 @@ fn open() -> Result<(&'static Unattended, Ledger, Pages, Epoch), Failure> {
 pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<(), Failure> {
     let (settings, mut ledger, pages, epoch) = open()?;
     if reason.trim().is_empty() {
-        return Err(Failure::usage("--reason must not be empty")
-            .remedy("give a reason for the administrator who finds these hosts later"));
+        return Err(Failure::usage("--reason must not be empty").remedy(
+            "use --reason to explain to other administrators why these hosts are declared dead",
+        ));
     }
     for name in names {
         let host = settings.hosts.iter().find(|host| host.name == *name);
@@ -60,7 +61,7 @@ pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<
          of etcd, erase the data before you switch these hosts on.\n"
     ))?;
     if !yes {
-        confirm(&format!("{all} will be declared permanently off."))?;
+        confirm(&format!("{all} will be declared dead (permanently switched off)."))?;
     }
     for name in names {
         ledger.say(&format!("{:05}/dead/{name}", epoch.0), &Dead { reason: reason.to_owned() })?;
@@ -180,7 +181,7 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
         |host: &UnattendedHost| pages.page(epoch).is_some_and(|page| page.has_voted(&host.name));
     if let Some(host) = settings.hosts.iter().find(|host| is_fenced(host)) {
         return Err(Failure::refused(format!(
-            "cannot adopt the cluster: {} has already voted in an automatic recovery attempt",
+            "cannot adopt the cluster: {} is already taking part in an automatic recovery attempt",
             host.name
         ))
         .remedy(super::LEAVE_IT));
@@ -193,7 +194,8 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
         true => {
             emptied::accept(&here.place.data_dir)?;
             print(&format!(
-                "{}: registered cluster {cluster:x} for automatic recovery, as of attempt {}.\n",
+                "{}: registered cluster {cluster:x} for automatic recovery (recovery attempt \
+                 {}).\n",
                 here.name, epoch.0
             ))
         }

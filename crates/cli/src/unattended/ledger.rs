@@ -132,11 +132,13 @@ impl Ledger {
 
     fn believed(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
         let bad = |why: &str| bad(&self.store.full_name(name), why);
-        let (signer, said) =
-            stated(name, object).ok_or_else(|| bad("the object has no valid signature"))?;
+        let (signer, said) = stated(name, object)
+            .ok_or_else(|| bad("the stored recovery record has no valid signature"))?;
         let mut keys = self.roster.iter().chain(self.former.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
-        let host = host.ok_or_else(|| bad("the object is not signed by any configured host"))?;
+        let host = host.ok_or_else(|| {
+            bad("the stored recovery record is not signed by any configured host")
+        })?;
         // Only a host itself may sign objects about its own state.
         let of_itself = match *self.parts(name) {
             ["hosts", of, _]
@@ -145,9 +147,9 @@ impl Ledger {
             _ => None,
         };
         match of_itself.filter(|of| *of != host) {
-            Some(_) => {
-                Err(bad(&format!("the object belongs to another host, but is signed by {host}")))
-            }
+            Some(_) => Err(bad(&format!(
+                "the stored recovery record belongs to another host, but is signed by {host}"
+            ))),
             None => Ok(said.to_vec()),
         }
     }

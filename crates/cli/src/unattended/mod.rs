@@ -379,8 +379,8 @@ impl Host {
                 Ok(true)
             }
             (_, Some(_)) => Err(Failure::refused(format!(
-                "the automatic recovery state in {} is missing, or is not the state that this \
-                 host used before",
+                "the automatic recovery state in {} is missing, or was replaced since this host \
+                 last used it",
                 self.ledger.store.place()
             ))
             .remedy(
@@ -460,8 +460,8 @@ impl Host {
         let elections = told.map(|timeout| ELECTIONS_MIN * Duration::from_millis(timeout));
         if let Some(least) = elections.filter(|least| self.settings.after.0 < *least) {
             return Some(format!(
-                "autoRecovery.leaderlessTimeout must be at least {ELECTIONS_MIN} election \
-                 timeouts of this etcd ({} s)",
+                "autoRecovery.leaderlessTimeout is too short: it must be at least {ELECTIONS_MIN} \
+                 times etcd's election timeout (minimum: {} s)",
                 least.as_secs()
             ));
         }

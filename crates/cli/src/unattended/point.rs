@@ -140,8 +140,8 @@ pub(super) fn publish(
             "the history of the last intact member conflicts with the archive: {contradiction}"
         );
         return Err(Failure::refused(what).remedy(
-            "compare both, then run `rekindle recover` with --from MEMBER or with a restore point \
-             of the archive",
+            "compare the member's data with the archive. Then run `rekindle recover` with --from \
+             MEMBER, or with a restore point of the archive",
         ));
     }
     Ok(Point {

@@ -313,9 +313,9 @@ impl Host {
     fn publish(&mut self, epoch: Epoch, pages: &Pages) -> Result<String, Failure> {
         let own = &self.here.name;
         let page = pages.page(epoch);
-        let disk = page
-            .and_then(|page| page.disk(own))
-            .ok_or_else(|| bad("this host's vote", "the vote reports no data"))?;
+        let disk = page.and_then(|page| page.disk(own)).ok_or_else(|| {
+            bad("this host's vote", "the vote does not describe any etcd data on this host")
+        })?;
         let archive = self.cluster.archives.iter().find(|it| it.name == self.settings.archive);
         let archive = archive.ok_or_else(|| {
             Failure::usage("autoRecovery.archive does not name a configured archive")

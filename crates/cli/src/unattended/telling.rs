@@ -127,8 +127,8 @@ impl Telling {
                 let round = seen.rounds.get(usize::from(open.0));
                 let said = |count: Option<usize>| count.unwrap_or_default();
                 let what = format!(
-                    "recovering the cluster (attempt {}): of {} hosts, {} report no leader and {} \
-                     have voted",
+                    "recovering the cluster (attempt {}). Hosts: {}, reporting no leader: {}, \
+                     voted for recovery: {}",
                     open.0,
                     seen.bound().len(),
                     said(round.map(|round| round.suspects.len())),
@@ -153,7 +153,7 @@ impl Telling {
                 &format!(". If they are healthy and only this host cannot reach them, {REPLACE}");
         }
         let what = format!(
-            "the cluster has no leader, and these hosts have not reported: {}",
+            "the cluster has no leader, and these hosts have not reported their state: {}",
             names.join(", ")
         );
         self.say(Phase::Asks, &what, Some(&remedy));

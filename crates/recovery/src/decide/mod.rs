@@ -150,7 +150,7 @@ pub fn decide(situation: &Situation, policy: Policy) -> Decision {
     let believed: Vec<_> = members.iter().filter(believed).collect();
     let learns = members.iter().any(|member| !member.votes && is_well(member));
     if believed.is_empty() && !(learns && alive == all) {
-        return Decision::Wait("the problem has not lasted for enough consecutive checks");
+        return Decision::Wait("the problem has not yet been seen in enough consecutive checks");
     }
     let case = Case { situation, policy, believed };
     match alive > all / 2 {
@@ -203,8 +203,8 @@ impl Case<'_> {
     fn replace(&self, member: &Member) -> Decision {
         let Situation { clocks_differ, elections, replacement_failed, .. } = *self.situation;
         if member.state == State::Corrupt {
-            let why = "the member's data differs from the other members', and may be the only complete \
-                 copy";
+            let why = "the member's data differs from the data of the other members, and may be the \
+                 only complete copy";
             return Decision::Ask(why, Step::Compare(member.name.clone()));
         }
         let step = Step::Replace(member.name.clone());
@@ -242,7 +242,7 @@ impl Case<'_> {
         let crashed = self.first(|state| matches!(state, State::Crashed { here: None }));
         match crashed {
             Some(_) => Decision::Wait("the crashed member must be restarted from its own host"),
-            None => Decision::Wait("no repair is known for this state"),
+            None => Decision::Wait("no automatic repair is available for this problem"),
         }
     }
 
@@ -286,7 +286,9 @@ impl Case<'_> {
                         "the quorum is lost, but restarting the crashed members will restore it";
                     Decision::Ask(why, Step::Restart(member.name.clone()))
                 }
-                None => Decision::Wait("the problem has not lasted for enough consecutive checks"),
+                None => {
+                    Decision::Wait("the problem has not yet been seen in enough consecutive checks")
+                }
             };
         }
         let why = match backup {

@@ -102,9 +102,9 @@ fn inconsistencies(archive: &Backups, newest: i64, revision: Option<i64>) -> Vec
             "HashKV mismatch: members {one} and {other} reported different hashes for revision \
              {revision}, as recorded in {place}"
         );
-        let remedy = "run `rekindle check --deep` to see whether they still differ. Find the member that \
-             differs from the archive with `rekindle archive verify ARCHIVE --level proven`, and \
-             run `rekindle replace` on its host";
+        let remedy = "run `rekindle check --deep` to see whether the members still differ. Find the member \
+             that differs from the archive with `rekindle archive verify ARCHIVE --level proven`, \
+             and run `rekindle replace` on its host";
         add(("WitnessesDiffer", Severity::Urgent), what, remedy);
     }
     let farthest = archive.farthest.unwrap_or(newest).max(newest);

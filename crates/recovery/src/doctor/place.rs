@@ -37,8 +37,8 @@ pub fn claims(claims: &[Claim]) -> Vec<Finding> {
         let Some((first, value)) = said.first() else { continue };
         if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
             let what = format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
-            let remedy = "use the same value everywhere. A running etcd needs a restart to use new flags, \
-                 and `etcdctl member update` changes the member list";
+            let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
+                 `etcdctl member update` to change the member list";
             found.push(finding(("Flags", Severity::Warning), what, remedy));
         }
     }
@@ -105,8 +105,8 @@ pub fn data_dir(
     let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
     if let Some(own) = &dir.refused_by {
         let what = format!(
-            "the data in {path} was written by a newer etcd than {own}, which rejects or does not \
-             support it"
+            "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
+             or does not support it"
         );
         add(
             ("NewerData", Severity::Urgent),
@@ -132,7 +132,7 @@ pub fn data_dir(
     }
     if let Some(stranger) = &dir.stranger {
         let what = format!(
-            "{stranger} has a different owner from {path}, so etcd may be unable to open it"
+            "{stranger} and {path} have different owners, so etcd may be unable to open the file"
         );
         add(
             ("Owner", Severity::Urgent),
@@ -242,8 +242,8 @@ fn starting(dir: &DataDir) -> Vec<Finding> {
     }
     if let Some(first) = dir.held.first().filter(|_| dir.fence.is_none()) {
         let what = format!(
-            "{} static pod manifests were moved out of the kubelet's directory and are not \
-             running, including {first}",
+            "{} static pod manifest(s) were moved out of the kubelet's manifest directory, so \
+             their pods are not running (for example, {first})",
             dir.held.len()
         );
         add(

@@ -93,7 +93,7 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
         let is_outdated = member.seen.iter().any(|seen| seen.certificate_outdated);
         member.unchecked = !is_expected && !is_outdated && (no_answer || serving > 0 && is_hidden);
         if member.seen.is_empty() {
-            let why = "the member's advertised URL does not reach it from this host";
+            let why = "this host cannot reach the member at its advertised URL";
             member.seen.push(Seen::failed(url.clone(), why.to_owned()));
         }
     }

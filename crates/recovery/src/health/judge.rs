@@ -177,8 +177,8 @@ impl Judge {
             self.find(("NoQuorum", Severity::Urgent), None, what, remedy);
         }
         if answering > 0 && leaders.is_empty() {
-            let remedy = "check the members' logs. An election that never ends points to a slow disk or \
-                 network";
+            let remedy = "check the members' logs. If leader elections keep repeating, the disk or network \
+                 is probably slow";
             self.find(("NoLeader", Severity::Urgent), None, "the cluster has no leader", remedy);
         }
         if leaders.len() > 1 {
@@ -200,8 +200,8 @@ impl Judge {
         match (&best.status, &best.read) {
             (Err(why), Ok(_)) => {
                 let what = format!("the member serves reads, but its status request failed: {why}");
-                let remedy = "add --user with a user that may read the status and its password, or set \
-                     both in the configuration";
+                let remedy = "add --user with the name and password of an etcd user that may read the \
+                     status, or set both in the configuration";
                 self.find(("Unasked", Severity::Urgent), Some(member), what, remedy);
             }
             (Err(why), Err(_)) => {
@@ -213,8 +213,8 @@ impl Judge {
             }
             (Ok(status), Err(why)) if !status.is_learner => {
                 let what = format!("the member responds, but a linearizable read failed: {why}");
-                let remedy = "check the member's log, its disk and its network connection to its peers. It \
-                     cannot reach a quorum";
+                let remedy = "check the member's log, its disk and its network connection to its peers. \
+                     The member cannot reach a quorum";
                 self.find(("NotServing", Severity::Urgent), Some(member), what, remedy);
             }
             (Ok(_), Ok(took)) if *took > READ_SLOW => {
@@ -361,8 +361,8 @@ impl Judge {
                 Some(Err(Unhashed::Lacks(_))) if !member.votes => {}
                 Some(Err(Unhashed::Lacks(revision))) => {
                     let what = format!(
-                        "the member lacks revision {revision}, which another member has. It is \
-                         far behind, or was restored from a different backup"
+                        "the member does not have revision {revision}, but another member does. \
+                         This member is far behind, or was restored from a different backup"
                     );
                     let name = ("Hashes", Severity::Urgent);
                     self.find(name, Some(member), what, WHICH_IS_RIGHT);
@@ -395,8 +395,8 @@ impl Judge {
             self.find(("Hashes", Severity::Urgent), None, what, WHICH_IS_RIGHT);
         }
         if hashes.len() > 1 {
-            let what = "not all members' data could be compared, because they are compacted to \
-                        different revisions";
+            let what = "the data of some members could not be compared, because the members are \
+                 compacted to different revisions";
             let remedy = "run the check again. A compaction reaches all members within seconds";
             self.find(("Unhashed", Severity::Warning), None, what, remedy);
         }

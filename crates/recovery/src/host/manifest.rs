@@ -24,7 +24,8 @@ pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
                 };
                 if lines.iter().any(is_other) {
                     return Err(format!(
-                        "--{flag} is not written as --{flag}=VALUE on its own line"
+                        "the manifest must have --{flag} on its own line, in the form \
+                         --{flag}=VALUE"
                     ));
                 }
                 let behind = lines.iter().rposition(|line| line.trim_start().starts_with("- --"));
