@@ -144,11 +144,11 @@ impl Story {
         println!("2. Save a snapshot, verify it, and compare its HashKV with the cluster's.");
         let keys = |output: &str| Ok(format!("keys: {}", field(output, "keys")?));
         let saved = self.shell.run_for("rekindle save backup.db", keys)?;
-        let expected = format!("keys: {} in ", load::keys());
+        let expected = format!("keys: {} (", load::keys());
         ensure!(saved.replace(',', "").starts_with(&expected), "not {} keys", load::keys());
-        let sound = |output: &str| field(output, "checker");
+        let sound = |output: &str| field(output, "integrity");
         let checked = self.shell.run_for("rekindle status backup.db", sound)?;
-        ensure!(checked.starts_with("sound: "), "the snapshot is corrupt");
+        ensure!(checked.starts_with("OK"), "the snapshot is corrupt");
         let hash = self.shell.run_for("rekindle hashkv backup.db -w simple", all)?;
         let answer = self.shell.run_for("etcdctl endpoint hashkv", all)?;
         check_hashes(&hash, &answer, 1)?;
@@ -165,8 +165,8 @@ impl Story {
         let words: Vec<&str> = capture.split_whitespace().collect();
         let log = self.shell.folder().join("capture.log");
         let mut capturing = Background::start(self.shell.command(&words), &log)?;
-        tell(&capturing.wait_for("base of revision", &self.interrupt)?);
-        capturing.wait_for("writing into", &self.interrupt)?;
+        tell(&capturing.wait_for("saved base backup of revision", &self.interrupt)?);
+        capturing.wait_for("writing to archive", &self.interrupt)?;
         self.shell.run("etcdctl put /shop/order/today the-last-one")?;
         let last = |output: &str| revision_of(output);
         let revision = self.shell.run_for("etcdctl get /shop/order/today -w fields", last)?;

@@ -347,8 +347,11 @@ impl<'a> Worker<'a> {
         let why = record.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         let took = took.as_secs_f64();
         let outcome = match record.outcome {
-            Outcome::Away => "failed temporarily",
-            outcome => outcome.name(),
+            Outcome::Done => "job succeeded",
+            Outcome::Failed => "job failed",
+            Outcome::Refused => "job was refused",
+            Outcome::Away => "job failed temporarily",
+            Outcome::Interrupted => "job was interrupted",
         };
         let text = format!("{outcome} after {took:.1} s{made}{why}");
         let level = match record.outcome {
