@@ -158,7 +158,7 @@ pub(crate) struct StoreArgs {
     #[arg(long, value_name = "MODE", default_value = "compliance", requires = "object_lock",
           help_heading = STORES)]
     pub object_lock_mode: LockMode,
-    /// The location of a two-location command that these settings apply to.
+    /// In a command with two locations, the location that these settings apply to.
     #[arg(skip)]
     pub role: Role,
     /// Storage provider, as in etcdbrctl: S3, GCS, ABS, ECS, OCS or Local.
@@ -178,7 +178,7 @@ pub(crate) enum LeasesArg {
     /// Keep the leases, and restart each one's TTL.
     #[default]
     Restore,
-    /// Expire the leases, and delete their keys, seconds after etcd starts.
+    /// Expire the leases a few seconds after etcd starts, which deletes their keys.
     Expire,
     /// Remove the leases and keep their keys.
     Detach,
@@ -187,9 +187,9 @@ pub(crate) enum LeasesArg {
 /// See [`RestoreArgs::accept_auth_from`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AuthFrom {
-    /// As they were at the restore point.
+    /// Use the users, roles and passwords of the restore point.
     Point,
-    /// As they are in the newest base backup.
+    /// Use the users, roles and passwords of the newest base backup.
     Latest,
 }
 
@@ -248,8 +248,8 @@ pub(crate) enum Role {
 #[derive(Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Second location")]
 pub(crate) struct OtherStoreArgs {
-    /// URL of the second location's storage service. Every provider variable, including
-    /// credentials, can be set for it with the prefix REKINDLE_OTHER_ [default:
+    /// URL of the second location's storage service. To set credentials or other provider variables
+    /// for the second location, add the prefix REKINDLE_OTHER_ to their names [default:
     /// REKINDLE_OTHER_AWS_ENDPOINT_URL, else --endpoint-url]
     #[arg(long, value_name = "URL")]
     pub other_endpoint_url: Option<String>,
@@ -456,8 +456,8 @@ pub(crate) struct RepairArgs {
     /// Verification level.
     #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
     pub level: VerifyLevel,
-    /// Confirm that every rekindle archive forget on this archive was also run on the copy. This
-    /// allows missing change-log segments to be taken from the copy.
+    /// Confirm that all keys erased from this archive (rekindle archive forget) were also erased
+    /// from the copy. Missing parts of the change log can then be taken from the copy.
     #[arg(long = "copy-already-erased", alias = "erased-there")]
     pub erased_there: bool,
     /// Print the plan and change nothing.
@@ -575,7 +575,7 @@ pub(crate) struct ConnectArgs {
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = switch)]
     pub insecure_transport: Option<Option<bool>>,
-    /// Not supported. Defined so that the error can name an alternative.
+    /// Not supported; use --endpoints instead.
     #[arg(short = 'd', long, hide = true)]
     pub discovery_srv: Option<String>,
 }
@@ -607,15 +607,15 @@ pub(crate) struct SaveArgs {
     pub spool: SpoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
-    /// For an archive: store all data again instead of sharing it with older restore points, which
-    /// may be corrupt.
+    /// For an archive: write a full backup that shares no data with older restore points. Use this
+    /// if older data may be corrupt.
     #[arg(long)]
     pub full: bool,
     /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
     #[arg(long = "allow-no-quorum", alias = "without-quorum")]
     pub without_quorum: bool,
-    /// Replace the existing file or object even if it has history that the cluster has lost. By
-    /// default it is kept as NAME.kept-TIME-rREVISION.
+    /// Overwrite the existing snapshot even if it contains revisions that the cluster no longer
+    /// has. By default, such a snapshot is kept as NAME.kept-TIME-rREVISION.
     #[arg(long)]
     pub allow_history_loss: bool,
     #[command(flatten)]
@@ -673,7 +673,8 @@ pub(crate) struct HashkvArgs {
     /// Hash as if compacted at this revision [default: the source's compact revision]
     #[arg(long, value_name = "REVISION", allow_negative_numbers = true)]
     pub compact_rev: Option<i64>,
-    /// Include a tombstone at exactly the compact revision, as etcd before 3.4.34 and 3.5.16 does.
+    /// Compute the hash as etcd before 3.4.34 and 3.5.16 does: include keys that were deleted at
+    /// exactly the compact revision.
     #[arg(long)]
     pub old_tombstone_rule: bool,
     #[command(flatten)]
@@ -703,9 +704,9 @@ pub(crate) struct RestoreArgs {
     /// All members as NAME=PEER-URL,... [default: <name>=<initial-advertise-peer-urls>]
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
-    /// Token from which the member and cluster IDs are derived; use the same on every host. For an
-    /// archive, the restored revision is added to it [default: rekindle-<hash of source, revision
-    /// and initial cluster>]
+    /// Cluster token, from which the member and cluster IDs are derived. Use the same token on
+    /// every host. When restoring from an archive, the restored revision is added to the token
+    /// [default: rekindle-<hash of source, revision and initial cluster>]
     #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
     /// Peer URLs of this member [default: those in --initial-cluster, or http://localhost:2380]
@@ -729,7 +730,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub skip_hash_check: bool,
     /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
-    /// data, the smallest multiple of 1000000000 that exceeds every revision in the archive and the
+    /// data, the smallest multiple of 1000000000 that is above all revisions in the archive and the
     /// data directory]
     #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
@@ -737,20 +738,21 @@ pub(crate) struct RestoreArgs {
     /// data.
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Highest known revision of the cluster [default: from the archive and the data directory].
-    /// The coordinator of a recovery gives every host the same value.
+    /// Highest revision that the cluster is known to have reached [default: read from the archive
+    /// and the data directory]. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub highest_revision: Option<i64>,
     /// Restore only the current version of each key, and mark all history as compacted. A restore that bumps the
     /// revision always does this. Use it for a backup of a cluster that exceeded its quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
-    /// Compact at this revision instead of the one that the change log has recorded; 0 keeps all history. The
-    /// coordinator of a recovery gives every host the same value.
+    /// Compact the restored history at this revision instead of the compact revision recorded in
+    /// the change log; 0 keeps all history. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub compact_revision: Option<i64>,
-    /// Quota that etcd will run with, in bytes. A database that does not fit is refused; if it fits, a NOSPACE alarm is
-    /// cleared [default: the manifest's quota, else etcd's default of 2 GiB unless the backup is larger]
+    /// Database size quota that etcd will run with, in bytes. The restore is refused if the
+    /// database is larger; otherwise any NOSPACE alarm is cleared [default: the manifest's quota,
+    /// else etcd's default of 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Restore even if a server is listening at the peer URLs.

@@ -320,8 +320,8 @@ fn etcd_remedy(fault: EtcdFault) -> Option<&'static str> {
              enabled"
         }
         EtcdFault::NoLeader | EtcdFault::TimedOut => {
-            "check the members with etcdctl endpoint status, because the cluster has no leader; \
-             to save the data of one member anyway, run rekindle save --allow-no-quorum"
+            "check the members with etcdctl endpoint status: the cluster has no leader. To save \
+             the data of one member anyway, run rekindle save --allow-no-quorum"
         }
         _ => return None,
     })

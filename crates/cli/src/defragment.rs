@@ -31,7 +31,8 @@ pub(crate) struct DefragmentArgs {
     /// Minimum free space in a member's database file for the member to be defragmented
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "100MiB")]
     pub free_bytes: NonZeroU64,
-    /// Minimum free space as a percentage of the database file; --free-bytes must also be reached
+    /// Minimum free space as a percentage of the database file; a member is defragmented only if it
+    /// also meets --free-bytes
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
     /// Print the plan without defragmenting
@@ -76,8 +77,8 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
                     member.endpoint()
                 );
                 Failure::new(Code::Interrupted, what).remedy(
-                    "run etcdctl endpoint status to see when the member responds again; no \
-                     further member was started",
+                    "run etcdctl endpoint status to see when the member responds again; the \
+                     remaining members were not defragmented",
                 )
             }
             _ => failure,

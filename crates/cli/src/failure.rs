@@ -240,9 +240,8 @@ impl From<datadir::Error> for Failure {
             ),
             datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, what),
             datadir::Error::Journal { .. } => Self::new(Code::BadData, what),
-            datadir::Error::InTheWay { .. } => {
-                Self::refused(what).remedy("inspect that path, and move it elsewhere")
-            }
+            datadir::Error::InTheWay { .. } => Self::refused(what)
+                .remedy("check what the path in the error contains, and move it elsewhere"),
             datadir::Error::NotADirectory { .. } => Self::refused(what).remedy(
                 "specify etcd's data directory (its --data-dir), or a path that does not exist yet",
             ),

@@ -224,7 +224,7 @@ impl Fields {
         let Self { message, cluster, job, is_alert, others } = self;
         let text = message + &others;
         let (label, tone) = match level {
-            LogLevel::Error if is_alert => ("ALARM", Some(Tone::Bad)),
+            LogLevel::Error if is_alert => ("ALERT", Some(Tone::Bad)),
             LogLevel::Error => ("error", Some(Tone::Bad)),
             LogLevel::Warn => ("warning", Some(Tone::Warning)),
             LogLevel::Info => ("info", None),
@@ -235,10 +235,12 @@ impl Fields {
             Some(tone) => tone.paint(word),
             None => word.to_owned(),
         };
+        // Log processors match the JSON level "alarm", so it differs from the text label.
+        let json_level = if label == "ALERT" { "alarm" } else { label };
         match (mode, level) {
             (Mode::Child, _) => Diagnostic::Log(LogMessage { level, message: text }).to_json(),
             (Mode::Service(LogFormat::Json), _) => json!({
-                "time": now, "level": label.to_lowercase(), "cluster": cluster, "job": job,
+                "time": now, "level": json_level, "cluster": cluster, "job": job,
                 "text": text,
             })
             .to_string(),

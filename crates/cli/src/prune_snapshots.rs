@@ -143,7 +143,7 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     let count = going.len() + left.len();
     if count > 0 && !args.yes {
         eprint!("{}", out.text);
-        terminal::confirm(&format!("{} files will be deleted.", grouped(count)))?;
+        terminal::confirm(&format!("{} file(s) will be deleted.", grouped(count)))?;
     }
     if let Storage::Objects(store) = &storage {
         // The clock check needs to create an object. If that fails, the check is skipped.
@@ -171,7 +171,8 @@ pub(crate) fn run(args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     match held.first() {
         None => Ok(()),
         Some(first) => {
-            let what = format!("cannot delete {} files; first error: {first}", grouped(held.len()));
+            let what =
+                format!("cannot delete {} file(s); first error: {first}", grouped(held.len()));
             Err(Failure::new(Code::Failed, what))
         }
     }

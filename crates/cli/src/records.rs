@@ -104,8 +104,10 @@ fn configured_records(
     since: Timestamp,
 ) -> Result<Vec<Record>, Failure> {
     let Some(cluster) = configured::cluster() else {
-        return Err(Failure::usage("no source of job history was specified")
-            .remedy("specify an archive, or the agent's configuration with --config"));
+        return Err(Failure::usage(
+            "no archive or configuration was specified to read the job history from",
+        )
+        .remedy("specify an archive, or the agent's configuration with --config"));
     };
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
     let of_archive = |archive: &Archive| match find(&archive.place, &args.store)? {

@@ -98,7 +98,7 @@ impl Report<'_> {
         }
         let first = self.findings().into_iter().next().unwrap_or_default();
         let what = format!(
-            "the database is corrupt ({} problems found); first problem: {first}",
+            "the database is corrupt (problems found: {}); first problem: {first}",
             grouped(count)
         );
         let failure = Failure::new(Code::BadData, what).at(&self.source.path);
@@ -109,8 +109,8 @@ impl Report<'_> {
             && !matches!(self.digest, Some(Err(_)));
         Err(if costs_nothing {
             failure.remedy(
-                "restore from this backup to get a valid database; all its keys and values are \
-                 readable",
+                "restore from this backup as usual: all its keys and values are readable, and the \
+                 restore builds a valid database",
             )
         } else if count == 1 && self.digest.is_some() && self.source.require_hash().is_err() {
             Failure::new(Code::BadData, first).at(&self.source.path).remedy(
@@ -307,7 +307,7 @@ impl Report<'_> {
             return format!("{SOUND}{unproven}");
         }
         let shown = 10;
-        let mut lines = vec![format!("CORRUPT: {} problems found", grouped(findings.len()))];
+        let mut lines = vec![format!("CORRUPT: {} problem(s) found", grouped(findings.len()))];
         lines.extend(findings.iter().take(shown).cloned());
         if findings.len() > shown {
             lines

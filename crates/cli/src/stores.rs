@@ -73,8 +73,10 @@ impl StoreArgs {
             .remedy("add --store-container, or set STORAGE_CONTAINER")
         })?;
         if let Some(named) = named.filter(|named| named.contains("://") || named.starts_with('/')) {
-            let what =
-                format!("the location is specified twice: as {named} and with --storage-provider");
+            let what = format!(
+                "the backup location is specified twice: once as {named}, and once with \
+                 --storage-provider"
+            );
             return Err(Failure::usage(what)
                 .remedy("use either the full path or URL, or --storage-provider"));
         }

@@ -93,7 +93,7 @@ pub(super) fn failure(done: &Transferred) -> Result<(), Failure> {
     match done.left.iter().filter(|left| !left.is_meant).count() {
         0 => Ok(()),
         count => {
-            let what = format!("{} objects could not be transferred", grouped(count));
+            let what = format!("cannot copy {} object(s)", grouped(count));
             Err(Failure::new(Code::BadData, what).remedy(
                 "run `rekindle archive verify` on each archive to see which restore points are \
                  usable",

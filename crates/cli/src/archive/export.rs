@@ -206,7 +206,7 @@ impl Exported {
                 "HashKV",
                 match base.is_as_saved() {
                     _ if self.is_compacted => format!(
-                        "{} (matches the restore point compacted at revision {compact})",
+                        "{} (matches the restore point after compaction at revision {compact})",
                         self.hash.hash
                     ),
                     true if base.base.erased > 0 => {

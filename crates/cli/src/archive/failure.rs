@@ -116,8 +116,8 @@ impl From<Error> for Failure {
                 Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
             }
             Error::Replaced { .. } => Self::new(Code::Transient, what).remedy(
-                "select the base backup that replaced this backup, or specify only a time or \
-                 revision so that the replacement is used automatically",
+                "specify only a time or a revision, so that the replacement backup is selected \
+                 automatically; or select the replacement by name",
             ),
             Error::Forked { revision, .. } => {
                 let before = revision.get().saturating_sub(1);
@@ -158,7 +158,7 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
              try again",
         ),
         Error::TooLate | Error::Vanished { .. } => {
-            (Code::Transient, "run the command again; the base backup will then be written in full")
+            (Code::Transient, "run the command again; it will then write a full base backup")
         }
         Error::ClockAhead { .. } => (
             Code::Refused,
@@ -167,8 +167,8 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
         ),
         Error::Overtaken { .. } => (
             Code::Refused,
-            "stop the other process that writes to this archive, or leave the writing to that \
-             process; an archive allows one writer at a time",
+            "stop either this process or the other process that writes to the archive; an archive \
+             allows only one writer at a time",
         ),
         Error::ClaimGone { .. } => (
             Code::NotFound,

@@ -96,8 +96,10 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
     match forgot.held.len() {
         0 => Ok(()),
         count => {
-            let what =
-                format!("cannot delete {count} old restore points: the storage backend refused");
+            let what = format!(
+                "cannot delete {count} old restore point(s): the storage backend refused the \
+                 deletion"
+            );
             Err(Failure::new(Code::Failed, what).remedy(
                 "run the command again after the object lock expires or delete permission is \
                  granted; until then, these restore points still contain the key",
@@ -141,7 +143,7 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
     let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
     out.text = output::table(&head, &rows);
     let written = format!(
-        "{} packs and segments ({}) contain matching keys",
+        "{} archive object(s) ({}) contain matching keys",
         grouped(objects),
         output::bytes(bytes)
     );
@@ -152,9 +154,9 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
     if unreadable > 0 {
         let (count, bytes) = (grouped(unreadable), output::bytes(unreadable_bytes));
         let line = format!(
-            "{count} corrupt objects ({bytes}) that no base backup needs will also be deleted, \
-             with their part of the change log; if a copy of the archive is intact, first run: \
-             rekindle archive repair --from COPY"
+            "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
+             but their part of the change log will be lost. If you have an intact copy of the \
+             archive, first run: rekindle archive repair --from COPY"
         );
         lines.push(("corrupt", line));
     }
@@ -168,7 +170,7 @@ fn log_line(plan: &ForgetPlan) -> Option<String> {
     let first = plan.segments().map(|it| it.first).min()?;
     let last = plan.segments().map(|it| it.last).max()?;
     Some(format!(
-        "{} segments between revisions {first} and {last} will be rewritten without the erased \
+        "{} segment(s) between revisions {first} and {last} will be rewritten without the erased \
          keys",
         grouped(count)
     ))
@@ -197,18 +199,19 @@ fn output_of_done(forgot: &Forgot, points: Vec<Value>) -> Output {
         ),
         (
             "old data",
-            format!("{marked} objects ({bytes}) will be deleted by the first prune after {goes}"),
+            format!("{marked} object(s) ({bytes}) will be deleted by the first prune after {goes}"),
         ),
         (
             "next backup",
-            "may be a full backup, and will contain the key again if the cluster still has it"
+            "the next backup may be a full backup, and will contain the key again if the cluster \
+             still has the key"
                 .into(),
         ),
         (
             "other copies",
-            "hosts that run rekindle capture keep the key in their journal for up to two days; if \
-             this archive was unreachable, they may upload the key again, and you must erase it \
-             again"
+            "hosts that run rekindle capture keep the key in their journal (local buffer) for up \
+             to two days. If such a host could not reach this archive, it may upload the key \
+             later; then erase the key again"
                 .into(),
         ),
     ]);

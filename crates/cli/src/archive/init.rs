@@ -193,8 +193,8 @@ impl NewKeys {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nNote this fingerprint of the public keys; rekindle save --fingerprint \
-                     checks it.",
+                    "{}\nWrite down this fingerprint of the archive's public keys. You can check \
+                     it later with rekindle save --fingerprint.",
                     archive.fingerprint()
                 ),
             ));

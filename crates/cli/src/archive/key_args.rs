@@ -26,7 +26,7 @@ pub(crate) struct ProtectArgs {
     /// machine.
     #[arg(long, value_name = "FILE-OR-DIR")]
     pub generate_keys: Vec<PathBuf>,
-    /// Accept only backups signed with the key that has this public key; can be repeated.
+    /// Accept only signed backups. Give the public key of an allowed signer; can be repeated.
     #[arg(long = "signer", value_name = "PUBLIC-KEY", value_parser = signer)]
     pub signers: Vec<Signer>,
     /// Generate a signing key and write it to this file. The archive accepts only signed backups.
@@ -68,7 +68,7 @@ pub(crate) struct WriteKeys {
     #[arg(long, value_name = "FILE")]
     pub signing_key: Option<PathBuf>,
     /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey
-    /// [default: the fingerprint at this host's first save]
+    /// [default: the fingerprint that this host recorded when it first saved to the archive]
     #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
     pub fingerprint: Option<Fingerprint>,
 }
@@ -82,8 +82,8 @@ pub(crate) struct FollowKeys {
     #[arg(long, value_name = "FILE")]
     pub signing_key: Option<PathBuf>,
     /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey.
-    /// With several archives, give ARCHIVE=FINGERPRINT for each [default: the fingerprint at this
-    /// host's first save]
+    /// With several archives, give ARCHIVE=FINGERPRINT for each [default: the fingerprint that this
+    /// host recorded when it first saved to the archive]
     #[arg(long = "fingerprint", value_name = "[ARCHIVE=]FINGERPRINT", value_parser = placed)]
     pub fingerprints: Vec<(Option<String>, Fingerprint)>,
 }
@@ -103,11 +103,11 @@ pub(crate) struct RekeyArgs {
     /// Remove a recipient (an age public key).
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = recipient)]
     pub remove: Vec<Recipient>,
-    /// Also accept backups signed with the key that has this public key.
+    /// Add an allowed signer (the public key of a signing key).
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
     pub add_signer: Vec<Signer>,
-    /// Stop accepting this signer for new backups. If the signing key was stolen, create a new
-    /// archive instead: the key can still sign objects that claim to be older.
+    /// Stop accepting new backups from this signer. If the signing key was stolen, create a new
+    /// archive instead, because the thief can still sign backups with an earlier date.
     #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
     pub remove_signer: Vec<Signer>,
     /// Print the plan and change nothing.

@@ -29,7 +29,8 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
         Found::new()
     });
     let mut out = listing_output(&listing, &verified);
-    add_log(&mut out, &archive, &listing)?;
+    let log = add_log(&mut out, &archive, &listing)?;
+    out.text += &output::lines(&log);
     out.add("encrypted", "Encrypted", archive.is_sealed());
     out.add("signed", "Signed", !archive.signers().is_empty());
     out.add("fingerprint", "Fingerprint", archive.fingerprint().to_string());
@@ -37,10 +38,10 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     match listing.unreadable.len() {
         0 => Ok(()),
         count => {
-            let what = format!("cannot read {count} objects in the archive");
+            let what = format!("cannot read {count} object(s) in the archive");
             Err(Failure::new(Code::BadData, what).remedy(
-                "check the storage backend for earlier versions of these objects; the listed \
-                 restore points do not need them",
+                "recover earlier versions of these objects if the storage backend keeps them; the \
+                 listed restore points do not need these objects",
             ))
         }
     }
@@ -48,11 +49,13 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
 
 /// Adds the change log's ranges, gaps and disputes to `out`. Every revision in a range is a restore
 /// point.
+///
+/// Returns the text rows, so that the caller can align them with its own.
 pub(super) fn add_log(
     out: &mut Output,
     archive: &Archive,
     listing: &Listing,
-) -> Result<(), Failure> {
+) -> Result<Vec<(&'static str, String)>, Failure> {
     let (mut rows, mut told, log) = (Vec::new(), Vec::new(), archive.log_of(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
         for (place, range) in of_timeline.iter().enumerate() {
@@ -95,13 +98,10 @@ pub(super) fn add_log(
             json!({ "timeline": timeline.to_string(), "first": first.get(), "by": by.to_string() }),
         );
     }
-    if !rows.is_empty() {
-        out.text += &output::lines(&rows);
-    }
     out.add("log", "Log", told);
     out.add("gaps", "Gaps", gaps);
     out.add("disputed", "Disputed", disputes);
-    Ok(())
+    Ok(rows)
 }
 
 fn listing_output(listing: &Listing, verified: &Found) -> Output {

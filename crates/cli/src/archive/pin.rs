@@ -141,8 +141,9 @@ impl Pin {
         }
         if self.is_announced {
             eprintln!(
-                "pinned the keys of {}: fingerprint {}; compare it with the fingerprint that \
-                 rekindle archive init or rekey printed",
+                "pinned the keys of {}: fingerprint {}. This host will now accept only these \
+                 keys; compare the fingerprint with the one that rekindle archive init or rekey \
+                 printed",
                 self.place, self.fingerprint
             );
         }
@@ -173,13 +174,12 @@ fn whole_name(place: &str) -> String {
 fn changed(archive: &Archive, place: &str, was: Fingerprint, is: Fingerprint) -> Failure {
     let who = match archive.has_had(&was) {
         true => {
-            "The change was authorized by a holder of the previous keys, as with rekindle \
-                 archive rekey"
+            "The key change was authorized by a holder of the previous keys, for example with \
+                 rekindle archive rekey"
         }
         false => {
-            "The change was not authorized by a holder of the previous keys: this is a \
-                  different archive, or an attacker wants future backups encrypted to their own \
-                  key"
+            "The key change was not authorized by a holder of the previous keys. Either this \
+                  is a different archive, or an attacker replaced the keys to read future backups"
         }
     };
     let what =
@@ -219,7 +219,7 @@ fn read(path: PathBuf) -> Result<Found, Failure> {
         }
         _ => Err(Failure::new(
             Code::BadData,
-            format!("fingerprint pin file {} is corrupt", path.display()),
+            format!("the file of trusted key fingerprints {} is corrupt", path.display()),
         )
         .remedy(
             "remove the file, then add --fingerprint with the value that rekindle archive \

@@ -48,6 +48,9 @@ pub(crate) enum Point {
 /// Hexadecimal digits of a cluster ID. No revision has this many digits, and few IDs have fewer.
 const ID_DIGITS: std::ops::RangeInclusive<usize> = 14..=16;
 
+/// The largest cluster ID that may be an hour: the time `23:59` parses as CLUSTER:REVISION.
+const LAST_HOUR: u64 = 0x23;
+
 impl Point {
     /// Parses `latest`, a revision, a time (see [`crate::time::parse_time`]) or a base backup's
     /// name. A cluster ID or timeline ID and a colon may precede it. An ID alone means its newest
@@ -225,17 +228,20 @@ impl Point {
 
     fn check_cluster(&self, listing: &Listing) -> Result<(), Failure> {
         let Self::OfCluster(cluster, _) = self else { return Ok(()) };
-        match listing.bases.iter().any(|base| base.header.facts.cluster == *cluster) {
-            true => Ok(()),
-            false => Err(Failure::new(
-                Code::NotFound,
-                format!("the archive has no backups of cluster {cluster}"),
-            )
-            .remedy(
-                "run rekindle archive list to see the cluster IDs; if you meant a time, \
-                     include the date, such as 2026-11-20T10:00",
-            )),
+        if listing.bases.iter().any(|base| base.header.facts.cluster == *cluster) {
+            return Ok(());
         }
+        let missing = format!("the archive has no backups of cluster {cluster}");
+        if cluster.0 <= LAST_HOUR {
+            let what = format!(
+                "a time must include the date: without a date, the value after @ is read as \
+                 CLUSTER:REVISION, and {missing}"
+            );
+            return Err(Failure::new(Code::NotFound, what)
+                .remedy("include the date, for example ARCHIVE@2026-11-20T10:00"));
+        }
+        Err(Failure::new(Code::NotFound, missing)
+            .remedy("run rekindle archive list to see the cluster IDs"))
     }
 
     fn find_settled(&self, archive: &Archive, listing: &Listing) -> Result<Meant, Failure> {
@@ -283,8 +289,8 @@ impl Point {
             }
             _ => {
                 let what = format!(
-                    "restore point not found: that base backup and its change log cover revisions \
-                     {own} to {}",
+                    "restore point not found: the selected base backup and its change log cover \
+                     only revisions {own} to {}",
                     following.last()
                 );
                 return Err(Failure::new(Code::NotFound, what)
@@ -378,7 +384,8 @@ impl Point {
             shown(later.at)
         );
         Err(Failure::refused(what).remedy(format!(
-            "use the point @{}:{}, which has the later changes, unless etcd was rolled back before {}; then use @{}:{revision}",
+            "use @{}:{} to get the later changes. If etcd was rolled back before {}, use \
+             @{}:{revision} instead",
             other.header.facts.timeline,
             later.revision,
             shown(own.state),

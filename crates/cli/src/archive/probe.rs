@@ -44,8 +44,10 @@ fn verdict(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
     }
     let mut failed = findings.iter().filter(|finding| finding.fault.is_some());
     let needs = match failed.all(|finding| finding.wanted.is_for_snapshots()) {
-        true => "can store an archive, but failed storage checks that snapshot files require",
-        false => "failed storage checks that an archive requires",
+        true => {
+            "is suitable for an archive, but not for snapshot files: some storage checks failed"
+        }
+        false => "is not suitable for an archive: required storage checks failed",
     };
     let what = format!("{} {needs}:{}", store.place(), faults.concat());
     Err(Failure::refused(what).remedy(

@@ -126,7 +126,7 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
         eprint!("{}", output_of_plan(&plan, args.rules.keep_log.is_some()).text);
         let what = match going {
             0 => "Part of the change log will be deleted.".to_owned(),
-            going => format!("{} restore points will be deleted.", grouped(going)),
+            going => format!("{} restore point(s) will be deleted.", grouped(going)),
         };
         terminal::confirm(&what)?;
     }
@@ -136,7 +136,9 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
     match done.held.len() {
         0 => Ok(()),
         count => {
-            let what = format!("cannot delete {count} objects: the storage backend refused");
+            let what = format!(
+                "cannot delete {count} object(s): the storage backend refused the deletion"
+            );
             Err(Failure::new(Code::Failed, what).remedy(
                 "run the prune again after the object lock expires or delete permission is granted",
             ))
@@ -151,8 +153,8 @@ fn nothing_was_removed(error: Error) -> Failure {
     failure.what = format!("prune failed, and nothing was deleted: {}", failure.what);
     match failure.code {
         Code::BadData => failure.remedy(
-            "repair the archive from a copy with rekindle archive repair, or delete the \
-             unreadable object, after which a prune may delete the data that only this object \
+            "repair the archive from a copy with rekindle archive repair. If there is no copy, \
+             delete the unreadable object; a prune may then delete the data that only this object \
              needs",
         ),
         _ => failure,
@@ -194,14 +196,14 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
     let rows: Vec<_> = plan.bases.iter().map(row).collect();
     out.text = output::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);
     out.text += &output::lines(&[
-        ("base backups", format!("{} restore points will be deleted", grouped(going))),
+        ("base backups", format!("{} restore point(s) will be deleted", grouped(going))),
         ("change log", log_line(plan, keeps_log)),
         (
             "unused data",
             objects(
                 plan.marked.len(),
                 size(&plan.marked),
-                "will be marked for deletion in 24 hours",
+                "will be marked as unused now; a prune can delete them 24 hours later",
             ),
         ),
         (
@@ -209,7 +211,7 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
             objects(
                 plan.collected.len(),
                 size(&plan.collected),
-                "that an earlier prune marked will be deleted",
+                "will be deleted (an earlier prune marked them as unused)",
             ),
         ),
         (
@@ -217,13 +219,13 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
             objects(
                 plan.files.len(),
                 size(&plan.files),
-                "that are older than every restore point will be deleted",
+                "will be deleted (they are older than every restore point)",
             ),
         ),
         (
             "partial files",
             format!(
-                "{} files left by an interrupted process will be deleted",
+                "{} file(s) left by an interrupted process will be deleted",
                 grouped(plan.staged)
             ),
         ),
@@ -248,8 +250,8 @@ fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
         None if dated.is_empty() => "nothing will be deleted".to_owned(),
         None => dated,
         Some(ranges) => format!(
-            "revisions {ranges} will be deleted, which removes these restore points between the \
-             kept base backups ({remedy}){}{dated}",
+            "revisions {ranges} will be deleted, so these restore points between base backups \
+             will be lost ({remedy}){}{dated}",
             if dated.is_empty() { "" } else { "; " }
         ),
     }
@@ -288,13 +290,17 @@ fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
         (
             "marked",
             format!(
-                "{} unused objects, which a prune will delete after 24 hours",
+                "{} unused object(s); a prune can delete them 24 hours from now",
                 grouped(done.marked)
             ),
         ),
         (
             "freed",
-            objects(done.collected, done.collected_bytes, "that had been unused for 24 hours"),
+            objects(
+                done.collected,
+                done.collected_bytes,
+                "deleted after being unused for 24 hours",
+            ),
         ),
     ]);
     add_held(&mut out, &done.held);

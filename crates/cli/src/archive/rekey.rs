@@ -52,9 +52,12 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     let mut rows = vec![("archive", archive.store().place().to_owned())];
     rows.push(match plan.begins {
         Some(begins) => {
-            ("keys", format!("key generation {begins} will start, with a new key pair"))
+            ("keys", format!("a new key pair will be created: key generation {begins} will start"))
         }
-        None => ("keys", format!("key generation {} will stay in use", plan.newest)),
+        None => (
+            "keys",
+            format!("the current key pair (key generation {}) will stay in use", plan.newest),
+        ),
     });
     rows.push((
         "recipients",

@@ -56,12 +56,15 @@ fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
     let name = name.unwrap_or_default();
     let following = archive.following(&nearest.entry).map(|following| following.last());
     let behind = match following.ok().filter(|last| *last > facts.last) {
-        Some(last) => format!("; {place}@{name}:REVISION restores any later revision up to {last}"),
+        Some(last) => {
+            format!(". To restore a later revision (up to {last}), use {place}@{name}:REVISION")
+        }
         None => String::new(),
     };
     format!(
-        "restore {place}@{name}, the nearest intact restore point ({} of the cluster's {} other \
-         restore points are intact; this one is revision {} from {}{behind}). Or {repair}",
+        "restore {place}@{name}, the nearest intact restore point: {} of the cluster's {} other \
+         restore points are intact, and this one is revision {} from {}{behind}. Alternatively, \
+         {repair}",
         grouped(remain.len()),
         grouped(of_cluster().count()),
         facts.last,

@@ -86,9 +86,9 @@ fn tell_of_others(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     if only_there > 0 {
         let (from, to) = (other.store().place(), archive.store().place());
         eprintln!(
-            "{} restore points exist only in the copy: in this archive they were pruned, lost, or \
-             rewritten by archive forget. To copy them back (except the rewritten ones), run: \
-             rekindle archive copy {from} {to}",
+            "{} restore point(s) exist only in the copy. In this archive, they were pruned, lost, \
+             or rewritten by archive forget. To copy back the pruned and lost ones, run: rekindle \
+             archive copy {from} {to}",
             grouped(only_there)
         );
     }

@@ -14,7 +14,7 @@ pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
     match stats.unreadable {
         0 => Ok(()),
         count => {
-            let what = format!("cannot read {} objects in the archive", grouped(count));
+            let what = format!("cannot read {} object(s) in the archive", grouped(count));
             Err(Failure::new(Code::BadData, what).remedy(
                 "run rekindle archive verify to list these objects and the restore points that \
                  they affect",
@@ -55,7 +55,10 @@ fn output(stats: &Stats) -> Output {
         ("stored", output::bytes(stored)),
         (
             "unused",
-            format!("about {} of key versions that no base backup needs", output::bytes(dead)),
+            format!(
+                "about {} is taken up by old key versions that are not part of any base backup",
+                output::bytes(dead)
+            ),
         ),
         (
             "key versions",
@@ -68,8 +71,8 @@ fn output(stats: &Stats) -> Output {
         (
             "base backups",
             format!(
-                "{} in total; each key version is stored once and used {} times on average, so \
-                 the archive is {} times smaller than the equivalent snapshots",
+                "{} in total. Base backups share data (each key version is used {} times on \
+                 average), so the archive is {} times smaller than separate snapshots would be",
                 output::bytes(stats.bases_bytes),
                 shown(sharing),
                 shown(saved)

@@ -49,9 +49,11 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         eprintln!("note: cannot store the verification result in the archive: {error}");
     }
     let mut out = output(&verdict, level);
-    if request.only.is_none() {
-        add_log(&mut out, &archive, &archive.list()?)?;
-    }
+    let log = match request.only {
+        None => add_log(&mut out, &archive, &archive.list()?)?,
+        Some(_) => Vec::new(),
+    };
+    out.text = text(&verdict, level, log);
     out.print(args.output.format())?;
     failure(&verdict)
 }
@@ -93,9 +95,8 @@ pub(super) fn level_name(level: Level) -> &'static str {
 }
 
 fn output(verdict: &Verdict, level: Level) -> Output {
-    let remain: Vec<_> = verdict.points.iter().filter(|point| point.level.is_some()).collect();
-    let (good, all) = (remain.len(), verdict.points.len());
-    let word = worst(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string());
+    let good = verdict.points.iter().filter(|point| point.level.is_some()).count();
+    let (all, word) = (verdict.points.len(), verdict_word(verdict));
     let mut out = Output { simple: format!("{word}, {good}, {all}"), ..Output::default() };
     let tone = match worst(verdict) {
         None => Tone::Good,
@@ -103,7 +104,7 @@ fn output(verdict: &Verdict, level: Level) -> Output {
         Some(_) => Tone::Bad,
     };
     out.highlight(&word, tone);
-    out.add("verdict", "Verdict", word.clone());
+    out.add("verdict", "Verdict", word);
     out.add("level", "Level", level_name(level));
     out.add("restorePointsGood", "Restore points good", good);
     out.add("restorePointsVerified", "Restore points verified", all);
@@ -115,11 +116,22 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     let not_compared = verdict.not_compared.iter();
     let not_compared = not_compared.map(|(object, why)| json!({ "object": object, "why": why }));
     out.json.insert("notCompared".to_owned(), not_compared.collect());
-    let mut rows = vec![("verdict", word), ("level", level_name(level).to_owned())];
+    out
+}
+
+fn verdict_word(verdict: &Verdict) -> String {
+    worst(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string())
+}
+
+/// Formats the summary rows and the change log rows `log` as one aligned block, then the findings.
+fn text(verdict: &Verdict, level: Level, log: Vec<(&'static str, String)>) -> String {
+    let remain: Vec<_> = verdict.points.iter().filter(|point| point.level.is_some()).collect();
+    let mut rows =
+        vec![("verdict", verdict_word(verdict)), ("level", level_name(level).to_owned())];
     rows.push(("restore points", points_line(verdict, &remain)));
     if verdict.witnesses > 0 {
         let line = format!(
-            "{} HashKV values reported by members match the archive",
+            "the archive matches {} HashKV value(s) reported by etcd members",
             grouped(verdict.witnesses)
         );
         rows.push(("member hashes", line));
@@ -136,12 +148,13 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     for (object, why) in &verdict.not_compared {
         rows.push(("not compared", format!("{object}: {why}")));
     }
-    out.text = output::lines(&rows);
+    rows.extend(log);
+    let mut text = output::lines(&rows);
     if !verdict.findings.is_empty() {
         let rows: Vec<_> = verdict.findings.iter().map(finding_row).collect();
-        out.text += &output::table(&["FINDING", "REVISIONS", "AFFECTS", "OBJECT", "REASON"], &rows);
+        text += &output::table(&["FINDING", "REVISIONS", "AFFECTS", "OBJECT", "REASON"], &rows);
     }
-    out
+    text
 }
 
 /// The most severe finding that affects restore points, if any.
@@ -165,7 +178,7 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     };
     match (remain.len(), all) {
         (_, 0) => "none".to_owned(),
-        (0, all) => format!("NONE of {} can be restored", grouped(all)),
+        (0, all) => format!("NONE of the {} restore point(s) can be restored", grouped(all)),
         (good, all) if good == all => format!("{} intact{}", grouped(good), ends(remain)),
         (good, all) => {
             format!("{} of {} intact{}", grouped(good), grouped(all), ends(remain))
@@ -244,7 +257,7 @@ fn failure(verdict: &Verdict) -> Result<(), Failure> {
         Some(_) => {
             let delayed = grouped(count(Word::Delayed));
             let what = format!(
-                "cannot verify {delayed} objects in the archive: the storage backend did not \
+                "cannot verify {delayed} object(s) in the archive: the storage backend did not \
                  return them"
             );
             Err(Failure::new(Code::Transient, what))

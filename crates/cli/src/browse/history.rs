@@ -237,9 +237,10 @@ fn table_lines(
     }
     match changes.len().saturating_sub(FIELDS_MAX) {
         0 => Ok(()),
-        more => {
-            lines.line(&format!("{:>14}and {more} more; use -w json to see all changed fields", ""))
-        }
+        more => lines.line(&format!(
+            "{:>14}and {more} more changed field(s); use -w json to see all of them",
+            ""
+        )),
     }
 }
 

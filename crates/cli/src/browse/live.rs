@@ -88,7 +88,7 @@ impl Live {
 fn explained(error: Error) -> Failure {
     match &error {
         Error::Etcd { fault: EtcdFault::Compacted, .. } => {
-            let what = "the cluster compacted the revision that was being read";
+            let what = "the read failed because etcd compacted the revision that was being read";
             Failure::new(Code::Transient, what)
         }
         _ => explain(error),

@@ -76,16 +76,21 @@ impl Reach {
         Ok(Opened::At(Box::new(Source::open_any(source, None, &access)?.reading_ahead())))
     }
 
-    /// Rejects connection flags if no source is `live`.
+    /// Rejects connection flags if no source is `live`. `sources` is empty for a command that
+    /// cannot read a running cluster.
     pub(crate) fn check(&self, sources: &[&Path]) -> Result<(), Failure> {
         let named = self.connect.endpoints.is_some() || self.connect.from_manifest.is_some();
         if named && !sources.contains(&Path::new(LIVE)) {
-            let what = "connection flags for a cluster were given, but this command is not reading from \
-                 a running cluster";
-            return Err(Failure::usage(what).remedy(
-                "remove the connection flags, or use `live` as the source: rekindle keys live \
-                 --endpoints URLS",
-            ));
+            let what = "connection flags for a cluster were given, but this command is not reading \
+                        from a running cluster";
+            let remedy = match sources.is_empty() {
+                true => "remove --endpoints and --from-manifest",
+                false => {
+                    "remove --endpoints and --from-manifest to read the backup, or give `live` \
+                     as the source to read the running cluster"
+                }
+            };
+            return Err(Failure::usage(what).remedy(remedy));
         }
         Ok(())
     }

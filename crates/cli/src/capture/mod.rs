@@ -63,8 +63,9 @@ pub(crate) struct CaptureArgs {
     witness_interval: Option<Duration>,
     /// Maximum size of the journal, a local buffer of recent changes (minimum: 16MiB)
     ///
-    /// An archive that was unreachable catches up from the journal, and the next base backup is
-    /// compared with it. The journal is not encrypted, and is readable only by its owner.
+    /// If an archive was unreachable, the changes that it missed are written from the journal. Each
+    /// new base backup is also checked against the journal. The journal is not encrypted, and is
+    /// readable only by its owner.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "2GiB")]
     journal: NonZeroU64,
     #[command(flatten)]

@@ -30,10 +30,10 @@ const STOPPING: &str =
     "stopping after pending changes are written; interrupt again to exit immediately";
 const STRANGERS: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
      start capture with only its endpoints)";
-const NO_USER: &str = "cannot take base backups: the cluster requires authentication, and the user is missing, \
-     lacks the root role, or has a changed password. Key changes are still backed up, but users \
-     and passwords are not, so a restored cluster may have no access control. Restart capture \
-     with --user root";
+const NO_USER: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
+     lacks this role, or has a new password. Key changes are still backed up, but users and \
+     passwords are not, so a restored cluster may have no access control. Restart capture with \
+     --user root";
 
 fn joined(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -116,8 +116,8 @@ impl Words {
             Told::Stopping => note(STOPPING.to_owned()),
             Told::Notice(notice) => self.notice(notice),
             Told::ClusterAway { cause, until } => failed(format!(
-                "{cause}; waiting for the cluster, and writing the changes buffered on this host \
-                 (up to revision {}) to the archives",
+                "{cause}; waiting for the cluster. Meanwhile, the changes buffered on this host \
+                 (up to revision {}) are written to the archives",
                 grouped(until.get())
             )),
             Told::WatchFailed { cause } => failed(format!("the etcd watch ended: {cause}")),
@@ -243,7 +243,7 @@ impl Words {
             match archive.stands_by {
                 true => text += &format!("; another host is writing to {place}"),
                 false if archive.written.is_none() => {
-                    text += &format!("; no revision is confirmed in {place} yet");
+                    text += &format!("; no revision is known to be stored in {place} yet");
                 }
                 false => text += &format!("; {place} is at revision {}", revision(archive.written)),
             }
@@ -267,8 +267,8 @@ impl Words {
             }
             Notice::Behind { revisions } => {
                 let text = format!(
-                    "the watch is {} revisions behind; stopped it to reduce the load on etcd, and \
-                     catching up from a snapshot",
+                    "continuous backup is {} revisions behind; stopped the watch to reduce the \
+                     load on etcd, and now catching up from a snapshot",
                     grouped(*revisions)
                 );
                 Line::Note { failed: true, archive: None, text }
@@ -299,8 +299,8 @@ impl Words {
             Notice::Timeline { archive, timeline } => {
                 let place = self.place(*archive).to_owned();
                 let text = format!(
-                    "started new timeline {timeline} in {place}: the base backup could not be \
-                     confirmed to continue an existing timeline"
+                    "started new timeline {timeline} in {place}: cannot confirm that the new base \
+                     backup continues the history of an existing timeline"
                 );
                 Line::Note { failed: false, archive: Some(place), text }
             }
@@ -308,8 +308,9 @@ impl Words {
                 let (archive, first, last) =
                     (self.place(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
-                    "revisions {} to {} cannot be restored from {archive}: etcd compacted them, \
-                     or they were dropped from the journal, before they were archived",
+                    "revisions {} to {} cannot be restored from {archive}: they were never \
+                     archived, because etcd compacted them or the journal (local buffer) dropped \
+                     them first",
                     grouped(first),
                     grouped(last),
                 );
@@ -326,7 +327,8 @@ impl Words {
             Comparison::Agreed { older, counts, skips_log } => {
                 let but = match (skips_log, counts.unverified) {
                     (true, _) => {
-                        ", except for the change log since then, which this host cannot compare"
+                        ", except for the change log after that revision, which this host cannot \
+                         check"
                             .to_owned()
                     }
                     (false, 0) => String::new(),
@@ -340,8 +342,8 @@ impl Words {
                 format!("consistent with the archive since revision {}{but}", grouped(older.get()))
             }
             Comparison::Contradicted { older, contradiction } => format!(
-                "CONFLICTS with the archive's data since revision {}: {contradiction}; written in \
-                 full as a new timeline",
+                "the new backup CONFLICTS with the archive's data since revision {}: \
+                 {contradiction}; saved as a full backup on a new timeline",
                 grouped(older.get())
             ),
         };
@@ -371,7 +373,9 @@ fn facts(archive: &ArchiveStatus) -> String {
         #[expect(clippy::cast_precision_loss, reason = "one digit of it is shown")]
         let ratio = records as f64 / stored as f64;
         let (records, stored) = (output::bytes(records), output::bytes(stored));
-        facts.push(format!("{records} of changes stored as {stored}, {ratio:.1}x"));
+        facts.push(format!(
+            "{records} of changes stored as {stored} (compression ratio {ratio:.1})"
+        ));
     }
     if let Some((revision, at)) = archive.base {
         facts.push(format!("base backup of revision {} at {}", grouped(revision.get()), shown(at)));
@@ -393,7 +397,10 @@ fn agreeing(members: usize, revision: rekindle_etcd::Revision, lagging: &[Member
         _ => format!("; lagging members: {}", names.join(", ")),
     };
     let revision = grouped(revision.get());
-    format!("{members} members reported the same HashKV at revision {revision}{lagging}")
+    format!(
+        "all checked members reported the same HashKV at revision {revision} (members checked: \
+         {members}){lagging}"
+    )
 }
 
 fn contradicting(disagreement: &Disagreement) -> String {
@@ -403,7 +410,7 @@ fn contradicting(disagreement: &Disagreement) -> String {
     let what = match suspects.is_empty() {
         true => "cannot determine which member is correct".to_owned(),
         false => {
-            format!("replace member {}, which is excluded from snapshots", suspects.join(", "))
+            format!("replace member {}; no snapshots will be taken from it", suspects.join(", "))
         }
     };
     format!(

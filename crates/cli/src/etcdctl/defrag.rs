@@ -24,7 +24,7 @@ pub(crate) struct DefragArgs {
     /// Ignored: like etcdctl, this command does not ask for confirmation.
     #[arg(long, hide = true)]
     yes: bool,
-    /// Not supported. Defined so that the error can name an alternative.
+    /// Not supported; use etcdutl defrag to defragment a stopped member.
     #[arg(long, hide = true)]
     data_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -103,10 +103,11 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
 fn damaged(unreadable: &[String]) -> Result<(), Failure> {
     match unreadable.len() {
         0 => Ok(()),
-        count => {
-            Err(Failure::new(Code::BadData, format!("{count} backups of host files are corrupt"))
-                .remedy("repair the archive from a copy with rekindle archive repair"))
-        }
+        count => Err(Failure::new(
+            Code::BadData,
+            format!("corrupt backups of host files found: {count}"),
+        )
+        .remedy("repair the archive from a copy with rekindle archive repair")),
     }
 }
 
@@ -231,8 +232,11 @@ fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Fa
     let rows: Vec<_> =
         found.iter().map(|(path, is)| vec![is.label().to_owned(), path.clone()]).collect();
     out.text = output::table(&["DIFFERENCE", "PATH"], &rows);
-    let count =
-        format!("{} of {} entries differ", grouped(found.len()), grouped(files.entries.len()));
+    let count = format!(
+        "{} of {} files and directories differ",
+        grouped(found.len()),
+        grouped(files.entries.len())
+    );
     out.text += &output::lines(&[("compared", count)]);
     Ok(out)
 }
@@ -281,7 +285,7 @@ fn restored(
     let mut rows = vec![(
         "restored",
         format!(
-            "{} entries of host {} (saved {}) under {}; {} were already identical",
+            "{} files and directories of host {} (saved {}) under {}; {} were already identical",
             grouped(written.len()),
             files.host,
             shown(entry.at),
@@ -292,7 +296,7 @@ fn restored(
     rows.extend(moved.into_iter().map(|path| ("old file", path)));
     if *not_owned > 0 {
         let what = format!(
-            "the owner of {} entries could not be set, because that requires root",
+            "cannot set the owner of {} file(s): only root can change owners",
             grouped(not_owned)
         );
         rows.push(("owners", what));

@@ -201,7 +201,11 @@ fn output(found: &Collected, saved: &Saved) -> Output {
     let mut rows = vec![
         (
             "files",
-            format!("{word}: {} entries of host {}", grouped(files.entries.len()), files.host),
+            format!(
+                "{word}: {} files and directories of host {}",
+                grouped(files.entries.len()),
+                files.host
+            ),
         ),
         ("object", saved.name.clone()),
     ];

@@ -229,8 +229,7 @@ fn summary(archive: &Archive, imported: &[Imported]) -> Output {
 
 fn leases_line(count: usize) -> String {
     format!(
-        "the backups do not record the TTL of {} leases, so these leases get a TTL of \
-         {UNKNOWN_LEASE_S} s",
+        "the backups do not record the TTL of {} lease(s), so a TTL of {UNKNOWN_LEASE_S} s is used",
         grouped(count)
     )
 }

@@ -115,7 +115,8 @@ pub(crate) fn room(spool: &Spool) -> Result<u64, Failure> {
 
 pub(crate) fn too_large(name: &str, most: u64) -> Failure {
     let what = format!(
-        "not enough free space in the spool: {name} unpacks to more than the available {}",
+        "not enough free space in the staging directory: {name} needs more than the available {} \
+         when decompressed",
         output::bytes(most)
     );
     Failure::refused(what).remedy("use --spool to choose a staging directory with more free space")

@@ -122,7 +122,11 @@ impl Snapshots {
     /// Formats the import plan for display.
     pub(super) fn plan(&self) -> String {
         let line = |it: &Found| {
-            let how = if it.is_copy { "  (copied file: time taken from its name)" } else { "" };
+            let how = if it.is_copy {
+                "  (this file is a copy, so the backup time was read from its name)"
+            } else {
+                ""
+            };
             format!("{}  {}{how}\n", shown(it.at), it.name)
         };
         let all: String = self.snapshots.iter().map(line).collect();
@@ -299,7 +303,11 @@ impl Imported {
             let how = format!("rekindle restore-files {} --host {HOST}", args.archive);
             lines.push((
                 "host files",
-                format!("{} sets of static pod resources; to restore them, use {how}", self.files),
+                format!(
+                    "{} backup(s) of static pod manifests and certificates; to restore them, use \
+                     {how}",
+                    self.files
+                ),
             ));
         }
         if !self.left_out.is_empty() {
@@ -310,7 +318,7 @@ impl Imported {
         match self.left_out.len() {
             0 => Ok(()),
             count => {
-                Err(Failure::new(Code::BadData, format!("{count} files could not be imported"))
+                Err(Failure::new(Code::BadData, format!("{count} file(s) could not be imported"))
                     .remedy(
                         "see the reason for each skipped file above, and move files that are not \
                      snapshots to another directory",

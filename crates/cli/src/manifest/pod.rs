@@ -187,7 +187,7 @@ impl Container {
             !is_expected
         });
         is_no_flag.then(|| {
-            "etcd's command line contains an argument that is not a single flag".to_owned()
+            "cannot parse etcd's command line: an argument is not a single flag".to_owned()
         })
     }
 }

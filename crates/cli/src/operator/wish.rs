@@ -97,8 +97,8 @@ where
                 let kind = K::kind(&()).to_lowercase();
                 let what = format!("timed out waiting for {name} to finish: {last}");
                 return Err(Failure::new(Code::Transient, what).remedy(format!(
-                    "check on the request, which stays active: kubectl -n {} describe {kind} \
-                     {name}",
+                    "check the request later (it was not cancelled): kubectl -n {} describe \
+                     {kind} {name}",
                     args.namespace
                 )));
             }

@@ -191,8 +191,8 @@ impl Base<'_> {
              log: {contradiction}. The new base backup was saved in full as a new timeline"
         );
         Some(Failure::new(Code::BadData, what).remedy(
-            "save from another member (list only that member in --endpoints) and compare \
-             `rekindle hashkv` across the members to find the faulty one. If the cluster was \
+            "find the faulty member: save from each member in turn (list only that member in \
+             --endpoints), and compare the results of `rekindle hashkv`. If the cluster was \
              restored from another backup, no action is needed",
         ))
     }
@@ -217,7 +217,7 @@ fn compared(comparison: &Comparison) -> String {
     match comparison {
         Comparison::First => "none: this is the first base backup of its timeline".to_owned(),
         Comparison::Unknown { reason } => {
-            format!("none, so the backup was written in full: {reason}")
+            format!("not compared, so the backup was written in full: {reason}")
         }
         Comparison::Agreed { older, counts, .. } => {
             let mut text = format!(
@@ -228,14 +228,17 @@ fn compared(comparison: &Comparison) -> String {
             );
             if counts.unverified > 0 {
                 text += &format!(
-                    "; {} were removed by compaction and could not be verified",
+                    "; {} key version(s) could not be verified, because etcd had compacted them",
                     grouped(counts.unverified)
                 );
             }
             text
         }
         Comparison::Contradicted { older, .. } => {
-            format!("CONFLICTS with the base backup of revision {older}; written in full")
+            format!(
+                "the snapshot CONFLICTS with the base backup of revision {older}; saved as a full \
+                 backup"
+            )
         }
     }
 }

@@ -39,8 +39,8 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
     let is_remote = matches!(Place::parse(target), Ok(Place::Bucket { .. }));
     if encrypts && is_remote && cluster.archive(target).is_none() {
         eprintln!(
-            "warning: other backups of this cluster are encrypted, but this command has no public key. A snapshot \
-             file at {target} will be unencrypted. Add --recipient to encrypt it"
+            "warning: the snapshot file {target} will be unencrypted, although other \
+                   backups of this cluster are encrypted. Add --recipient to encrypt it"
         );
     }
     Ok(recipients)

@@ -111,8 +111,10 @@ impl Target {
         let text = if is_url { filled(&pattern)? } else { pattern.clone() };
         if let Some(archive) = crate::archive::find(&text, &args.store)? {
             if !recipients.is_empty() {
-                let what =
-                    format!("{text} is an archive, whose encryption was set when it was created");
+                let what = format!(
+                    "cannot set recipients for {text}: it is an archive, and an archive's \
+                     encryption is set when it is created"
+                );
                 return Err(Failure::usage(what).remedy("remove --recipient and --recipients-file"));
             }
             crate::archive::keep_to_ourselves();
@@ -595,7 +597,7 @@ impl Saved {
             0 => SOUND.to_owned(),
             count => format!(
                 "all keys and values are intact, but the database's internal metadata has {} \
-                 errors; the first is: {}",
+                 error(s); the first is: {}",
                 grouped(count),
                 self.checked
                     .status

@@ -101,8 +101,8 @@ impl Previous {
         };
         eprintln!(
             "warning: the cluster was rolled back: this snapshot (revision {}) does not continue \
-             the previous one (revision {}). etcd was emptied, restored or replaced. The previous \
-             snapshot is kept as {kept}",
+             the history of the previous snapshot (revision {}). etcd was emptied, restored or \
+             replaced. The previous snapshot is kept as {kept}",
             new.revision(),
             old.revision()
         );

@@ -273,7 +273,7 @@ fn drill_and_alarm(damages: &[Damage]) {
         agent.wait_for("drill-main: job succeeded");
     }
     let said = agent.stop();
-    let alarms = said.iter().filter(|line| line.contains("ALARM prod: JobFailed drill-main"));
+    let alarms = said.iter().filter(|line| line.contains("ALERT prod: JobFailed drill-main"));
     assert!(alarms.count() >= damages.len() / 2, "{said:#?}");
 }
 

@@ -65,7 +65,7 @@ fn without_leave_it_is_only_said_what_to_do() {
     agent.wait_for("agent started");
     hosts.host(0).lose();
     let said = agent.wait_for("MemberUnwell m0 Down");
-    assert!(said.contains("ALARM"), "{said}");
+    assert!(said.contains("ALERT"), "{said}");
     let said = agent.wait_for("RecoveryWanted");
     assert!(
         said.contains("replace member m0") && said.contains("on this host: rekindle replace"),

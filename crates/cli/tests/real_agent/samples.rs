@@ -101,7 +101,7 @@ fn one_machine() {
     agent.wait_for("drill-main: job succeeded");
     let said = agent.stop();
     // OneDestination is expected, because all backups are on one disk.
-    let is_bad = |line: &String| line.contains("ALARM") && !line.contains("OneDestination");
+    let is_bad = |line: &String| line.contains("ALERT") && !line.contains("OneDestination");
     assert!(!said.iter().any(is_bad), "{said:#?}");
 }
 

@@ -56,7 +56,7 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
     assert!(page.contains("rekindle_capture_running{cluster=\"prod\"} 1\n"), "{page}");
     let said = agent.stop();
     // OneDestination is expected, because all backups are on one disk.
-    let is_bad = |line: &String| line.contains("ALARM") && !line.contains("OneDestination");
+    let is_bad = |line: &String| line.contains("ALERT") && !line.contains("OneDestination");
     assert!(!said.iter().any(is_bad), "{said:#?}");
 
     let kept = || {

@@ -372,7 +372,9 @@ fn plan_text(steps: &[Step], now: &BTreeMap<ObjectKey, Object>) -> (usize, Strin
         let name = shown(key);
         match act {
             Act::Make => text += &format!("  create  {name}\n"),
-            Act::Managers => text += &format!("  update  {name}  (field managers only)\n"),
+            Act::Managers => {
+                text += &format!("  update  {name}  (only metadata.managedFields differs)\n")
+            }
             Act::Change(fields) => {
                 text += &format!("  update  {name}\n");
                 for field in fields {
