@@ -47,7 +47,7 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
         "BaseContradicts",
         "critical",
         "A snapshot of the cluster differs from the archive's data for the same revisions. \
-         Resolves when a later base backup matches.",
+         Resolves when a later base backup matches the archive's data.",
     ),
     ("BaseFailed", "warning", "A base backup failed. Resolves when a base backup succeeds."),
     (
@@ -58,20 +58,20 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     (
         "JobFailed",
         "critical, warning",
-        "A job was refused (critical), or failed three attempts of one scheduled run (warning). \
-         Resolves when the job succeeds.",
+        "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
+         failed three times. Resolves when the job succeeds.",
     ),
     (
         "JobOverdue",
         "critical",
-        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs, and for at least \
-         a minute.",
+        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs. Fires only after \
+         at least a minute without a success.",
     ),
     (
         "CertificateExpires",
         "critical, warning",
-        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. Critical within \
-         a quarter of that time.",
+        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. The alert \
+         becomes critical in the last quarter of that time.",
     ),
     (
         "ConfigurationBad",
@@ -111,8 +111,8 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     (
         "BroughtBack",
         "critical, warning",
-        "Automatic recovery is in progress or is waiting for an administrator (critical), or has \
-         been unavailable for 30 minutes (warning).",
+        "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
+         automatic recovery has been unavailable for 30 minutes.",
     ),
     ("NotChecked", "warning", "The agent cannot run the health check of the members."),
     ("OneDestination", "warning", "All backups are stored in one location."),
@@ -124,7 +124,8 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     (
         "IdentitiesOnHost",
         "warning",
-        "All private keys that decrypt an archive are on a member's host.",
+        "All private keys that decrypt an archive are stored on the host of an etcd member. If \
+         that host is lost, the archive cannot be decrypted.",
     ),
     (
         "AtRestKeysUnsaved",
@@ -320,9 +321,9 @@ impl Judge<'_> {
         for (name, job) in &state.jobs {
             if let Some(since) = job.went_back.filter(|since| self.ago(*since) < HISTORY_FOR) {
                 let summary = "the cluster was rolled back or replaced: the new snapshot does not continue \
-                     the previous snapshot, which was kept";
-                let remedy = "check the cluster's data, unless the cluster was restored on purpose; the \
-                     agent log names the snapshot to restore";
+                     the history of the previous snapshot. The previous snapshot was kept";
+                let remedy = "if the cluster was not restored on purpose, check its data; the agent log \
+                     names the snapshot to restore";
                 let kind = ("AnotherHistory", Severity::Warning);
                 self.raise(kind, name, summary.to_owned(), remedy, since);
             }

@@ -298,9 +298,9 @@ impl ClusterState {
         let until = at.checked_add(PRUNE_WAITS).ok().filter(|until| now < *until)?;
         Some(format!(
             "pruning is suspended: the verification at {at} found missing or corrupt data in \
-             archive {place}\n{REMEDY_PREFIX}run `rekindle archive repair {place} --from COPY`; \
-             pruning resumes when the next scheduled verification confirms the repair, or at \
-             {until} without a repair"
+             archive {place}\n{REMEDY_PREFIX}run `rekindle archive repair {place} --from COPY`. \
+             Pruning resumes when the next scheduled verification confirms the repair. Without a \
+             repair, pruning resumes at {until}"
         ))
     }
 

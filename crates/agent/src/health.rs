@@ -36,7 +36,8 @@ pub struct Member {
     pub version: Option<String>,
     /// Whether the member answered a linearizable read.
     pub serves: bool,
-    /// No endpoint leads to this member from the agent's host, so its health is unknown.
+    /// Whether the member's health is unknown because the agent's host has no endpoint for the
+    /// member.
     pub unchecked: bool,
     /// Duration of the linearizable read, in seconds.
     pub read_seconds: Option<f64>,
@@ -78,8 +79,8 @@ pub struct Finding {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Next {
-    /// `nothing` (no action is needed), `wait` (check again first), `ask` (an administrator must
-    /// decide) or `do` (the action is safe).
+    /// Type of recommendation: `nothing` (no action is needed), `wait` (check again first), `ask`
+    /// (an administrator must decide) or `do` (the action is safe).
     pub decision: String,
     /// Reason why the action cannot be taken automatically yet.
     pub why: Option<String>,
@@ -87,7 +88,7 @@ pub struct Next {
     pub step: Option<String>,
     /// Name of the member that the action applies to.
     pub member: Option<String>,
-    /// Whether that member runs on the agent's host.
+    /// Whether the affected member runs on the agent's host.
     pub here: bool,
     /// Command that performs the action.
     pub command: Option<String>,

@@ -62,8 +62,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     (
         "rekindle_archive_lag_seconds",
         "gauge",
-        "Seconds since the archive last contained all of the cluster's changes (the current data \
-         loss in a disaster).",
+        "Seconds since the archive last contained all of the cluster's changes. A disaster now \
+         would lose the changes of this period.",
     ),
     (
         "rekindle_archive_standing_by",
@@ -122,14 +122,14 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     (
         "rekindle_restore_seconds",
         "gauge",
-        "Duration of the last drill's restore, in seconds, until etcd responded or the data was \
-         verified without etcd.",
+        "Duration of the last drill's restore, in seconds. Measured until etcd responded or, in a \
+         drill without etcd, until the data was verified.",
     ),
     (
         "rekindle_archive_forks",
         "gauge",
-        "Number of change-log ranges with conflicting contents for the same revisions, as found \
-         by the archive's last verification.",
+        "Number of revision ranges for which the change log has conflicting data, as found by the \
+         archive's last verification.",
     ),
     (
         "rekindle_check_time_seconds",

@@ -63,7 +63,7 @@ pub struct ClusterView {
     pub verdict: String,
     /// The newest restore point of all destinations.
     pub newest: Option<Newest>,
-    /// Latest successful verifications of the backups, strongest first.
+    /// Latest successful verifications of the backups, with the most thorough method first.
     pub proofs: Vec<Proof>,
     /// Estimated restore time in seconds, as measured by the last drill.
     pub restore_seconds: Option<f64>,
@@ -89,7 +89,7 @@ pub struct Newest {
     pub place: String,
 }
 
-/// Method by which a backup was verified, ordered from strongest to weakest.
+/// Method by which a backup was verified, ordered from most to least thorough.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -330,14 +330,20 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
                 revision.map_or(" a backup".to_owned(), |it| format!(" revision {}", grouped(it)));
             match booted {
                 Some(false) => {
-                    add(How::Proven, at, format!("a drill restored{of} with the correct HashKV"));
+                    add(
+                        How::Proven,
+                        at,
+                        format!(
+                            "a drill restored{of}, and the restored data had the expected HashKV"
+                        ),
+                    );
                 }
                 _ => add(How::Drilled, at, format!("a drill restored{of} and started etcd on it")),
             }
         }
         if let Some((at, last)) = job("verify").and_then(|job| Some((job.succeeded?, done(job)))) {
             let (how, what) = match last.and_then(|last| output(last, "level")?.as_str()) {
-                Some("proven") => (How::Proven, "reconstructed with the correct HashKV"),
+                Some("proven") => (How::Proven, "rebuilt and had the expected HashKV"),
                 Some("listed") => (How::Listed, "checked for missing objects"),
                 _ => (How::Read, "read in full"),
             };

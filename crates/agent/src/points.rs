@@ -61,7 +61,7 @@ pub struct Stored {
     pub packs: u64,
     /// Bytes of change log segments.
     pub log: u64,
-    /// Bytes of base backup objects, which list the key versions that they use.
+    /// Bytes of base backup metadata, which lists the key versions in each base backup.
     pub bases: u64,
     /// Bytes of all other objects, such as member hashes.
     pub others: u64,
@@ -86,7 +86,7 @@ impl Stored {
     }
 }
 
-/// The restore point that a requested time resolves to.
+/// The restore point that would be used for a requested time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restorable {

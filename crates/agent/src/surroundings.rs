@@ -69,9 +69,9 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
                      etcd member. If the host is lost, no backup can be restored. If it is \
                      compromised, all backups can be read"
                 ),
-                remedy: "move recovery-key.txt from rekindle init to another host, or add a \
-                         recipient whose private key is stored elsewhere: rekindle archive rekey \
-                         --add",
+                remedy: "move recovery-key.txt (created by `rekindle init`) to another host. Or \
+                         run `rekindle archive rekey --add` to add a public key whose private key \
+                         is stored elsewhere",
             });
         }
     }
@@ -90,7 +90,7 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
                 "the keys for Kubernetes encryption at rest in {path} are not backed up. Without \
                  them, restored Secrets cannot be decrypted"
             ),
-            remedy: "add hostFiles to an encrypted archive in the configuration",
+            remedy: "add `hostFiles` to an encrypted archive in the configuration",
         });
     }
     found

@@ -110,8 +110,8 @@ pub enum Error {
     },
     /// The archive's keys were rotated after the writer opened it.
     #[error(
-        "the keys of archive {place} have changed: data written with the old keys could be \
-             read by a removed recipient"
+        "the keys of archive {place} have changed since it was opened. Writing stopped, \
+             because a removed recipient could still decrypt data written with the old keys"
     )]
     KeysChanged {
         /// The archive's location.
@@ -288,8 +288,8 @@ pub enum Error {
     },
     /// A range of the change log does not match the digest in a base backup.
     #[error(
-        "change log mismatch: revisions {first} to {last} in the archive differ from the data \
-             that base backup {base} was created from"
+        "change log mismatch: base backup {base} depends on revisions {first} to {last}, but \
+             the archive now has different data for these revisions"
     )]
     Log {
         /// The name of the affected base backup.
@@ -305,9 +305,9 @@ pub enum Error {
     /// The snapshot is older than the newest base backup, and there is no evidence that the cluster
     /// was rolled back.
     #[error(
-        "the snapshot is older than the newest base backup: without a linearizable read, \
-             rekindle cannot determine whether the cluster was rolled back or this member is \
-             lagging"
+        "the snapshot is older than the newest base backup. Either the cluster was rolled \
+             back, or this member is lagging; rekindle cannot determine which without a \
+             linearizable read"
     )]
     Lagging,
     /// Writing the base backup took so long that the objects it reuses may have been pruned.
@@ -342,8 +342,8 @@ pub enum Error {
     },
     /// This writer's claim on the change log no longer exists.
     #[error(
-        "missing writer claim {object}: the file was deleted, or the location now points to \
-         different storage"
+        "missing writer claim {object}: this file records which host writes the change log. \
+             The file was deleted, or the location now points to different storage"
     )]
     ClaimGone {
         /// The full path or URL of the missing object.

@@ -828,7 +828,8 @@ fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
         if !file.digest.is_empty() && file.digest != file.digest() {
             return Err(Error::Json {
                 object,
-                fault: "checksum mismatch: the deletion mark was modified after it was written"
+                fault: "checksum mismatch: the deletion mark (the list of objects to delete) was \
+                        modified after it was written"
                     .to_owned(),
             });
         }

@@ -144,11 +144,10 @@ impl<'a> Transfer<'a> {
             if point.needs.iter().any(is_going) {
                 self.left.push(Left {
                     name: name.to_string(),
-                    reason:
-                        "this base backup requires objects that are about to be pruned from the \
-                         destination; to copy it anyway, run rekindle archive prune on the \
-                         destination after the 24-hour grace period, then copy again"
-                            .to_owned(),
+                    reason: "this base backup requires objects that are about to be pruned from \
+                             the destination. To copy it, wait for the 24-hour grace period to \
+                             end, run rekindle archive prune on the destination, then copy again"
+                        .to_owned(),
                     // Older backups were or would be pruned in the destination anyway. Only the
                     // newest is a real loss.
                     is_meant: !is_newest(&point.entry, points),
@@ -199,7 +198,7 @@ impl<'a> Transfer<'a> {
                     if !has_log(&[&here, &source], &name, (first, last)) {
                         transfer.leave(
                             &name,
-                            "the other archive also lacks part of this change log range",
+                            "part of this change log range is also missing from the other archive",
                         );
                     }
                 }
@@ -275,8 +274,8 @@ impl<'a> Transfer<'a> {
                         let reading = source.reading_of(&name);
                         self.withheld.extend(reading.map(|reading| (name, reading)));
                         "this segment may contain keys that were erased from the archive being \
-                         repaired: erase them from the other archive too, then add \
-                         --copy-already-erased"
+                         repaired. Erase them from the other archive too, then repeat the repair \
+                         with --copy-already-erased"
                     }
                     // The erased segment would hide the deletion of a key that this archive still
                     // has.

@@ -100,7 +100,7 @@ pub enum Reason {
         got: u32,
     },
     /// The page header carries another page's number.
-    #[error("page ID mismatch: the page header has ID {got}")]
+    #[error("corrupt database page: the page header has the wrong page ID ({got})")]
     PageId {
         /// What stands there.
         got: u64,
@@ -114,7 +114,10 @@ pub enum Reason {
         want: &'static str,
     },
     /// A page number outside the file's pages.
-    #[error("reference to page {got} is outside the valid range 2..{high_water}")]
+    #[error(
+        "corrupt database page: a reference to page {got} is outside the valid range \
+         2..{high_water}"
+    )]
     PageOutside {
         /// The number.
         got: u64,
@@ -142,8 +145,8 @@ pub enum Reason {
     },
     /// An element's key or value lies outside the page or over another's.
     #[error(
-        "element {index} ({size} bytes at position {position}) is outside the page or \
-             overlaps another element"
+        "corrupt database page: element {index} ({size} bytes at position {position}) is \
+             outside the page or overlaps another element"
     )]
     ElementBounds {
         /// Its place in the page.
@@ -154,7 +157,7 @@ pub enum Reason {
         size: u64,
     },
     /// An element's flags are neither "value" nor "bucket".
-    #[error("element {index} has invalid flags {got:#x}")]
+    #[error("corrupt database page: element {index} has invalid flags {got:#x}")]
     ElementFlags {
         /// Its place in the page.
         index: usize,
@@ -162,36 +165,46 @@ pub enum Reason {
         got: u32,
     },
     /// A key without bytes.
-    #[error("element {index} has an empty key")]
+    #[error("corrupt database page: element {index} has an empty key")]
     EmptyKey {
         /// Its place in the page.
         index: usize,
     },
     /// Keys do not ascend.
-    #[error("keys out of order: the key of element {index} is not greater than the previous key")]
+    #[error(
+        "corrupt database page (keys out of order): the key of element {index} is not greater \
+         than the previous key"
+    )]
     KeyOrder {
         /// Its place in the page.
         index: usize,
     },
     /// The first key is below the separator in the parent page.
     #[error(
-        "keys out of order: the page's first key is less than its separator key in the parent page"
+        "corrupt database page (keys out of order): the first key is below the key range that \
+             the parent page gives this page"
     )]
     BelowSeparator,
     /// A key is not below the next separator in the parent page.
     #[error(
-        "keys out of order: the page's last key is not less than the next separator key in the \
-         parent page"
+        "corrupt database page (keys out of order): the last key is above the key range that \
+             the parent page gives this page"
     )]
     AboveSeparator,
     /// A branch page without children.
-    #[error("the branch page has no children")]
+    #[error("corrupt database page: the branch page has no child pages")]
     EmptyBranch,
     /// A leaf page without keys that is not a bucket's root.
-    #[error("the leaf page has no keys, but is not the root of a bucket")]
+    #[error(
+        "corrupt database page: the leaf page has no keys, but only the root page of a bucket may \
+         be empty"
+    )]
     EmptyLeaf,
     /// A tree deeper than any file can need: a cycle.
-    #[error("the B+tree is more than {max} levels deep, so its pages probably form a cycle")]
+    #[error(
+        "corrupt database: the B+tree is more than {max} levels deep, so its pages probably form \
+         a cycle"
+    )]
     TooDeep {
         /// The limit.
         max: usize,
@@ -203,17 +216,20 @@ pub enum Reason {
         max: usize,
     },
     /// A second reference to the page.
-    #[error("the page is referenced twice")]
+    #[error("corrupt database: the page is referenced twice")]
     ReachedTwice,
     /// The page is both in use and on the freelist.
-    #[error("the page is in use, but is also on the freelist")]
+    #[error("corrupt database: the page is in use, but is also on the list of free pages")]
     ReachedButFree,
     /// The page is neither in use nor free.
-    #[error("the page is unreachable: it is neither in use nor on the freelist")]
+    #[error(
+        "corrupt database: the page is unreachable (neither in use nor on the list of free pages)"
+    )]
     Lost,
     /// The freelist names a page twice or out of order.
     #[error(
-        "freelist out of order: entry {index} (page {got}) is not greater than the previous entry"
+        "corrupt list of free pages: entry {index} (page {got}) is not greater than the \
+             previous entry"
     )]
     FreelistOrder {
         /// Its place in the list.
@@ -222,7 +238,10 @@ pub enum Reason {
         got: u64,
     },
     /// A bucket's value is too short for its header.
-    #[error("element {index} is a bucket of {size} bytes, which is shorter than a bucket header")]
+    #[error(
+        "corrupt database page: element {index} is a bucket of {size} bytes, which is shorter \
+         than a bucket header"
+    )]
     BucketHeader {
         /// Its place in the page.
         index: usize,
@@ -233,7 +252,10 @@ pub enum Reason {
     #[error("corrupt inline bucket: {0}")]
     Inline(Box<Reason>),
     /// The root bucket holds a plain value.
-    #[error("element {index} is a plain value, but the root bucket may contain only buckets")]
+    #[error(
+        "corrupt database page: element {index} is a plain value, but the root bucket may contain \
+         only buckets"
+    )]
     PlainValueInRoot {
         /// Its place in the page.
         index: usize,

@@ -106,7 +106,8 @@ fn metas() {
     );
     check_damage(
         |b| put(b, PAGE, &[5]),
-        "page 1 at offset 1024: page ID mismatch: the page header has ID 5",
+        "page 1 at offset 1024: corrupt database page: the page header has the wrong page ID \
+         (5)",
     );
     check_damage(
         |b| put_in_metas(b, 8, &1000_u32.to_le_bytes()),
@@ -128,16 +129,18 @@ fn metas() {
 fn the_root() {
     check_damage(
         |b| put_in_metas(b, 16, &77_u64.to_le_bytes()),
-        "page 77 at offset 78848: reference to page 77 is outside the valid range 2..7",
+        "page 77 at offset 78848: corrupt database page: a reference to page 77 is outside the \
+         valid range 2..7",
     );
     check_damage(
         |b| put_in_metas(b, 16, &1_u64.to_le_bytes()),
-        "page 1 at offset 1024: reference to page 1 is outside the valid range 2..7",
+        "page 1 at offset 1024: corrupt database page: a reference to page 1 is outside the \
+         valid range 2..7",
     );
     check_damage(
         |b| put(b, 6 * PAGE + 16, &[0]),
-        "page 6 at offset 6144: element 0 is a plain value, but the root bucket may contain only \
-         buckets",
+        "page 6 at offset 6144: corrupt database page: element 0 is a plain value, but the root \
+         bucket may contain only buckets",
     );
 }
 
@@ -145,7 +148,8 @@ fn the_root() {
 fn page_headers() {
     check_damage(
         |b| put(b, 3 * PAGE, &[9]),
-        "page 3 at offset 3072: page ID mismatch: the page header has ID 9",
+        "page 3 at offset 3072: corrupt database page: the page header has the wrong page ID \
+         (9)",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 8, &[0x10]),
@@ -154,7 +158,8 @@ fn page_headers() {
     );
     check_damage(
         |b| put(b, 3 * PAGE + 10, &[0]),
-        "page 3 at offset 3072: the leaf page has no keys, but is not the root of a bucket",
+        "page 3 at offset 3072: corrupt database page: the leaf page has no keys, but only the \
+         root page of a bucket may be empty",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 10, &[0xff, 0xff]),
@@ -162,7 +167,7 @@ fn page_headers() {
     );
     check_damage(
         |b| put(b, 3 * PAGE + 12, &[1]),
-        "page 4 at offset 4096: the page is referenced twice",
+        "page 4 at offset 4096: corrupt database: the page is referenced twice",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 12, &[0xff; 4]),
@@ -171,7 +176,7 @@ fn page_headers() {
     );
     check_damage(
         |b| put(b, 5 * PAGE + 10, &[0]),
-        "page 5 at offset 5130: the branch page has no children",
+        "page 5 at offset 5130: corrupt database page: the branch page has no child pages",
     );
 }
 
@@ -180,57 +185,65 @@ fn elements() {
     let element = |index: usize| 3 * PAGE + 16 + index * 16;
     check_damage(
         |b| put(b, element(1), &[4]),
-        "page 3 at offset 3104: element 1 has invalid flags 0x4",
+        "page 3 at offset 3104: corrupt database page: element 1 has invalid flags 0x4",
     );
     check_damage(
         |b| put(b, element(1) + 4, &[0xff, 0xff]),
-        "page 3 at offset 3104: element 1 (302 bytes at position 65567) is outside the page or \
-         overlaps another element",
+        "page 3 at offset 3104: corrupt database page: element 1 (302 bytes at position 65567) \
+         is outside the page or overlaps another element",
     );
     check_damage(
         |b| put(b, element(1) + 4, &[0; 4]),
-        "page 3 at offset 3104: element 1 (302 bytes at position 32) is outside the page or \
-         overlaps another element",
+        "page 3 at offset 3104: corrupt database page: element 1 (302 bytes at position 32) is \
+         outside the page or overlaps another element",
     );
     check_damage(
         |b| put(b, element(1) + 8, &[0]),
-        "page 3 at offset 3104: element 1 has an empty key",
+        "page 3 at offset 3104: corrupt database page: element 1 has an empty key",
     );
     check_damage(
         |b| put(b, element(2) + 12, &[0xff; 4]),
-        "page 3 at offset 3120: element 2 (4294967297 bytes at position 668) is outside the page \
-         or overlaps another element",
+        "page 3 at offset 3120: corrupt database page: element 2 (4294967297 bytes at position \
+         668) is outside the page or overlaps another element",
     );
     // The keys of page 3 are k3, k4, k5 at 64, 366, 668.
     check_damage(
         |b| put(b, 3 * PAGE + 366 + 1, &[9]),
-        "page 3 at offset 3120: keys out of order: the key of element 2 is not greater than the \
-         previous key",
+        "page 3 at offset 3120: corrupt database page (keys out of order): the key of element 2 \
+         is not greater than the previous key",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 64 + 1, &[2]),
-        "page 3 at offset 3088: keys out of order: the page's first key is less than its \
-         separator key in the parent page",
+        "page 3 at offset 3088: corrupt database page (keys out of order): the first key is \
+         below the key range that the parent page gives this page",
     );
     check_damage(
         |b| put(b, 3 * PAGE + 668 + 1, &[6]),
-        "page 3 at offset 3072: keys out of order: the page's last key is not less than the next \
-         separator key in the parent page",
+        "page 3 at offset 3072: corrupt database page (keys out of order): the last key is above \
+         the key range that the parent page gives this page",
     );
 }
 
 #[test]
 fn trees() {
     let child = |index: usize| 5 * PAGE + 16 + index * 16 + 8;
-    check_damage(|b| put(b, child(1), &[2]), "page 2 at offset 2048: the page is referenced twice");
-    check_damage(|b| put(b, child(1), &[5]), "page 5 at offset 5120: the page is referenced twice");
+    check_damage(
+        |b| put(b, child(1), &[2]),
+        "page 2 at offset 2048: corrupt database: the page is referenced twice",
+    );
+    check_damage(
+        |b| put(b, child(1), &[5]),
+        "page 5 at offset 5120: corrupt database: the page is referenced twice",
+    );
     check_damage(
         |b| put(b, child(1), &[0x40]),
-        "page 5 at offset 5120: reference to page 64 is outside the valid range 2..7",
+        "page 5 at offset 5120: corrupt database page: a reference to page 64 is outside the \
+         valid range 2..7",
     );
     check_damage(
         |b| put(b, child(1), &[0]),
-        "page 5 at offset 5120: reference to page 0 is outside the valid range 2..7",
+        "page 5 at offset 5120: corrupt database page: a reference to page 0 is outside the \
+         valid range 2..7",
     );
 }
 
@@ -241,8 +254,8 @@ fn buckets() {
     let value = 6 * PAGE + 16 + 2 * 16 + 3 + 16 + 3;
     check_damage(
         |b| put(b, 6 * PAGE + 16 + 16 + 12, &[15]),
-        "page 6 at offset 6176: element 1 is a bucket of 15 bytes, which is shorter than a bucket \
-         header",
+        "page 6 at offset 6176: corrupt database page: element 1 is a bucket of 15 bytes, which \
+         is shorter than a bucket header",
     );
     check_damage(
         |b| put(b, value + 16 + 8, &[1]),
@@ -251,7 +264,8 @@ fn buckets() {
     );
     check_damage(
         |b| put(b, value + 16, &[1]),
-        "page 6 at offset 6144: corrupt inline bucket: page ID mismatch: the page header has ID 1",
+        "page 6 at offset 6144: corrupt inline bucket: corrupt database page: the page header \
+         has the wrong page ID (1)",
     );
     check_damage(
         |b| put(b, value + 16 + 10, &[200]),
@@ -264,7 +278,7 @@ fn buckets() {
             put(b, 2 * PAGE + 16, &[1]);
             put(b, 2 * PAGE + 64 + 2, &4_u64.to_le_bytes());
         },
-        "page 4 at offset 4096: the page is referenced twice",
+        "page 4 at offset 4096: corrupt database: the page is referenced twice",
     );
 }
 
@@ -283,24 +297,28 @@ fn freelists() {
             add_blank_pages(b, 1);
             add_freelist(b, &[]);
         },
-        "page 7 at offset 7168: the page is unreachable: it is neither in use nor on the freelist",
+        "page 7 at offset 7168: corrupt database: the page is unreachable (neither in use nor on \
+         the list of free pages)",
     );
     check_damage(
         |b| add_freelist(b, &[4]),
-        "page 4 at offset 4096: the page is in use, but is also on the freelist",
+        "page 4 at offset 4096: corrupt database: the page is in use, but is also on the list of \
+         free pages",
     );
     check_damage(
         |b| {
             add_blank_pages(b, 2);
             add_freelist(b, &[8, 7]);
         },
-        "page 9 at offset 9240: freelist out of order: entry 1 (page 7) is not greater than the \
-         previous entry\n\
-         page 7 at offset 7168: the page is unreachable: it is neither in use nor on the freelist",
+        "page 9 at offset 9240: corrupt list of free pages: entry 1 (page 7) is not greater than \
+         the previous entry\n\
+         page 7 at offset 7168: corrupt database: the page is unreachable (neither in use nor on \
+         the list of free pages)",
     );
     check_damage(
         |b| add_freelist(b, &[800]),
-        "page 7 at offset 7184: reference to page 800 is outside the valid range 2..8",
+        "page 7 at offset 7184: corrupt database page: a reference to page 800 is outside the \
+         valid range 2..8",
     );
     check_damage(
         |b| {

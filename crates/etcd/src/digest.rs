@@ -40,8 +40,8 @@ impl fmt::Debug for Sha256Digest {
 pub enum DigestFault {
     /// The length is not that of a database and a digest: cut short, or something else.
     #[error(
-        "snapshot is truncated or has no checksum: {length} bytes is not the size of a database \
-         followed by a 32-byte SHA-256"
+        "snapshot is truncated or has no checksum: its size ({length} bytes) does not match a \
+             database followed by a 32-byte SHA-256 checksum"
     )]
     Length {
         /// Bytes in all.

@@ -105,7 +105,7 @@ pub enum RecordFault {
     #[error("the value is not a valid KeyValue message: {0}")]
     Value(#[from] WireFault),
     /// The KeyValue belongs to another revision.
-    #[error("the value has mod revision {got}, which differs from the revision it is stored under")]
+    #[error("the value has mod revision {got}, but is stored under a different revision")]
     ModRevision {
         /// What it says.
         got: i64,

@@ -7,10 +7,10 @@
 #[non_exhaustive]
 pub enum WireFault {
     /// The message ends inside a field.
-    #[error("the protobuf message is truncated inside a field")]
+    #[error("invalid protobuf data: the message ends in the middle of a field")]
     Ends,
     /// A number has more than 64 bits.
-    #[error("a protobuf varint is longer than 64 bits")]
+    #[error("invalid protobuf data: an integer (varint) is longer than 64 bits")]
     Varint,
     /// A field number or wire type that does not exist.
     #[error("invalid protobuf tag {tag:#x}")]

@@ -209,8 +209,10 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
         match copy(head.as_slice().chain(content), out, bytes) {
             Ok(copied) if copied == bytes => self.contents.extracted = Some(position),
             Ok(_) | Err(UnpackFault::TooLarge { .. }) => {
-                let what =
-                    format!("{} does not have its recorded size of {bytes} bytes", found.name);
+                let what = format!(
+                    "size mismatch: {} should have {bytes} bytes, but has a different size",
+                    found.name
+                );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what).into());
             }
             Err(fault) => return Err(fault),

@@ -156,9 +156,9 @@ fn check_room<'a>(told: impl Iterator<Item = &'a Orders>, new: &Orders) -> Resul
         false => Ok(()),
         true => Err(vec![Fault {
             field: "remoteStorage".to_owned(),
-            what: "the referenced Secrets are too large for the agent's Secret, which other \
-                   configurations share; put only the storage server's CA certificate in \
-                   caSecretRef"
+            what: "the referenced Secrets are too large to copy into the agent's Secret, which is \
+                   shared with other configurations. Put only the storage server's CA certificate \
+                   in caSecretRef"
                 .to_owned(),
         }]),
     }

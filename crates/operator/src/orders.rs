@@ -169,8 +169,9 @@ impl Orders {
             Some(owner) => Err(vec![fault(
                 "localStorage or remoteStorage",
                 format!(
-                    "configuration {owner} already writes snapshots to this location, and \
-                         each would prune the other's snapshots; choose another path or dir"
+                    "configuration {owner} already writes snapshots to this location, and the \
+                         two configurations would delete each other's snapshots. Choose another \
+                         `path` or `dir`"
                 ),
             )]),
         }

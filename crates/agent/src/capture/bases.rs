@@ -147,7 +147,7 @@ impl Place {
             }
             if self.members.is_suspect(MemberId(status.header.member_id)) {
                 failures.push(format!(
-                    "{}: the member's HashKV differs from that of the majority",
+                    "{}: the member's HashKV differs from the HashKV of most members",
                     member.endpoint()
                 ));
                 continue;
@@ -326,8 +326,8 @@ impl Base<'_> {
         self.members.doubts().contradicted(member, state);
         let cause = format!(
             "the snapshot of member {member} conflicts with the changes that were backed up: \
-             {contradiction}. The next snapshot, from another member if possible, will decide \
-             which is correct. Run `rekindle check --deep` to compare the members"
+             {contradiction}. The next snapshot will show which data is correct; it is taken from \
+             another member if possible. Run `rekindle check --deep` to compare the members"
         );
         Error::Spool { path: self.snapshot.path.display().to_string(), cause }
     }

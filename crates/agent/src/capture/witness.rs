@@ -52,8 +52,8 @@ pub(super) async fn ask(members: &Members, now: fn() -> Moment) -> Result<Said, 
     able.retain(|(_, status)| !status.is_learner && known.insert(status.header.member_id));
     if able.iter().any(|(_, status)| status.db_size_in_use > IN_USE_MAX) {
         return Err(
-            "the database is larger than 2 GiB, so a HashKV request would block the members for \
-             several seconds"
+            "the HashKV request was skipped: the database is larger than 2 GiB, so the request \
+             would block the members for several seconds"
                 .to_owned(),
         );
     }

@@ -122,13 +122,13 @@ impl Check {
         }
         let has_member = cluster.member.is_some() || cluster.manifest.is_some();
         if check.repair && !(check.enabled && has_member) {
-            let what = "automatic repair requires health checks and a local etcd member: set \
-                        member or manifest, and do not set enabled to false";
+            let what = "automatic repair requires health checks and a local etcd member: set `member` or \
+                 `manifest`, and do not set `healthCheck.enabled` to false";
             self.fault(&format!("{at}.autoRepair"), what);
         }
         if check.repair && cluster.archives.is_empty() {
-            let what = "automatic repair requires an archive, which the agents use to coordinate: add \
-                 one to archives";
+            let what = "automatic repair requires an archive, because the agents coordinate through it: \
+                 add an archive to `archives`";
             self.fault(&format!("{at}.autoRepair"), what);
         }
     }
@@ -158,11 +158,14 @@ impl Check {
     fn cluster(&mut self, at: &str, cluster: &Cluster) {
         self.reaching(at, cluster);
         if cluster.paused.as_ref().is_some_and(|why| why.trim().is_empty()) {
-            let what = "the reason for the pause is empty: write a reason, or remove paused";
+            let what = "the reason for the pause is empty: write a reason, or remove `paused`";
             self.fault(&format!("{at}.paused"), what);
         }
         if cluster.archives.is_empty() && cluster.snapshots.is_empty() {
-            self.fault(at, "no backups are configured for this cluster: add archives or snapshots");
+            self.fault(
+                at,
+                "no backups are configured for this cluster: add `archives` or `snapshots`",
+            );
         }
         let (mut places, mut names) = (BTreeSet::new(), BTreeSet::new());
         for (number, archive) in cluster.archives.iter().enumerate() {
@@ -223,8 +226,8 @@ impl Check {
         if cluster.endpoints.is_empty() && cluster.manifest.is_none() {
             self.fault(
                 at,
-                "no etcd endpoint is configured: set endpoints, or set manifest to etcd's static \
-                 pod manifest",
+                "no etcd endpoint is configured: set `endpoints`, or set `manifest` to the path \
+                 of etcd's static pod manifest",
             );
         }
         for (number, endpoint) in cluster.endpoints.iter().enumerate() {
@@ -244,7 +247,7 @@ impl Check {
             self.fault(&format!("{at}.password"), "password is set, but user is missing");
         }
         if cluster.cert.is_some() != cluster.key.is_some() {
-            self.fault(at, "cert and key must be set together");
+            self.fault(at, "`cert` and `key` must be set together");
         }
         if let Some(member) = &cluster.member {
             self.member(&format!("{at}.member"), member);
@@ -261,12 +264,12 @@ impl Check {
         }
         let commands = [&member.start, &member.stop].into_iter().flatten().count();
         match (commands, &member.unit) {
-            (1, _) => self.fault(at, "start and stop must be set together"),
+            (1, _) => self.fault(at, "the `start` and `stop` commands must be set together"),
             (2, Some(_)) => {
                 self.fault(
                     at,
-                    "unit conflicts with start and stop: set either the systemd unit or the two \
-                     commands",
+                    "`unit` cannot be used with `start` and `stop`: set either the systemd unit \
+                     or the two commands",
                 );
             }
             _ => {}
@@ -312,7 +315,7 @@ impl Check {
 
     fn destination(&mut self, at: &str, job: &Snapshots, to: &str) {
         if to.ends_with('/') || to.is_empty() {
-            let what = "has no file name: add one, such as etcd-%Y%m%dT%H%M%SZ.db";
+            let what = "has no file name: add a name such as etcd-%Y%m%dT%H%M%SZ.db";
             self.fault(at, format!("\"{to}\" {what}"));
         }
         self.whole_path(at, to);
@@ -410,14 +413,14 @@ impl Check {
         if job.unencrypted && !job.recipients.is_empty() {
             self.fault(
                 &format!("{at}.unencrypted"),
-                "conflicts with recipients: remove one of them",
+                "this setting cannot be used with `recipients`: remove one of the two settings",
             );
         }
         self.max_age(&format!("{at}.retention"), &job.keep);
         if job.keep.log.is_some() {
             self.fault(
                 &format!("{at}.retention.pitrWindow"),
-                "applies only to archives: snapshots have no change log",
+                "applies only to archives, because snapshots have no change log",
             );
         }
     }

@@ -349,7 +349,7 @@ clusters:
             &[
                 "line 3: clusters[0]: no etcd endpoint is configured",
                 "line 4: clusters[0].password: password is set, but user is missing",
-                "line 3: clusters[0]: cert and key must be set together",
+                "line 3: clusters[0]: `cert` and `key` must be set together",
             ],
         );
         check_refused(

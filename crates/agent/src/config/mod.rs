@@ -130,8 +130,8 @@ pub struct Check {
     #[serde(rename = "successThreshold", alias = "wellAfter", default = "twice")]
     pub well_after: u32,
     /// Automatically restart the local etcd member after a crash, and replace it if its data is
-    /// missing or corrupt. Repairs run only while the other members are healthy, one at a time, and
-    /// at most once an hour for each member.
+    /// missing or corrupt. Repairs run only while the other members are healthy. Members are
+    /// repaired one at a time, each at most once an hour.
     #[serde(rename = "autoRepair", alias = "repair", default)]
     pub repair: bool,
 }
@@ -186,7 +186,8 @@ pub struct Archive {
     /// Signing key file. Required if the archive accepts only signed backups.
     pub signing_key: Option<PathBuf>,
     /// Expected fingerprint of the archive's public keys, as printed when the archive was created.
-    /// If omitted, the agent trusts the fingerprint that it sees first.
+    /// If omitted, the agent remembers the fingerprint when it first opens the archive, and expects
+    /// that value afterwards.
     #[schemars(with = "Option<String>")]
     #[serde(default, deserialize_with = "fingerprint")]
     pub fingerprint: Option<Fingerprint>,
@@ -230,8 +231,8 @@ pub struct Store {
     #[serde(default)]
     pub object_lock_mode: LockMode,
     /// Environment variables for the storage provider, such as `AWS_ACCESS_KEY_ID` and
-    /// `AWS_SECRET_ACCESS_KEY`. If any variable of a provider is set here, all of that provider's
-    /// variables in the process environment are ignored.
+    /// `AWS_SECRET_ACCESS_KEY`. If you set one variable of a provider here, set all that it needs:
+    /// the agent then ignores that provider's variables in its own environment.
     #[serde(rename = "env", alias = "variables", default)]
     pub variables: BTreeMap<String, Secret>,
 }
@@ -307,13 +308,16 @@ pub struct Snapshots {
     pub store: Store,
     /// Retention rules for snapshots with a date in their name. Without rules, all snapshots are
     /// kept. If the cluster is restored to an earlier revision, the last snapshot from before the
-    /// restore is kept for a week, and after that until a newer snapshot reaches its revision.
+    /// restore is kept for at least a week. It is deleted only after a newer snapshot has reached
+    /// its revision.
     #[serde(rename = "retention", alias = "keep", default)]
     pub keep: Keep,
-    /// Public age keys (`age1...`) to encrypt these snapshots to. Keep a private key outside the cluster: a restore needs one.
+    /// Public age keys (`age1...`) used to encrypt these snapshots. A restore needs a matching
+    /// private key, so keep one outside the cluster.
     #[serde(default)]
     pub recipients: Vec<String>,
-    /// States that these snapshots are meant to be unencrypted, so that `rekindle agent --check` does not warn about them.
+    /// Confirms that these snapshots are unencrypted on purpose, so that `rekindle agent --check`
+    /// does not warn about them.
     #[serde(default)]
     pub unencrypted: bool,
 }
@@ -337,22 +341,22 @@ impl Snapshots {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(rename = "Retention")]
 pub struct Keep {
-    /// Window for point-in-time recovery: keep this much of the change log, and the base backup
-    /// that it starts from. Applies only to archives.
+    /// How far back point-in-time recovery is possible. The change log of this period is kept, with
+    /// the base backup that it starts from. Applies only to archives.
     #[serde(rename = "pitrWindow", alias = "log")]
     pub log: Option<Period>,
     /// Keep all backups that are newer than this duration.
     pub within: Option<Period>,
-    /// Number of hours for which the newest backup of the hour is kept.
+    /// Number of hourly backups to keep: the newest backup of each hour.
     #[serde(default)]
     pub hourly: usize,
-    /// Number of days (in UTC) for which the newest backup of the day is kept.
+    /// Number of daily backups to keep: the newest backup of each day (UTC).
     #[serde(default)]
     pub daily: usize,
-    /// Number of weeks for which the newest backup of the week is kept.
+    /// Number of weekly backups to keep: the newest backup of each week.
     #[serde(default)]
     pub weekly: usize,
-    /// Number of months for which the newest backup of the month is kept.
+    /// Number of monthly backups to keep: the newest backup of each month.
     #[serde(default)]
     pub monthly: usize,
     /// Number of newest backups to keep.
@@ -465,10 +469,12 @@ pub struct Defragment {
     pub schedule: String,
     /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// Minimum free space in a member's database file. Both this and `freePercent` must be reached.
+    /// Minimum free space in a member's database file before the member is defragmented.
+    /// `freePercent` must also be reached.
     #[serde(default = "hundred_mib")]
     pub free_bytes: Bytes,
-    /// Minimum free space in a member's database file, as a percentage of the file size.
+    /// Minimum free space in a member's database file before the member is defragmented, as a
+    /// percentage of the file size.
     #[serde(default = "nearly_half")]
     pub free_percent: u64,
 }
@@ -484,8 +490,9 @@ pub struct HostFiles {
     pub time_zone: Option<String>,
     /// Name of this host in the archive. The default is the hostname.
     pub host: Option<String>,
-    /// Absolute paths of the files and directories to back up. The default is the existing files of
-    /// kubeadm, the kubelet and etcd, plus the keys for Kubernetes encryption at rest.
+    /// Absolute paths of the files and directories to back up. By default, these files are backed
+    /// up if they exist: the files of kubeadm, the kubelet and etcd, and the keys for Kubernetes
+    /// encryption at rest.
     #[serde(default)]
     pub paths: Vec<PathBuf>,
 }
@@ -498,7 +505,8 @@ pub enum VerifyLevel {
     Listed,
     /// Read every object and compare its checksums.
     Read,
-    /// Also rebuild each keyspace and compare its HashKV with the recorded hash.
+    /// Read every object, then rebuild the data of each backup and compare its HashKV with the
+    /// recorded hash.
     #[default]
     Proven,
 }

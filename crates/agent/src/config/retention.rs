@@ -39,8 +39,8 @@ impl Cluster {
             // Another host may capture into the archive that this one only prunes.
             None if keep.log.is_none() || self.is_followed() => Some(
                 "the retention rules keep no change log, so each prune deletes the restore points \
-                 between base backups. Add \"pitrWindow: 7d\" to the rules for the default window \
-                 of point-in-time recovery"
+                 between base backups. Add \"pitrWindow: 7d\" to the rules to allow point-in-time \
+                 recovery for the last 7 days (the default)"
                     .to_owned(),
             ),
             None => None,
@@ -60,8 +60,8 @@ fn limit_warning(keep: &Keep, log: Period) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "the retention rule {limit} takes precedence over pitrWindow, so point-in-time recovery \
-         may reach back less than {log}"
+        "the retention rule {limit} takes precedence over pitrWindow, so the window for \
+         point-in-time recovery may be shorter than {log}"
     ))
 }
 

@@ -27,15 +27,15 @@ pub struct Unattended {
     /// etcd's election timeout.
     #[serde(rename = "leaderlessTimeout", alias = "after", default = "seconds::<30>")]
     pub after: Period,
-    /// Time after a boot of this host during which no recovery starts.
+    /// How long automatic recovery is blocked after this host boots.
     #[serde(rename = "bootGracePeriod", alias = "afterBoot", default = "seconds::<600>")]
     pub after_boot: Period,
     /// Maximum time that the hosts wait for each other.
     #[serde(rename = "coordinationTimeout", alias = "within", default = "seconds::<600>")]
     pub within: Period,
-    /// Path of an etcd binary of the cluster's version. Recovery runs it on a copy of the surviving
-    /// data, to apply committed WAL entries that the database does not contain yet. The default is
-    /// `etcd` in `PATH`.
+    /// Path of an etcd binary with the same version as the cluster. Recovery runs this binary on a
+    /// copy of the surviving data. This applies the committed WAL entries that are not in the
+    /// database yet. The default is `etcd` in `PATH`.
     pub etcd: Option<PathBuf>,
 }
 
@@ -60,7 +60,7 @@ impl Unattended {
         if cluster.member.is_none() && cluster.manifest.is_none() {
             fault(
                 "",
-                "automatic recovery requires a local etcd member: set member or manifest"
+                "automatic recovery requires a local etcd member: set `member` or `manifest`"
                     .to_owned(),
             );
         }

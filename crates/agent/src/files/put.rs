@@ -120,7 +120,7 @@ pub fn put(files: &Files, putting: Putting<'_>) -> Result<Put, PutFault> {
     if let (Some((_, path, _)), false) = (ways.first(), replace) {
         let others = match ways.len() {
             1 => " already exists".to_owned(),
-            count => format!(" and {} more already exist", count - 1),
+            count => format!(" and {} more file(s) already exist", count - 1),
         };
         let what =
             format!("{}{others} with different content; nothing was written", path.display());

@@ -182,7 +182,7 @@ fn tidy(ward: &Ward, now: Timestamp, keep: SignedDuration) {
         ward.say(
             Level::Info,
             None,
-            format!("cannot remove old replies to run-now requests: {error}"),
+            format!("cannot remove old replies to on-demand job requests: {error}"),
         );
     }
     if let Err(fault) = tidied {

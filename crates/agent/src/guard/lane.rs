@@ -526,7 +526,7 @@ impl<'a> Worker<'a> {
                 });
                 let record = Record::new(&run, &self.ward.agent, now(), now(), Outcome::Away);
                 let why = if why.is_empty() {
-                    "no archive has been reachable yet".to_owned()
+                    "no archive has been reachable so far".to_owned()
                 } else {
                     why
                 };

@@ -55,7 +55,8 @@ pub(super) struct PointsView {
     pub archive: String,
     /// Path or URL of the archive.
     pub place: String,
-    /// Time when the archive was last listed. Changes captured since then are included.
+    /// Time when the agent last listed the archive. The response also includes changes that were
+    /// backed up after that time.
     pub listed: Timestamp,
     /// The newest restore point.
     pub newest: Option<Restorable>,
@@ -65,7 +66,7 @@ pub(super) struct PointsView {
     pub gaps: Vec<Gap>,
     /// Base backups in the requested time range, oldest first.
     pub bases: Vec<BaseView>,
-    /// Whether `limit` excluded older base backups in the requested time range.
+    /// Whether older base backups in the requested time range were omitted because of `limit`.
     pub more: bool,
 }
 
@@ -158,8 +159,8 @@ pub(super) struct StorageView {
     pub stored: Stored,
     /// Size of the newest base backup, in bytes before compression.
     pub size: u64,
-    /// Average bytes per hour, before compression, that this agent wrote to the change log since
-    /// its capture process started.
+    /// Average growth of the change log, in bytes per hour before compression. Counts what this
+    /// agent has written since its capture process started.
     pub log_bytes_per_hour: Option<u64>,
     /// Storage usage and base backups per day, oldest first.
     pub days: Vec<Day>,

@@ -60,7 +60,7 @@ pub(super) struct Prefix {
 pub(super) struct Keys {
     /// The listed keys.
     pub kvs: Vec<Key>,
-    /// Whether `limit` excluded further keys.
+    /// Whether more keys exist that were omitted because of `limit`.
     pub more: bool,
 }
 
@@ -160,7 +160,7 @@ pub(super) struct PrunePlan {
     pub restore_points: Vec<Fate>,
 }
 
-/// The decision of a prune for one restore point.
+/// Whether the next prune will keep or delete one restore point.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Fate {
     /// Time of the restore point.

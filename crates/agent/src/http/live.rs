@@ -46,7 +46,7 @@ pub(super) fn begin(server: Arc<Server>, asked: Asked) -> Reply {
     let Some((uri, _)) = page_of(&asked) else {
         return Reply::fault(
             400,
-            "invalid parameter of: expected the path of a dashboard page",
+            "invalid parameter `of`: expected the path of a dashboard page",
             "open the dashboard directly",
         );
     };

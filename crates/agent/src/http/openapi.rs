@@ -21,7 +21,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("to", "End of the time range.", "date-time"),
     (
         "limit",
-        "Maximum number of results. Base backups and job runs are limited to the newest.",
+        "Maximum number of results. For base backups and job runs, the newest are returned.",
         "integer",
     ),
     ("job", "Name of a job.", "string"),

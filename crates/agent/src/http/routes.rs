@@ -164,8 +164,8 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     look(
         "/api/v1/clusters/{cluster}/points",
-        "List an archive's base backups, its continuously restorable time ranges, and the gaps \
-         between them.",
+        "List an archive's base backups, the time ranges that allow point-in-time recovery, and \
+         the gaps between those ranges.",
         &["archive", "from", "to", "limit"],
         of::<api::PointsView>,
         Call::Now(api::points),
@@ -228,7 +228,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     inside(
         "/api/v1/clusters/{cluster}/prefixes",
-        "Get the number and size of the keys under each slash-terminated prefix.",
+        "Get the number and size of the keys under each prefix that ends with a slash.",
         &["archive", "at", "prefix"],
         Answer::Json(of::<inside::Prefixes>),
         Call::Slow(inside::prefixes),

@@ -326,8 +326,9 @@ fn hits_in(opened: &OpenedRun, what: &Forgotten) -> Result<Vec<Hit>, FormatFault
                 if what.is(kv.key) {
                     let goes = what.takes(kv.key, key.revision);
                     let (name, bytes) = (KeyHash::of(kv.key), value.len() as u64);
-                    let number = u32::try_from(number)
-                        .map_err(|_| FormatFault::Senseless { what: "the number of records" })?;
+                    let number = u32::try_from(number).map_err(|_| FormatFault::Senseless {
+                        what: "the number of key versions",
+                    })?;
                     hits.push(Hit { number, key, name, bytes, goes });
                 }
                 number += 1;

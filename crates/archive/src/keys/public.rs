@@ -214,7 +214,7 @@ pub(crate) fn later_generations(
         let before = later.last().unwrap_or(first);
         if generation != before.keys.generation.next() {
             let fault = format!(
-                "the preceding key generation {} is missing",
+                "the previous key generation ({}) is missing from the archive",
                 before.keys.generation.next()
             );
             return Err(Error::Json { object, fault });

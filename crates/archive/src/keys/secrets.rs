@@ -54,7 +54,8 @@ impl fmt::Display for Closed {
             }
             Self::Unknown => f.write_str("the archive has no such key generation"),
             Self::Gone => f.write_str(
-                "the key file of this generation is missing from the archive's keys/ directory",
+                "the key file for this key generation is missing from the archive's keys/ \
+                 directory",
             ),
             Self::Damaged { fault } => {
                 write!(f, "the key file of this generation is unusable: {fault}")

@@ -229,7 +229,8 @@ impl Merger {
             let told = (records, Some(state), Witness { cluster, member, term });
             if told != (kept, latest, last.witness) {
                 return Err(last.damaged(
-                    &"the archive's segment for these revisions was not written from this journal",
+                    &"the archive already has a change-log segment for these revisions, and that \
+                      segment was not written from this local journal",
                 ));
             }
         }

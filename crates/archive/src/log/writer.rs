@@ -227,7 +227,9 @@ impl Archive {
             Some(writer) => Ok(Claim { epoch, writer, host: file.host }),
             None => Err(Error::Json {
                 object,
-                fault: "the file is not a valid writer claim for this change log".to_owned(),
+                fault: "invalid writer claim: the file should record which host writes this \
+                        change log, but its content is not valid"
+                    .to_owned(),
             }),
         }
     }

@@ -144,7 +144,8 @@ impl fmt::Display for Reason {
             Self::Proven => f.write_str("newest backup verified by HashKV"),
             Self::Read => f.write_str("newest backup verified by checksums"),
             Self::Further => f.write_str(
-                "last backup of a timeline that reached a higher revision than all later timelines",
+                "last backup before the cluster was restored or replaced; no later timeline has \
+                 reached its revision yet",
             ),
             Self::Left => f.write_str(
                 "last backup before the cluster was restored or rolled back (kept for a week)",

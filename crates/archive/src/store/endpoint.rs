@@ -123,9 +123,11 @@ impl Endpoint {
             Some(service) if virtual_host => {
                 Ok(Self { url: format!("{scheme}://{service}"), virtual_host, ..self })
             }
-            Some(_) => Err("the host name begins with the bucket name, which is ambiguous. Add \
-                 --virtual-host-style if this is the bucket's own host; otherwise set \
-                 AWS_ENDPOINT_URL instead"),
+            Some(_) => Err(
+                "the host name begins with the bucket name, which is ambiguous. If the host name \
+                 already selects the bucket, add --virtual-host-style. Otherwise, set the \
+                 endpoint in AWS_ENDPOINT_URL instead",
+            ),
             None => Ok(self),
         }
     }
@@ -166,8 +168,8 @@ impl Objects {
 }
 
 fn wrong_bucket(fault: StoreFault) -> StoreFault {
-    let cause = "the endpoint already selects a bucket, so the server takes this bucket's name for part of a \
-        key. Remove the bucket from the endpoint's host name or path";
+    let cause = "the endpoint already selects a bucket, so the server treats the bucket name in the URL \
+         as part of the object name. Remove the bucket from the endpoint's host name or path";
     StoreFault { kind: StoreFaultKind::Place, cause: cause.to_owned(), ..fault }
 }
 

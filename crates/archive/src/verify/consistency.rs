@@ -46,8 +46,11 @@ impl Verdict {
         for NotCompared { base, error } in found.not_compared {
             let reason = match &error {
                 Some(error) => error.to_string(),
-                None => "compaction or erasure left no key version in common with the change log"
-                    .to_owned(),
+                None => {
+                    "the base backup and the change log have no key version in common to compare, \
+                     because of compaction or erased keys"
+                        .to_owned()
+                }
             };
             let is_transient =
                 |error: Error| matches!(error, Error::Store(_)) && !error.is_damage();

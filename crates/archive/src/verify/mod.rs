@@ -167,9 +167,10 @@ impl<'a> Verification<'a> {
                 let object = error.object().unwrap_or_default();
                 let at = object.rfind(names::PRUNE).unwrap_or_default();
                 let reason = format!(
-                    "{error}. This deletion mark lists pruned or erased objects, and the change \
-                     log cannot be restored while the mark is unreadable. If no keys were erased, \
-                     delete the file. Otherwise, erase the keys again and then delete the file"
+                    "{error}. This file is a deletion mark: it lists pruned or erased objects. \
+                     The change log cannot be restored while the file is unreadable. If no keys \
+                     were erased, delete the file. Otherwise, erase the keys again and then \
+                     delete the file"
                 );
                 let name = object.get(at..).unwrap_or_default().into();
                 self.observed.objects.insert(name, Sight::Bad(reason));

@@ -47,8 +47,8 @@ impl fmt::Display for Contradiction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.kind {
             ContradictionKind::Missing => {
-                "is in the archive but missing from the snapshot, and compaction does not explain \
-                 its absence"
+                "is in the archive but missing from the snapshot, although compaction cannot have \
+                 removed it"
             }
             ContradictionKind::Added => "is in the snapshot but not in the archive",
             ContradictionKind::Changed => "differs between the snapshot and the archive",

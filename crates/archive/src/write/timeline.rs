@@ -41,7 +41,8 @@ impl Choice {
         Self::Begins(TimelineOrigin {
             parent: Some(parent),
             fork: Revision::default(),
-            reason: "cannot confirm that the cluster continues the captured change log",
+            reason: "cannot confirm that the cluster's history continues from the change log in \
+                     the archive",
         })
     }
 

@@ -13,7 +13,7 @@ pub enum EtcdFault {
     #[error("the required revision has been compacted")]
     Compacted,
     /// A revision that was asked for is not there yet.
-    #[error("the required revision is a future revision")]
+    #[error("the required revision is a future revision: the cluster has not reached it yet")]
     FutureRevision,
     /// The cluster has no leader, or the member does not see it.
     #[error("the cluster has no leader")]

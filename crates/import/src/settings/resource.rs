@@ -35,7 +35,7 @@ fn resource(settings: &Settings, name: &str) -> String {
         line(
             &mut text,
             4,
-            "# Public keys (age1...) that the archive is encrypted to. Create at least two with \
+            "# Public keys (age1...) used to encrypt the archive. Create at least two with \
              age-keygen.",
         );
         line(&mut text, 4, "recipients: []");

@@ -79,8 +79,8 @@ pub(super) fn of_alauda(document: &Value) -> Result<Settings, ConvertFault> {
             skip_tls_verify: at(s3, "/skipTLSVerify") == true && at(s3, "/caSecretRef").is_null(),
         };
         notes.push(Note::Agent(
-            "Set the environment variables below to ACCESS_KEY and SECRET_KEY from the Secret in \
-             secretRef."
+            "Set the environment variables below to the values of ACCESS_KEY and SECRET_KEY. Both \
+             are in the Secret that secretRef names."
                 .to_owned(),
         ));
         if store.ca_secret.is_some() {

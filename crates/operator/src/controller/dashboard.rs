@@ -115,7 +115,7 @@ impl Others for All {
         match found {
             Some((agent, door)) => Box::pin(pass_on(agent, door, request)),
             None => {
-                let what = format!("no agent reports on cluster {cluster}");
+                let what = format!("no agent has reported the status of cluster {cluster}");
                 let remedy =
                     "run `kubectl describe ebc` in the operator's namespace to see the reason";
                 Box::pin(async { Err(Unanswered { status: 404, what, remedy }) })

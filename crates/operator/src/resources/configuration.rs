@@ -33,13 +33,13 @@ use serde::{Deserialize, Serialize};
     validation = ("has(self.localStorage) || has(self.remoteStorage) || has(self.moreRemoteStorage)",
         "no storage is configured: set localStorage or remoteStorage"),
     validation = ("!has(self.etcd) || !has(self.localStorage)",
-        "localStorage cannot be used with etcd: it is a directory on the control-plane nodes, so \
-         use remoteStorage for an external etcd cluster"),
+        "localStorage cannot be used with spec.etcd (an external cluster), because localStorage \
+         is a directory on the control-plane nodes. Use remoteStorage"),
     validation = ("!has(self.capture) || has(self.encryption)",
         "capture requires encryption: set encryption.recipients, or encryption.unencrypted: true"),
     validation = ("!has(self.hostFiles) || (!has(self.etcd) && has(self.capture) && has(self.encryption) && !self.encryption.unencrypted)",
         "hostFiles requires capture and encryption.recipients, because the files include private \
-         keys; it cannot be used for an external etcd cluster")
+         keys. hostFiles cannot be used for an external etcd cluster")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigurationSpec {
@@ -322,9 +322,9 @@ pub struct Encryption {
     pub snapshots: Option<EncryptedSnapshots>,
 }
 
-/// Which snapshots are encrypted to `recipients`: `Remote` (the default) for those in object storage, `All` for those in
-/// `localStorage` too, or `None`. An unencrypted snapshot exposes every Secret of the cluster, including the one that
-/// `identitySecretRef` names.
+/// Which snapshots are encrypted with the keys in `recipients`. `Remote` (the default): snapshots
+/// in object storage. `All`: also snapshots in `localStorage`. `None`: no snapshots. An unencrypted
+/// snapshot exposes every Secret of the cluster, including the private key in `identitySecretRef`.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EncryptedSnapshots {
     /// Snapshots in object storage are encrypted.
@@ -350,7 +350,8 @@ pub struct HostFiles {
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// How long archives keep the change log for point-in-time recovery. The default is `7d`, also when other rules are given.
+    /// How long archives keep the change log for point-in-time recovery. The default is `7d`, even
+    /// if other rules are set.
     #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,

@@ -62,7 +62,8 @@ pub struct Condition {
     pub status: String,
     /// Machine-readable reason for the condition's status, in CamelCase.
     pub reason: String,
-    /// Human-readable explanation of the condition's status, with advice on failure.
+    /// Human-readable explanation of the condition's status. After a failure, it includes the
+    /// recommended action.
     #[serde(default)]
     pub message: String,
     /// Time at which the condition's status last changed.
@@ -85,7 +86,7 @@ pub struct Run {
     /// Result of the job: `Done`, `Failed`, `Refused` (by a safety check), `Away` (etcd or the
     /// storage was unreachable) or `Interrupted`.
     pub result: String,
-    /// Reason why the job did not succeed, with advice.
+    /// Reason why the job did not succeed, and the recommended action.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// File name of the snapshot that the job saved.

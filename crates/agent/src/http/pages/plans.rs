@@ -19,8 +19,8 @@ pub(in super::super) fn restore_plan(server: &Server, asked: &Asked) -> Result<P
     let html = html! {
         h1 { "Restore plan" }
         p { "This is a preview of a restore into a new single-member cluster. Nothing was \
-             restored. To restore, run a command from the Restore points page, which first prints \
-             the plan for your own members." }
+             restored. To restore, run a command from the Restore points page. That command first \
+             prints the plan for your own members." }
         (plan.or_else(told)?)
     };
     Ok(page(asked, "Restore plan", "/points", html))

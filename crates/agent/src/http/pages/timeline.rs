@@ -332,8 +332,8 @@ impl Shown<'_> {
             p .quiet {
                 @if within.len() > last.len() { "Showing the newest " (LISTED) " of " (grouped(number)) ". " }
                 "Last listed " (age(listed, self.asked.drawn)) " from " code { (self.archive.place) }
-                @if self.points.unreadable > 0 { "; " (self.points.unreadable) " objects are unreadable: run `rekindle \
-                                                                                archive verify` for details" }
+                @if self.points.unreadable > 0 { "; " (self.points.unreadable) " object(s) cannot be read: run \
+                                                                                `rekindle archive verify` for details" }
             }
         }
     }

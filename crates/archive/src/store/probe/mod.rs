@@ -151,7 +151,11 @@ fn create_again(store: &Store, name: &str) -> Option<String> {
     match store.create(name, b"another".to_vec()) {
         Err(fault) if fault.kind == StoreFaultKind::Exists => None,
         Err(fault) => Some(fault.cause),
-        Ok(()) => Some("a create-if-absent request overwrote an existing object".to_owned()),
+        Ok(()) => Some(
+            "the storage overwrote an existing object, although the request allowed only creating \
+             a new object"
+                .to_owned(),
+        ),
     }
 }
 

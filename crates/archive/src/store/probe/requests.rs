@@ -100,7 +100,7 @@ fn listing_from_name(store: &Store, name: &str) -> Result<(), Failed> {
     let listed = store.list_behind(FOLDER, before)?;
     ensure(
         listed.iter().any(|found| found.name == name),
-        "a listing that starts after a given name omits an object",
+        "the storage omitted an object when listing the objects after a given name",
     )
 }
 
