@@ -178,7 +178,7 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     };
     match (remain.len(), all) {
         (_, 0) => "none".to_owned(),
-        (0, all) => format!("NONE of the {} restore point(s) can be restored", grouped(all)),
+        (0, all) => format!("NONE of {} restore point(s) can be restored", grouped(all)),
         (good, all) if good == all => format!("{} intact{}", grouped(good), ends(remain)),
         (good, all) => {
             format!("{} of {} intact{}", grouped(good), grouped(all), ends(remain))

@@ -82,7 +82,7 @@ fn hear_witnesses(version: Version) {
     cluster.etcdctl(["compact", "--physical", &last.to_string()]);
     work(&cluster, 1, &mut known);
     for _ in 0..2 {
-        capturing.wait_for("3 members reported the same HashKV");
+        capturing.wait_for("(members checked: 3)");
     }
     capturing.stop();
     let archive = place.archive();
