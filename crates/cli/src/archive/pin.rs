@@ -76,7 +76,7 @@ impl Pin {
             place,
             fingerprint: is,
             is_protected,
-            is_announced,
+            is_announced: is_announced && said.is_none(),
             old,
             is_new,
         })
