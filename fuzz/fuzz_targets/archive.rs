@@ -6,8 +6,8 @@
 use libfuzzer_sys::fuzz_target;
 use rekindle_archive::format::Header;
 use rekindle_archive::format::base::Base;
-use rekindle_archive::format::files::Files;
-use rekindle_archive::format::run::Run;
+use rekindle_archive::format::files::HostFilesBackup;
+use rekindle_archive::format::run::RunIndex;
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((kind, bytes)) = bytes.split_first() else { return };
@@ -20,12 +20,14 @@ fuzz_target!(|bytes: &[u8]| {
 });
 
 fn files(content: &[u8]) {
-    let Ok(files) = Files::parse(content) else { return };
+    let Ok(files) = HostFilesBackup::parse(content) else { return };
     for entry in &files.entries {
         let is_step = |step: &str| !["", ".", ".."].contains(&step);
         assert!(entry.path.split('/').skip(1).all(is_step), "no path leads elsewhere");
     }
-    assert!(Files::parse(&files.encode()).expect("what was written can be read") == files);
+    assert!(
+        HostFilesBackup::parse(&files.encode()).expect("what was written can be read") == files
+    );
 }
 
 fn object(bytes: &[u8]) {
@@ -36,9 +38,9 @@ fn object(bytes: &[u8]) {
 }
 
 fn run(content: &[u8]) {
-    let Ok(run) = Run::parse_index(content) else { return };
+    let Ok(run) = RunIndex::parse_index(content) else { return };
     for (range, entry) in run.blocks() {
-        let Ok(mut records) = Run::open(content, &range, entry) else { continue };
+        let Ok(mut records) = RunIndex::open_block(content, &range, entry) else { continue };
         let (mut count, mut last) = (0, None);
         while let Some(key) = records.advance() {
             assert!(last < Some(key), "records ascend");

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rekindle_import::{Changes, Form, Packing, SetName, convert, unpack, untar};
+use rekindle_import::{Codec, DeltaReader, OutputForm, SnapshotName, convert, unpack, untar};
 use std::io::Cursor;
 
 /// As much as may come out of it, for a run to stay short.
@@ -13,9 +13,9 @@ fuzz_target!(|bytes: &[u8]| {
     let _ = unpack(Cursor::new(bytes), None, &mut written, UNPACKED_MAX);
     assert!(written.get_ref().len() as u64 <= UNPACKED_MAX + 1);
     if let Ok(text) = std::str::from_utf8(bytes) {
-        let _ = SetName::parse(text);
+        let _ = SnapshotName::parse(text);
         // What is made of settings is YAML, whatever was in them.
-        for (form, has) in [(Form::Agent, "clusters:"), (Form::Resource, "spec:")] {
+        for (form, has) in [(OutputForm::Agent, "clusters:"), (OutputForm::Resource, "spec:")] {
             let made = convert(text, "file", form).unwrap_or_default();
             assert!(made.is_empty() || made.contains(has));
         }
@@ -25,9 +25,9 @@ fuzz_target!(|bytes: &[u8]| {
             |path: &String| path.split('/').all(|part| !part.is_empty() && part != "..");
         assert!(found.entries.keys().all(is_within));
     }
-    for packing in [Packing::Plain, Packing::Gzip, Packing::Lzw] {
-        let Ok(opened) = packing.open(Cursor::new(bytes)) else { continue };
-        let mut changes = Changes::new(std::io::Read::take(opened, UNPACKED_MAX));
+    for packing in [Codec::Plain, Codec::Gzip, Codec::Lzw] {
+        let Ok(opened) = packing.decompress(Cursor::new(bytes)) else { continue };
+        let mut changes = DeltaReader::new(std::io::Read::take(opened, UNPACKED_MAX));
         while let Ok(Some(change)) = changes.next_change() {
             assert!(!change.key.is_empty());
         }

@@ -5,10 +5,10 @@
 
 use libfuzzer_sys::fuzz_target;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::keys::SecretText;
-use rekindle_archive::format::{Domain, Fingerprint};
+use rekindle_archive::format::keys::KeyFileText;
+use rekindle_archive::format::{DigestDomain, Fingerprint};
 use rekindle_archive::{
-    Archive, Identity, Protection, Recipient, Sealing, Signer, SigningKey, Store,
+    Archive, EncryptionMode, Identity, Protection, Recipient, Signer, SigningKey, Store,
 };
 use std::sync::OnceLock;
 
@@ -23,7 +23,7 @@ fuzz_target!(|bytes: &[u8]| {
 });
 
 fn secret(bytes: &[u8]) {
-    let Ok(text) = SecretText::parse(bytes) else { return };
+    let Ok(text) = KeyFileText::parse(bytes) else { return };
     assert_eq!(text.encode().as_slice(), bytes, "a secret has one text");
 }
 
@@ -56,7 +56,7 @@ fn archive_file(bytes: &[u8]) {
     store.create("archive.json", bytes.to_vec()).expect("memory");
     if let Ok(archive) = Archive::open(store.clone()) {
         let opened = archive.clone().with_identities(&[]);
-        assert_eq!(opened.is_err(), archive.is_sealed(), "its keys are not there");
+        assert_eq!(opened.is_err(), archive.is_encrypted(), "its keys are not there");
     }
 }
 
@@ -66,8 +66,8 @@ fn key_object(bytes: &[u8]) {
     let (archive, owner) = ARCHIVE.get_or_init(|| {
         let owner = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
         let owner = Identity::parse_file(owner).expect("an identity").remove(0);
-        let sealing = Sealing::To(vec![owner.public()]);
-        let protection = Protection { sealing, signers: Vec::new() };
+        let sealing = EncryptionMode::Recipients(vec![owner.public()]);
+        let protection = Protection { encryption: sealing, signers: Vec::new() };
         let store = Store::memory().expect("memory");
         (Archive::init(store, Moment(0), &protection).expect("an archive"), owner)
     });
@@ -75,7 +75,7 @@ fn key_object(bytes: &[u8]) {
     for old in store.list("keys").expect("memory") {
         store.remove(&old.name).expect("memory");
     }
-    let digest = Domain::KeyObject.digest(&[bytes]);
+    let digest = DigestDomain::KeyFile.digest(&[bytes]);
     let id: String = digest[..16].iter().map(|byte| format!("{byte:02x}")).collect();
     store.create(&format!("keys/{:020}-{id}.age", 1), bytes.to_vec()).expect("memory");
     let opened = archive.clone().with_identities(std::slice::from_ref(owner));

@@ -1,6 +1,6 @@
-//! Derives the firing alerts from the [`Board`], each with its start time and remedy.
+//! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
-use crate::board::{Board, CaptureState, ClusterState, JobState};
+use crate::board::{AgentState, CaptureState, ClusterState, JobState};
 use crate::config::Config;
 use crate::health::Health;
 use crate::records::Outcome;
@@ -14,18 +14,18 @@ use std::time::Duration;
 
 /// Time without a response from the cluster after which `NotFollowed` fires. Allows for restarts of
 /// the capture process.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
+const CAPTURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time that the agent must have known a job before the job counts as overdue, however
 /// short its interval.
-const LATE_MIN: Duration = Duration::from_secs(60);
+const OVERDUE_MIN: Duration = Duration::from_secs(60);
 /// Time for which automatic recovery may be unavailable without an alert. Allows hosts to boot and
 /// members to join.
-const UNREADY_MAX: Duration = Duration::from_secs(1800);
+const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
 /// Time for which `AnotherHistory` fires after a new timeline starts.
-const HISTORY_FOR: Duration = Duration::from_secs(86_400);
+const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
 
 /// Name, severity and condition of every alert.
-pub const ALARMS: &[(&str, &str, &str)] = &[
+pub const ALERTS: &[(&str, &str, &str)] = &[
     (
         "NotFollowed",
         "critical",
@@ -139,25 +139,25 @@ pub const ALARMS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Renders [`ALARMS`] as a Markdown table for the configuration reference.
+/// Renders [`ALERTS`] as a Markdown table for the configuration reference.
 #[must_use]
 pub fn reference() -> String {
     let mut page =
         "\n## Alert conditions\n\n| Alert | Severity | Condition |\n|---|---|---|\n".to_owned();
-    for (name, urgency, when) in ALARMS {
+    for (name, urgency, when) in ALERTS {
         page += &format!("| `{name}` | {urgency} | {when} |\n");
     }
     page
 }
 
-/// An alert name from [`ALARMS`].
-pub type Name = &'static str;
+/// An alert name from [`ALERTS`].
+pub type AlertName = &'static str;
 
 /// Deserializes an alert name from another agent. Names that only a newer version knows become
 /// `Unknown`.
-fn known<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Name, D::Error> {
+fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertName, D::Error> {
     let name = String::deserialize(deserializer)?;
-    Ok(ALARMS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
+    Ok(ALERTS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
 }
 
 /// An alert that is firing.
@@ -165,8 +165,8 @@ fn known<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Name, D::Error> {
 #[serde(rename_all = "camelCase")]
 pub struct Alarm {
     /// Name of the alert, such as `JobFailed`.
-    #[serde(deserialize_with = "known")]
-    pub name: Name,
+    #[serde(deserialize_with = "deserialize_name")]
+    pub name: AlertName,
     /// Severity of the alert.
     pub severity: Severity,
     /// Name of the affected cluster. Empty if the alert is about the agent itself.
@@ -209,22 +209,23 @@ impl Severity {
 
 /// Identity of an alert: its name, cluster and subject. The summary may change while the alert
 /// fires.
-pub type Key = (Name, String, String);
+pub type AlertKey = (AlertName, String, String);
 
 impl Alarm {
     /// The identity of this alert.
     #[must_use]
-    pub fn key(&self) -> Key {
+    pub fn key(&self) -> AlertKey {
         (self.name, self.cluster.clone(), self.subject.clone())
     }
 }
 
 /// Computes all alerts that are firing at `now`.
 #[must_use]
-pub fn alarms(board: &Board, config: &Config, now: Timestamp) -> Vec<Alarm> {
+pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
-    let mut judge = Judge { config, now, cluster, muted: false, alarms };
-    if let Some((since, fault)) = &board.config_fault {
+    let mut judge =
+        AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };
+    if let Some((since, fault)) = &board.config_error {
         judge.raise(
             ("ConfigurationBad", Severity::Critical),
             "",
@@ -238,21 +239,21 @@ pub fn alarms(board: &Board, config: &Config, now: Timestamp) -> Vec<Alarm> {
         );
     }
     for (name, state) in &board.clusters {
-        name.clone_into(&mut judge.cluster);
-        judge.cluster(state, board.began);
+        name.clone_into(&mut judge.check_cluster);
+        judge.check_cluster(state, board.started_at);
     }
-    judge.alarms
+    judge.alerts
 }
 
-struct Judge<'a> {
+struct AlertEvaluator<'a> {
     config: &'a Config,
     now: Timestamp,
-    cluster: String,
-    muted: bool,
-    alarms: Vec<Alarm>,
+    check_cluster: String,
+    is_muted: bool,
+    alerts: Vec<Alarm>,
 }
 
-impl Judge<'_> {
+impl AlertEvaluator<'_> {
     fn raise(
         &mut self,
         (name, severity): (&'static str, Severity),
@@ -262,64 +263,67 @@ impl Judge<'_> {
         since: Timestamp,
     ) {
         let (cluster, subject, remedy) =
-            (self.cluster.clone(), subject.to_owned(), remedy.to_owned());
+            (self.check_cluster.clone(), subject.to_owned(), remedy.to_owned());
         debug_assert!(
-            ALARMS.iter().any(|(known, ..)| *known == name),
+            ALERTS.iter().any(|(known, ..)| *known == name),
             "alert {name} is missing from ALARMS"
         );
-        let muted = self.muted;
+        let muted = self.is_muted;
         let alarm = Alarm { name, severity, cluster, subject, summary, remedy, since, muted };
-        self.alarms.push(alarm);
+        self.alerts.push(alarm);
     }
 
-    fn ago(&self, at: Timestamp) -> Duration {
+    fn elapsed_since(&self, at: Timestamp) -> Duration {
         Duration::try_from(self.now.duration_since(at)).unwrap_or_default()
     }
 
-    fn cluster(&mut self, state: &ClusterState, began: Timestamp) {
+    fn check_cluster(&mut self, state: &ClusterState, began: Timestamp) {
         if let Some(reason) = &state.paused {
             let summary = format!("scheduled jobs are paused: {reason}");
             let remedy = "run `rekindle agent resume`, or remove `paused` from the configuration";
             self.raise(("Paused", Severity::Warning), "", summary, remedy, self.now);
         }
-        if let Some((since, fault)) = &state.unguarded {
+        if let Some((since, fault)) = &state.start_error {
             let summary = format!("cannot start backups and monitoring of the cluster: {fault}");
             let remedy = "fix the reported error; the agent retries automatically";
             self.raise(("NotGuarded", Severity::Critical), "", summary, remedy, *since);
         }
-        for warning in &state.surroundings {
+        for warning in &state.risks {
             let kind = (warning.name, Severity::Warning);
             let (subject, summary) = (&warning.subject, warning.summary.clone());
             self.raise(kind, subject, summary, warning.remedy, began);
         }
         if let Some(capture) = &state.capture {
-            self.capture(capture, state);
+            self.check_capture(capture, state);
         }
-        if let Some(standing) = &state.unattended {
-            self.unattended(standing);
+        if let Some(standing) = &state.auto_recovery {
+            self.check_auto_recovery(standing);
         }
         // A health check from before an automatic recovery finished would recommend a recovery that
         // is already done.
         let is_over = |it: &Standing| {
-            it.phase == Phase::Ready && state.health.at.is_some_and(|at| at < it.since)
+            it.phase == Phase::Ready && state.health.checked_at.is_some_and(|at| at < it.since)
         };
-        let is_brought_back = state
-            .unattended
+        let is_auto_recovering = state
+            .auto_recovery
             .as_ref()
             .is_some_and(|it| [Phase::AtWork, Phase::Asks].contains(&it.phase) || is_over(it));
-        self.health(&state.health, is_brought_back);
-        self.certificates(state);
-        self.snapshot_histories(state);
-        self.muted = state.paused.is_some();
+        self.check_health(&state.health, is_auto_recovering);
+        self.check_certificates(state);
+        self.check_snapshot_timelines(state);
+        self.is_muted = state.paused.is_some();
         for (name, job) in &state.jobs {
-            self.job(name, job, state.resumed);
+            self.check_job(name, job, state.resumed_at);
         }
-        self.muted = false;
+        self.is_muted = false;
     }
 
-    fn snapshot_histories(&mut self, state: &ClusterState) {
+    fn check_snapshot_timelines(&mut self, state: &ClusterState) {
         for (name, job) in &state.jobs {
-            if let Some(since) = job.went_back.filter(|since| self.ago(*since) < HISTORY_FOR) {
+            if let Some(since) = job
+                .rolled_back_at
+                .filter(|since| self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION)
+            {
                 let summary = "the cluster was rolled back or replaced: the new snapshot does not continue \
                      the history of the previous snapshot. The previous snapshot was kept";
                 let remedy = "if the cluster was not restored on purpose, check its data; the agent log \
@@ -330,11 +334,11 @@ impl Judge<'_> {
         }
     }
 
-    fn capture(&mut self, capture: &CaptureState, state: &ClusterState) {
+    fn check_capture(&mut self, capture: &CaptureState, state: &ClusterState) {
         // A capture process that keeps restarting gets no response either, so count from its first
         // start.
-        let heard = capture.heard.unwrap_or(capture.begun);
-        if self.ago(heard) >= RESTARTS_WITHIN {
+        let last_contact = capture.last_contact.unwrap_or(capture.first_started_at);
+        if self.elapsed_since(last_contact) >= CAPTURE_GRACE_PERIOD {
             let why = capture
                 .failure
                 .as_ref()
@@ -343,23 +347,23 @@ impl Judge<'_> {
             let summary = format!("continuous backup has stopped: {why}");
             let remedy = "check the agent log, or run `rekindle capture --config FILE` manually to see the \
                  error";
-            self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, heard);
+            self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, last_contact);
         }
-        if let Some((since, text)) = &capture.differs {
+        if let Some((since, text)) = &capture.hash_mismatch {
             let remedy = "run `etcdctl endpoint hashkv --cluster`, and replace the member whose hash \
                  differs";
             self.raise(("MembersDiffer", Severity::Critical), "", text.clone(), remedy, *since);
         }
-        if let Some((since, text)) = &capture.another_history
-            && self.ago(*since) < HISTORY_FOR
+        if let Some((since, text)) = &capture.timeline_change
+            && self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION
         {
             let remedy = "find out who restored or replaced the cluster; if that was intended, no action \
                  is needed";
             self.raise(("AnotherHistory", Severity::Warning), "", text.clone(), remedy, *since);
         }
         for (place, archive) in &state.archives {
-            let since = archive.complete.unwrap_or(capture.begun);
-            if archive.lag(capture.begun, self.now) >= self.config.alarms.behind.0 {
+            let since = archive.complete_at.unwrap_or(capture.first_started_at);
+            if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
                 let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
                 let why = archive.failure.as_ref().or(why);
                 let why = why.map(|(_, why)| format!(": {why}")).unwrap_or_default();
@@ -368,7 +372,7 @@ impl Judge<'_> {
                 let remedy = "check the agent log, the storage backend and the cluster's health";
                 self.raise(("ArchiveBehind", Severity::Critical), place, summary, remedy, since);
             }
-            if let Some((since, text)) = &archive.contradicts {
+            if let Some((since, text)) = &archive.base_conflict {
                 let remedy = "compare the members with `rekindle hashkv`; until the cause is known, the \
                      archive or the cluster may have wrong data";
                 let kind = ("BaseContradicts", Severity::Critical);
@@ -382,11 +386,11 @@ impl Judge<'_> {
         }
     }
 
-    fn unattended(&mut self, standing: &Standing) {
+    fn check_auto_recovery(&mut self, standing: &Standing) {
         let Standing { phase, what, remedy, since } = standing;
         let severity = match phase {
             Phase::Ready => return,
-            Phase::NotReady if self.ago(*since) < UNREADY_MAX => return,
+            Phase::NotReady if self.elapsed_since(*since) < NOT_READY_GRACE_PERIOD => return,
             Phase::NotReady => Severity::Warning,
             Phase::AtWork | Phase::Asks => Severity::Critical,
         };
@@ -404,9 +408,9 @@ impl Judge<'_> {
     }
 
     /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
-    /// is handling the cluster, because `BroughtBack` reports that.
-    fn health(&mut self, health: &Health, is_brought_back: bool) {
-        for ((name, member), seen) in health.seen.iter().filter(|(_, seen)| seen.is_believed) {
+    /// is handling the cluster, because `RestorableFn` reports that.
+    fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
+        for ((name, member), seen) in health.problems.iter().filter(|(_, seen)| seen.is_confirmed) {
             let severity = match &*seen.finding.severity {
                 "urgent" => Severity::Critical,
                 _ => Severity::Warning,
@@ -419,11 +423,11 @@ impl Judge<'_> {
             let (what, remedy) = (seen.finding.what.clone(), &seen.finding.remedy);
             self.raise((kind, severity), &subject, what, remedy, seen.since);
         }
-        if let Some((since, next)) = health.wanted.as_ref().filter(|_| !is_brought_back) {
-            let repairs = next.decision == "do" && next.here && self.repairs();
-            let why = health.hindrance.clone().or_else(|| next.why.clone());
+        if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
+            let repairs = next.decision == "do" && next.here && self.has_auto_repair();
+            let why = health.repair_blocker.clone().or_else(|| next.why.clone());
             // A repair that the agent performs automatically needs no alert.
-            if !repairs || health.hindrance.is_some() {
+            if !repairs || health.repair_blocker.is_some() {
                 let whose =
                     next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
                 let step = next.step.as_deref().unwrap_or_default();
@@ -441,22 +445,22 @@ impl Judge<'_> {
         }
     }
 
-    fn repairs(&self) -> bool {
-        self.config.cluster(Some(&self.cluster)).is_some_and(|cluster| cluster.check.repair)
+    fn has_auto_repair(&self) -> bool {
+        self.config.cluster(Some(&self.check_cluster)).is_some_and(|cluster| cluster.check.repair)
     }
 
     /// Raises at most one expiry alert per file, even if the file has several certificates or is
     /// saved to several archives.
-    fn certificates(&mut self, state: &ClusterState) {
+    fn check_certificates(&mut self, state: &ClusterState) {
         let soon = self.config.alarms.expiry.0;
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         let mut found: Vec<_> = state.jobs.values().flat_map(|job| &job.certificates).collect();
         // For a file with several certificates, report the one that expires first.
         found.sort_by_key(|found| found.not_after);
         for found in found {
             let left = Duration::try_from(found.not_after.duration_since(self.now));
             let left = left.unwrap_or_default();
-            if left >= soon || !told.insert(&found.path) {
+            if left >= soon || !reported.insert(&found.path) {
                 continue;
             }
             let severity = if left < soon / 4 { Severity::Critical } else { Severity::Warning };
@@ -474,7 +478,7 @@ impl Judge<'_> {
 
     /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before `resumed`, the end of the last
     /// pause, do not count as missed.
-    fn job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
+    fn check_job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
         if let Some((since, last)) = &job.failing {
             let reason = last.reason.as_deref().unwrap_or("no error message was printed");
             let why = reason.lines().next().unwrap_or_default();
@@ -496,16 +500,16 @@ impl Judge<'_> {
             };
             self.raise(("JobFailed", severity), name, summary, &remedy, *since);
         }
-        let Some(since) = job.succeeded.or(job.since) else { return };
+        let Some(since) = job.last_success.or(job.since) else { return };
         let begun = resumed.map_or(since, |resumed| since.max(resumed));
         let runs = self.config.alarms.missed_runs;
-        let late = job.schedule.as_ref().and_then(|schedule| schedule.late(begun, runs));
+        let late = job.schedule.as_ref().and_then(|schedule| schedule.overdue_at(begun, runs));
         // Jitter can delay the next run more than the previous one.
         let late = late.and_then(|late| late.checked_add(job.jitter).ok());
         // Job runs of other agents take some time to become known after startup.
         let known = job.since.map_or(begun, |since| since.max(begun));
-        if self.ago(known) > LATE_MIN && late.is_some_and(|late| self.now > late) {
-            let summary = match job.succeeded {
+        if self.elapsed_since(known) > OVERDUE_MIN && late.is_some_and(|late| self.now > late) {
+            let summary = match job.last_success {
                 Some(at) => format!("job {name} is overdue: its last success was at {at}"),
                 None => format!(
                     "job {name} is overdue: it has not succeeded since the agent scheduled it at \
@@ -524,7 +528,7 @@ mod tests {
     use super::*;
     use crate::board::ArchiveState;
     use crate::files::Certificate;
-    use crate::records::{Agent, Record, Run};
+    use crate::records::{AgentIdentity, JobRun, Record};
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_000_000 + second).unwrap()
@@ -537,20 +541,20 @@ mod tests {
 
     #[track_caller]
     fn check(change: impl FnOnce(&mut ClusterState), now: i64, want: &[&str]) {
-        let mut board = Board::new(at(0));
+        let mut board = AgentState::new(at(0));
         let mut state = ClusterState {
             capture: Some(CaptureState {
-                runs: true,
-                heard: Some(at(now)),
+                is_running: true,
+                last_contact: Some(at(now)),
                 ..CaptureState::new(at(0))
             }),
             ..ClusterState::default()
         };
-        let complete = ArchiveState { complete: Some(at(now)), ..ArchiveState::default() };
+        let complete = ArchiveState { complete_at: Some(at(now)), ..ArchiveState::default() };
         state.archives.insert("/a".to_owned(), complete);
         change(&mut state);
         board.clusters.insert("a".to_owned(), state);
-        let found = alarms(&board, &config(), at(now));
+        let found = firing_alerts(&board, &config(), at(now));
         let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
         assert_eq!(names, want);
         let is_paused = names.contains(&"Paused");
@@ -560,9 +564,9 @@ mod tests {
 
     fn record(outcome: Outcome, attempt: u32) -> Record {
         let (cluster, job) = ("a".to_owned(), "j".to_owned());
-        let run = Run { cluster, job, slot: at(0), attempt };
+        let run = JobRun { cluster, job, slot: at(0), attempt };
         let ended = 50;
-        let agent = Agent { id: "1".to_owned(), host: "h".to_owned() };
+        let agent = AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
         Record::new(&run, &agent, at(ended), at(ended), outcome)
     }
 
@@ -572,71 +576,72 @@ mod tests {
         let since = Some(at(0));
         let mut job = JobState { period, schedule, since, ..JobState::default() };
         if let Some((outcome, attempt)) = outcome {
-            job.hear(record(outcome, attempt), true);
+            job.apply_record(record(outcome, attempt), true);
         }
         job
     }
 
     #[test]
-    fn all_is_well() {
+    fn healthy_cluster_raises_no_alerts() {
         check(|_| (), 1000, &[]);
     }
 
     #[test]
-    fn whoever_does_not_follow_any_more_is_noticed() {
+    fn stalled_capture_raises_alert() {
         let ended = |state: &mut ClusterState| {
             let capture = state.capture.as_mut().unwrap();
             // The capture process just restarted and exited again. A restart must not reset the
             // timer.
-            (capture.runs, capture.since, capture.heard) = (false, at(925), Some(at(900)));
+            (capture.is_running, capture.since, capture.last_contact) =
+                (false, at(925), Some(at(900)));
         };
         check(ended, 930, &[]);
         check(ended, 960, &["NotFollowed"]);
         // The cluster never responded.
-        let silent = |state: &mut ClusterState| state.capture.as_mut().unwrap().heard = None;
+        let silent = |state: &mut ClusterState| state.capture.as_mut().unwrap().last_contact = None;
         check(silent, 59, &[]);
         check(silent, 60, &["NotFollowed"]);
         let behind = |state: &mut ClusterState| {
-            state.archives.get_mut("/a").unwrap().complete = Some(at(700));
+            state.archives.get_mut("/a").unwrap().complete_at = Some(at(700));
         };
         check(behind, 999, &[]);
         check(behind, 1000, &["ArchiveBehind"]);
     }
 
     #[test]
-    fn what_was_told_is_raised() {
+    fn reported_problems_raise_alerts() {
         let capture = |change: fn(&mut CaptureState)| {
             move |state: &mut ClusterState| change(state.capture.as_mut().unwrap())
         };
         let archive = |change: fn(&mut ArchiveState)| {
             move |state: &mut ClusterState| change(state.archives.get_mut("/a").unwrap())
         };
-        check(capture(|it| it.differs = Some((at(1), String::new()))), 9, &["MembersDiffer"]);
-        let history = capture(|it| it.another_history = Some((at(1), String::new())));
+        check(capture(|it| it.hash_mismatch = Some((at(1), String::new()))), 9, &["MembersDiffer"]);
+        let history = capture(|it| it.timeline_change = Some((at(1), String::new())));
         check(history, 9, &["AnotherHistory"]);
         check(history, 100_000, &[]);
-        let contradicts = archive(|it| it.contradicts = Some((at(1), String::new())));
+        let contradicts = archive(|it| it.base_conflict = Some((at(1), String::new())));
         check(contradicts, 9, &["BaseContradicts"]);
         check(archive(|it| it.base_failure = Some((at(1), String::new()))), 9, &["BaseFailed"]);
         check(|state| state.paused = Some("upgrade".to_owned()), 9, &["Paused"]);
-        let one = crate::surroundings::Warning {
+        let one = crate::surroundings::SetupRisk {
             name: "OneDestination",
             subject: String::new(),
             summary: String::new(),
             remedy: "add one",
         };
-        check(|state| state.surroundings = vec![one], 9, &["OneDestination"]);
+        check(|state| state.risks = vec![one], 9, &["OneDestination"]);
     }
 
     #[test]
-    fn a_cluster_that_is_brought_back_unasked() {
+    fn auto_recovery_raises_alerts() {
         let with = |phase, since| {
             move |state: &mut ClusterState| {
                 let (what, remedy) = (String::new(), None);
-                state.unattended = Some(Standing { phase, what, remedy, since: at(since) });
+                state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
                 let (decision, command) = ("ask".to_owned(), Some("rekindle recover".to_owned()));
                 let next = crate::health::Next { decision, command, ..Default::default() };
-                state.health.wanted = Some((at(0), next));
+                state.health.needed_action = Some((at(0), next));
             }
         };
         check(with(Phase::Ready, 0), 9999, &["RecoveryWanted"]);
@@ -648,7 +653,7 @@ mod tests {
         let looked = |phase, at_s: i64| {
             move |state: &mut ClusterState| {
                 with(phase, 5)(state);
-                state.health.at = Some(at(at_s));
+                state.health.checked_at = Some(at(at_s));
             }
         };
         check(looked(Phase::Ready, 4), 6, &[]);
@@ -658,7 +663,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_that_expire() {
+    fn expiring_certificates_raise_alerts() {
         let now = 1000;
         let expires = |day: i64| {
             move |state: &mut ClusterState| {
@@ -673,13 +678,13 @@ mod tests {
             }
         };
         let severity = |day| {
-            let (mut board, mut state) = (Board::new(at(0)), ClusterState::default());
+            let (mut board, mut state) = (AgentState::new(at(0)), ClusterState::default());
             expires(day)(&mut state);
             // A longer-lived certificate in the same file must not hide the expiring one.
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
             board.clusters.insert("a".to_owned(), state);
-            alarms(&board, &config(), at(now))[0].severity
+            firing_alerts(&board, &config(), at(now))[0].severity
         };
         assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
         check(expires(29), now, &[]);
@@ -688,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_fail_and_jobs_that_do_not_run() {
+    fn failed_and_overdue_jobs_raise_alerts() {
         let with = |outcome| {
             move |state: &mut ClusterState| _ = state.jobs.insert("j".to_owned(), job(outcome))
         };
@@ -715,7 +720,7 @@ mod tests {
         check(paused, 999, &["Paused", "JobFailed", "JobOverdue"]);
         let resumed = |state: &mut ClusterState| {
             state.jobs.insert("j".to_owned(), job(None));
-            state.resumed = Some(at(900));
+            state.resumed_at = Some(at(900));
         };
         check(resumed, 1000, &[]);
         check(resumed, 1101, &["JobOverdue"]);
@@ -724,10 +729,10 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_itself() {
-        let mut board = Board::new(at(0));
-        board.config_fault = Some((at(1), "line 3".to_owned()));
-        let found = alarms(&board, &config(), at(2));
+    fn agent_problems_raise_alerts() {
+        let mut board = AgentState::new(at(0));
+        board.config_error = Some((at(1), "line 3".to_owned()));
+        let found = firing_alerts(&board, &config(), at(2));
         assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
         assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
     }

@@ -6,13 +6,13 @@ use crate::config::{Archive, Cluster, Http};
 use crate::files::Certificate;
 use crate::health::Health;
 use crate::jobs::Job;
-use crate::lines::{ArchiveLine, Line};
-use crate::points::Points;
+use crate::lines::{ArchiveLine, CaptureLine};
+use crate::points::ArchivePoints;
 use crate::records::{Outcome, Record};
 use crate::schedule::Schedule;
-use crate::surroundings::Warning;
+use crate::surroundings::SetupRisk;
 use crate::unattended::Standing;
-use crate::usage::Days;
+use crate::usage::DailyUsage;
 use crate::words::REMEDY_PREFIX;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,16 +21,16 @@ use std::time::Duration;
 
 /// Current state of the agent and all of its clusters.
 #[derive(Clone, Debug)]
-pub struct Board {
+pub struct AgentState {
     /// Start time of the agent.
-    pub began: Timestamp,
+    pub started_at: Timestamp,
     /// State of each cluster, by cluster name.
     pub clusters: BTreeMap<String, ClusterState>,
     /// Start time and error message, while a changed configuration is invalid and the previous one
     /// stays in effect.
-    pub config_fault: Option<(Timestamp, String)>,
+    pub config_error: Option<(Timestamp, String)>,
     /// Alerts that were firing at the last evaluation.
-    pub alarms: Vec<Alarm>,
+    pub alerts: Vec<Alarm>,
     /// HTTP settings in effect, including access control.
     pub http: Arc<Http>,
 }
@@ -43,45 +43,45 @@ pub struct ClusterState {
     /// Reason for the pause, while scheduled jobs are paused.
     pub paused: Option<String>,
     /// End time of the last pause.
-    pub resumed: Option<Timestamp>,
+    pub resumed_at: Option<Timestamp>,
     /// State of continuous backup. `None` if the cluster has no continuous backup.
     pub capture: Option<CaptureState>,
     /// Continuous backup progress of each archive, by configured URL.
     pub archives: BTreeMap<String, ArchiveState>,
     /// Last listing of each archive, by configured URL.
-    pub holdings: BTreeMap<String, Holding>,
+    pub listings: BTreeMap<String, ArchiveListing>,
     /// State of each scheduled job, by job name.
     pub jobs: BTreeMap<String, JobState>,
     /// Start time and error message, while the cluster's jobs cannot be started.
-    pub unguarded: Option<(Timestamp, String)>,
+    pub start_error: Option<(Timestamp, String)>,
     /// Warnings about setups in which the backups would be lost together with the cluster.
-    pub surroundings: Vec<Warning>,
+    pub risks: Vec<SetupRisk>,
     /// Results of the members' health checks.
     pub health: Health,
     /// Status of automatic recovery. `None` if it is disabled or has not reported yet.
-    pub unattended: Option<Standing>,
+    pub auto_recovery: Option<Standing>,
 }
 
 /// Cached listing of an archive's restore points and storage usage.
 #[derive(Clone, Debug, Default)]
-pub struct Holding {
+pub struct ArchiveListing {
     /// Time and result of the last successful listing.
-    pub points: Option<(Timestamp, Arc<Points>)>,
+    pub points: Option<(Timestamp, Arc<ArchivePoints>)>,
     /// Start time and latest error message, while listing fails.
     pub failure: Option<(Timestamp, String)>,
     /// Storage usage of the archive per day.
-    pub days: Arc<Days>,
+    pub daily_usage: Arc<DailyUsage>,
 }
 
 impl ClusterState {
     /// Returns the time of an archive's last listing, and its restore points extended by the
     /// changes captured since.
     #[must_use]
-    pub fn points(&self, place: &str) -> Option<(Timestamp, Points)> {
-        let (listed, points) = self.holdings.get(place)?.points.as_ref()?;
-        let written = self.archives.get(place).and_then(|it| it.line.written.zip(it.complete));
+    pub fn restore_points(&self, place: &str) -> Option<(Timestamp, ArchivePoints)> {
+        let (listed, points) = self.listings.get(place)?.points.as_ref()?;
+        let written = self.archives.get(place).and_then(|it| it.status.written.zip(it.complete_at));
         let points = match written {
-            Some((written, at)) => points.gone_on(written, at),
+            Some((written, at)) => points.extended_to(written, at),
             None => (**points).clone(),
         };
         Some((*listed, points))
@@ -92,57 +92,57 @@ impl ClusterState {
 #[derive(Clone, Debug)]
 pub struct CaptureState {
     /// Time when continuous backup was first started. Restarts of the process do not reset it.
-    pub begun: Timestamp,
+    pub first_started_at: Timestamp,
     /// Time when the process last started or exited.
     pub since: Timestamp,
     /// Whether the process is running.
-    pub runs: bool,
+    pub is_running: bool,
     /// Number of times the process was started.
     pub starts: u64,
     /// Latest revision received from the cluster.
     pub head: Option<i64>,
     /// Number of the cluster's revisions that have not been received yet.
-    pub behind: i64,
+    pub lag_revisions: i64,
     /// Time of the last response from the cluster.
-    pub heard: Option<Timestamp>,
+    pub last_contact: Option<Timestamp>,
     /// Samples of the cluster's revision over time, oldest first. Cleared when a new timeline
     /// starts.
-    pub(crate) seen: VecDeque<(Timestamp, i64)>,
+    pub(crate) revision_samples: VecDeque<(Timestamp, i64)>,
     /// Time and message of the last reported failure that was not specific to one archive.
     pub failure: Option<(Timestamp, String)>,
     /// Time and description of a HashKV mismatch between members. Cleared when they agree.
-    pub differs: Option<(Timestamp, String)>,
+    pub hash_mismatch: Option<(Timestamp, String)>,
     /// Time and result of the last HashKV comparison between members.
-    pub compared: Option<(Timestamp, String)>,
+    pub last_hash_check: Option<(Timestamp, String)>,
     /// Time and description of the last timeline change, caused by a restored or replaced cluster.
-    pub another_history: Option<(Timestamp, String)>,
+    pub timeline_change: Option<(Timestamp, String)>,
     /// Number of timeline changes since continuous backup was first started.
-    pub histories: u64,
+    pub timeline_changes: u64,
 }
 
-/// Maximum number of revision samples. At one sample per `SEEN_EVERY`, they cover a day.
-const SEEN_MAX: usize = 5760;
-const SEEN_EVERY: SignedDuration = SignedDuration::from_secs(15);
+/// Maximum number of revision samples. At one sample per `SAMPLE_INTERVAL`, they cover a day.
+const SAMPLES_MAX: usize = 5760;
+const SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 
 /// Maximum number of unwritten revisions that are tracked for a lagging archive.
-const AWAITED_MAX: usize = 512;
+const PENDING_REVISIONS_MAX: usize = 512;
 
 /// Progress of continuous backup into one archive.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveState {
     /// Latest status that the capture process reported for the archive.
-    pub line: ArchiveLine,
+    pub status: ArchiveLine,
     /// Latest time up to which the archive has all of the cluster's changes.
-    pub complete: Option<Timestamp>,
+    pub complete_at: Option<Timestamp>,
     /// Revisions that the archive does not have yet, each with the time when the cluster was at
     /// that revision.
-    pub(crate) awaited: VecDeque<(i64, Timestamp)>,
+    pub(crate) pending_revisions: VecDeque<(i64, Timestamp)>,
     /// Latest message from the capture process about the archive.
-    pub words: String,
+    pub last_message: String,
     /// Time and error message, while the archive cannot be written.
     pub failure: Option<(Timestamp, String)>,
     /// Time and description, if the last base backup differs from the archive's earlier data.
-    pub contradicts: Option<(Timestamp, String)>,
+    pub base_conflict: Option<(Timestamp, String)>,
     /// Number of revisions that are missing from the change log and cannot be restored.
     pub gap_revisions: i64,
     /// Number of successful base backups.
@@ -155,9 +155,9 @@ pub struct ArchiveState {
 
 /// Number of failed attempts at one slot after which a job counts as failing. Transient errors
 /// usually clear sooner.
-const TRIES: u32 = 3;
+const FAILING_AFTER_ATTEMPTS: u32 = 3;
 /// Maximum time for which pruning is suspended after a verification finds data loss in the archive.
-const PRUNE_WAITS: SignedDuration = SignedDuration::from_hours(30 * 24);
+const PRUNE_SUSPENSION_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// Current state of one scheduled job.
 #[derive(Clone, Debug, Default)]
@@ -171,43 +171,43 @@ pub struct JobState {
     /// Time when this agent started scheduling the job.
     pub since: Option<Timestamp>,
     /// Time of the next scheduled run.
-    pub next: Option<Timestamp>,
+    pub next_run: Option<Timestamp>,
     /// Start time of the current run, if the job is running.
-    pub running: Option<Timestamp>,
+    pub running_since: Option<Timestamp>,
     /// Latest scheduled time (slot) for which the job has completed.
     pub slot: Option<Timestamp>,
     /// End time of the last successful run.
-    pub succeeded: Option<Timestamp>,
+    pub last_success: Option<Timestamp>,
     /// The most recently finished run.
-    pub last: Option<Record>,
+    pub last_run: Option<Record>,
     /// Start time of the failure and the latest run that was refused or failed at least three
     /// attempts. Cleared when the job succeeds.
     pub failing: Option<(Timestamp, Record)>,
     /// Time when a verification first found data loss in the archive. Cleared by a verification
     /// that finds none.
-    pub lost: Option<Timestamp>,
+    pub data_loss_since: Option<Timestamp>,
     /// Time when a snapshot last showed that the cluster was rolled back or replaced.
-    pub went_back: Option<Timestamp>,
+    pub rolled_back_at: Option<Timestamp>,
     /// Certificates that the last run found in the host files.
     pub certificates: Vec<Certificate>,
     /// Number of runs on this agent, by [`Outcome::name`].
-    pub runs: BTreeMap<&'static str, u64>,
+    pub run_counts: BTreeMap<&'static str, u64>,
     /// Results of recent runs on any agent, by end time.
-    pub ended: BTreeMap<Timestamp, Outcome>,
+    pub recent_outcomes: BTreeMap<Timestamp, Outcome>,
 }
 
-/// Maximum number of entries in [`JobState::ended`].
-const ENDED_MAX: usize = 512;
+/// Maximum number of entries in [`JobState::recent_outcomes`].
+const RECENT_OUTCOMES_MAX: usize = 512;
 
-impl Board {
+impl AgentState {
     /// Creates an empty board for an agent that started at `began`.
     #[must_use]
     pub fn new(began: Timestamp) -> Self {
         Self {
-            began,
+            started_at: began,
             clusters: BTreeMap::new(),
-            config_fault: None,
-            alarms: Vec::new(),
+            config_error: None,
+            alerts: Vec::new(),
             http: Arc::default(),
         }
     }
@@ -218,43 +218,45 @@ impl CaptureState {
     #[must_use]
     pub fn new(since: Timestamp) -> Self {
         Self {
-            begun: since,
+            first_started_at: since,
             since,
-            runs: false,
+            is_running: false,
             starts: 0,
             head: None,
-            behind: 0,
-            heard: None,
-            seen: VecDeque::new(),
+            lag_revisions: 0,
+            last_contact: None,
+            revision_samples: VecDeque::new(),
             failure: None,
-            differs: None,
-            compared: None,
-            another_history: None,
-            histories: 0,
+            hash_mismatch: None,
+            last_hash_check: None,
+            timeline_change: None,
+            timeline_changes: 0,
         }
     }
 
-    /// Records a sample of the cluster's revision, at most one per [`SEEN_EVERY`].
-    fn see(&mut self, revision: i64, at: Timestamp) {
-        let is_new = |(last, _): &(Timestamp, i64)| at.duration_since(*last) >= SEEN_EVERY;
-        if !self.seen.back().is_none_or(is_new) {
+    /// Records a sample of the cluster's revision, at most one per [`SAMPLE_INTERVAL`].
+    fn sample_revision(&mut self, revision: i64, at: Timestamp) {
+        let is_new = |(last, _): &(Timestamp, i64)| at.duration_since(*last) >= SAMPLE_INTERVAL;
+        if !self.revision_samples.back().is_none_or(is_new) {
             return;
         }
         // For an idle period, keep only the first and last sample.
-        if self.seen.iter().rev().take(2).filter(|(_, it)| *it == revision).count() == 2 {
-            self.seen.pop_back();
+        if self.revision_samples.iter().rev().take(2).filter(|(_, it)| *it == revision).count() == 2
+        {
+            self.revision_samples.pop_back();
         }
-        self.seen.push_back((at, revision));
-        if self.seen.len() > SEEN_MAX {
-            self.seen.pop_front();
+        self.revision_samples.push_back((at, revision));
+        if self.revision_samples.len() > SAMPLES_MAX {
+            self.revision_samples.pop_front();
         }
     }
 
     /// Returns the nearest sampled revisions before and after `moment`, if there are any.
     #[must_use]
-    pub fn around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
-        let behind = self.seen.partition_point(|(at, _)| *at <= moment);
-        let revision = |place: usize| self.seen.get(place).map(|(_, revision)| *revision);
+    pub fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
+        let behind = self.revision_samples.partition_point(|(at, _)| *at <= moment);
+        let revision =
+            |place: usize| self.revision_samples.get(place).map(|(_, revision)| *revision);
         (behind.checked_sub(1).and_then(revision), revision(behind))
     }
 }
@@ -263,16 +265,16 @@ impl ClusterState {
     /// Carries over infrequently refreshed data from the state before a configuration reload, so
     /// that it stays visible until the next refresh.
     #[must_use]
-    pub fn after(mut self, before: &mut Self) -> Self {
-        self.surroundings = std::mem::take(&mut before.surroundings);
-        let mut holdings = std::mem::take(&mut before.holdings);
+    pub fn carry_over_from(mut self, before: &mut Self) -> Self {
+        self.risks = std::mem::take(&mut before.risks);
+        let mut holdings = std::mem::take(&mut before.listings);
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
         let known = archives.filter_map(|archive| holdings.remove_entry(&archive.place));
-        self.holdings = known.collect();
+        self.listings = known.collect();
         for (name, job) in &mut self.jobs {
             if let Some(before) = before.jobs.get_mut(name) {
                 job.certificates = std::mem::take(&mut before.certificates);
-                job.runs = std::mem::take(&mut before.runs);
+                job.run_counts = std::mem::take(&mut before.run_counts);
             }
         }
         self
@@ -281,8 +283,8 @@ impl ClusterState {
     /// Returns the time when data loss was first found in the archive, if the last verification
     /// still found it.
     #[must_use]
-    pub fn lost(&self, archive: &Archive) -> Option<Timestamp> {
-        self.jobs.get(&format!("verify-{}", archive.name))?.lost
+    pub fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
+        self.jobs.get(&format!("verify-{}", archive.name))?.data_loss_since
     }
 
     /// Returns the error and remedy if `job` is a prune that must not run now.
@@ -291,11 +293,11 @@ impl ClusterState {
     /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
     /// unlikely by then, and the archive keeps growing.
     #[must_use]
-    pub fn hindrance(&self, job: &Job, now: Timestamp) -> Option<String> {
-        let archives = &self.cluster.as_ref().filter(|_| job.removes)?.archives;
-        let archive = archives.iter().find(|archive| archive.place == job.place)?;
-        let (at, place) = (self.lost(archive)?, &archive.place);
-        let until = at.checked_add(PRUNE_WAITS).ok().filter(|until| now < *until)?;
+    pub fn prune_blocker(&self, job: &Job, now: Timestamp) -> Option<String> {
+        let archives = &self.cluster.as_ref().filter(|_| job.is_destructive)?.archives;
+        let archive = archives.iter().find(|archive| archive.place == job.location)?;
+        let (at, place) = (self.data_loss_since(archive)?, &archive.place);
+        let until = at.checked_add(PRUNE_SUSPENSION_MAX).ok().filter(|until| now < *until)?;
         Some(format!(
             "pruning is suspended: the verification at {at} found missing or corrupt data in \
              archive {place}\n{REMEDY_PREFIX}run `rekindle archive repair {place} --from COPY`. \
@@ -305,35 +307,36 @@ impl ClusterState {
     }
 
     /// Applies a status line from the capture process.
-    pub fn hear(&mut self, line: Line, now: Timestamp) {
+    pub fn apply_line(&mut self, line: CaptureLine, now: Timestamp) {
         let Some(capture) = &mut self.capture else { return };
         match line {
-            Line::Status { head, behind, silent_seconds, archives, .. } => {
-                (capture.head, capture.behind) = (head, behind);
+            CaptureLine::Status { head, behind, silent_seconds, archives, .. } => {
+                (capture.head, capture.lag_revisions) = (head, behind);
                 let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);
                 let ago = ago.and_then(Result::ok);
-                capture.heard = ago.and_then(|ago| now.checked_sub(ago).ok()).or(capture.heard);
+                capture.last_contact =
+                    ago.and_then(|ago| now.checked_sub(ago).ok()).or(capture.last_contact);
                 // Revisions that have not been received yet already existed at the cluster's last
                 // response.
                 let newest = head.map(|head| head.saturating_add(behind.max(0)));
                 // Sample only the received revision, because later ones will be timestamped when
                 // they arrive.
-                if let Some((revision, at)) = head.zip(capture.heard) {
-                    capture.see(revision, at);
+                if let Some((revision, at)) = head.zip(capture.last_contact) {
+                    capture.sample_revision(revision, at);
                 }
                 for line in archives {
                     let place = line.archive.clone();
                     let state = self.archives.entry(place).or_default();
-                    state.hear(line, newest.zip(capture.heard));
+                    state.apply_status(line, newest.zip(capture.last_contact));
                 }
             }
-            Line::Base { archive, revision, contradicts, text, .. } => {
+            CaptureLine::Base { archive, revision, contradicts, text, .. } => {
                 let state = self.archives.entry(archive).or_default();
                 match revision {
                     Some(_) => {
                         state.bases += 1;
                         state.base_failure = None;
-                        state.contradicts = contradicts.then_some((now, text));
+                        state.base_conflict = contradicts.then_some((now, text));
                     }
                     None => {
                         state.bases_failed += 1;
@@ -342,26 +345,28 @@ impl ClusterState {
                     }
                 }
             }
-            Line::Members { differ, text } => {
-                capture.differs = differ.then(|| (now, text.clone()));
-                capture.compared = Some((now, text));
+            CaptureLine::Members { differ, text } => {
+                capture.hash_mismatch = differ.then(|| (now, text.clone()));
+                capture.last_hash_check = Some((now, text));
             }
-            Line::Gap { archive, first, last, .. } => {
+            CaptureLine::Gap { archive, first, last, .. } => {
                 let state = self.archives.entry(archive).or_default();
                 state.gap_revisions += last.saturating_sub(first).saturating_add(1).max(0);
             }
-            Line::AnotherHistory { text } => {
-                capture.seen.clear();
-                capture.histories += 1;
-                capture.another_history = Some((now, text));
+            CaptureLine::AnotherHistory { text } => {
+                capture.revision_samples.clear();
+                capture.timeline_changes += 1;
+                capture.timeline_change = Some((now, text));
             }
-            Line::Note { failed, archive: Some(archive), text } => {
+            CaptureLine::Note { failed, archive: Some(archive), text } => {
                 let state = self.archives.entry(archive).or_default();
-                state.words.clone_from(&text);
+                state.last_message.clone_from(&text);
                 state.failure = failed.then_some((now, text));
             }
-            Line::Note { failed: true, archive: None, text } => capture.failure = Some((now, text)),
-            Line::Note { failed: false, .. } => {}
+            CaptureLine::Note { failed: true, archive: None, text } => {
+                capture.failure = Some((now, text))
+            }
+            CaptureLine::Note { failed: false, .. } => {}
         }
     }
 }
@@ -369,29 +374,31 @@ impl ClusterState {
 impl ArchiveState {
     /// Applies the archive's status. `newest` is the cluster's latest revision and the time when it
     /// was observed.
-    fn hear(&mut self, line: ArchiveLine, newest: Option<(i64, Timestamp)>) {
-        self.line = line;
-        if self.line.stands_by {
+    fn apply_status(&mut self, line: ArchiveLine, newest: Option<(i64, Timestamp)>) {
+        self.status = line;
+        if self.status.stands_by {
             // The host that writes to the archive also takes the base backups now.
             self.base_failure = None;
         }
         let Some((newest, at)) = newest else { return };
-        let has = |revision: i64| self.line.written.is_some_and(|written| written >= revision);
-        if self.line.stands_by || has(newest) {
-            self.complete = Some(at);
-            self.awaited.clear();
+        let has = |revision: i64| self.status.written.is_some_and(|written| written >= revision);
+        if self.status.stands_by || has(newest) {
+            self.complete_at = Some(at);
+            self.pending_revisions.clear();
             return;
         }
-        while let Some((_, then)) = self.awaited.pop_front_if(|(revision, _)| has(*revision)) {
-            self.complete = Some(then);
+        while let Some((_, then)) =
+            self.pending_revisions.pop_front_if(|(revision, _)| has(*revision))
+        {
+            self.complete_at = Some(then);
         }
-        if self.awaited.back().is_none_or(|(last, _)| *last < newest) {
-            self.awaited.push_back((newest, at));
+        if self.pending_revisions.back().is_none_or(|(last, _)| *last < newest) {
+            self.pending_revisions.push_back((newest, at));
         }
-        if self.awaited.len() > AWAITED_MAX {
+        if self.pending_revisions.len() > PENDING_REVISIONS_MAX {
             // During a long lag, drop every second entry. Half the precision is enough.
             let mut is_kept = false;
-            self.awaited.retain(|_| {
+            self.pending_revisions.retain(|_| {
                 is_kept = !is_kept;
                 is_kept
             });
@@ -402,41 +409,41 @@ impl ArchiveState {
     /// if it never had.
     #[must_use]
     pub fn lag(&self, since: Timestamp, now: Timestamp) -> Duration {
-        let complete = self.complete.unwrap_or(since);
+        let complete = self.complete_at.unwrap_or(since);
         Duration::try_from(now.duration_since(complete)).unwrap_or_default()
     }
 }
 
 impl JobState {
-    /// Records the result of a run in [`Self::ended`]. Interrupted runs are ignored.
-    pub(crate) fn remember(&mut self, record: &Record) {
+    /// Records the result of a run in [`Self::recent_outcomes`]. Interrupted runs are ignored.
+    pub(crate) fn record_outcome(&mut self, record: &Record) {
         if record.outcome != Outcome::Interrupted {
-            self.ended.insert(record.ended, record.outcome);
+            self.recent_outcomes.insert(record.ended, record.outcome);
         }
-        if self.ended.len() > ENDED_MAX {
-            self.ended.pop_first();
+        if self.recent_outcomes.len() > RECENT_OUTCOMES_MAX {
+            self.recent_outcomes.pop_first();
         }
     }
 
     /// Applies a finished run. `made` is true if this agent ran it, and false if another agent did.
-    pub fn hear(&mut self, record: Record, made: bool) {
+    pub fn apply_record(&mut self, record: Record, made: bool) {
         if made {
-            *self.runs.entry(record.outcome.name()).or_default() += 1;
-            self.running = None;
+            *self.run_counts.entry(record.outcome.name()).or_default() += 1;
+            self.running_since = None;
         }
-        self.remember(&record);
+        self.record_outcome(&record);
         if record.outcome == Outcome::Done {
-            self.succeeded = self.succeeded.max(Some(record.ended));
+            self.last_success = self.last_success.max(Some(record.ended));
         }
-        if record.went_back() {
-            self.went_back = self.went_back.max(Some(record.ended));
+        if record.shows_rollback() {
+            self.rolled_back_at = self.rolled_back_at.max(Some(record.ended));
         }
-        if self.last.as_ref().is_some_and(|last| last.ended > record.ended) {
+        if self.last_run.as_ref().is_some_and(|last| last.ended > record.ended) {
             return;
         }
         match record.outcome {
             Outcome::Done => self.failing = None,
-            Outcome::Failed | Outcome::Away if record.attempt < TRIES => {}
+            Outcome::Failed | Outcome::Away if record.attempt < FAILING_AFTER_ATTEMPTS => {}
             Outcome::Refused | Outcome::Failed | Outcome::Away => {
                 let since = self.failing.as_ref().map_or(record.ended, |(since, _)| *since);
                 self.failing = Some((since, record.clone()));
@@ -444,12 +451,12 @@ impl JobState {
             Outcome::Interrupted => {}
         }
         match record.verdict() {
-            Some("LOST") => self.lost = self.lost.or(Some(record.ended)),
+            Some("LOST") => self.data_loss_since = self.data_loss_since.or(Some(record.ended)),
             // Objects that the storage backend did not return may still be lost.
             Some("DELAYED") | None => {}
-            Some(_) => self.lost = None,
+            Some(_) => self.data_loss_since = None,
         }
-        self.last = Some(record);
+        self.last_run = Some(record);
     }
 }
 
@@ -461,13 +468,13 @@ mod tests {
         Timestamp::from_second(1_000_000 + second).unwrap()
     }
 
-    fn status(head: i64, written: i64) -> Line {
+    fn status(head: i64, written: i64) -> CaptureLine {
         let archive = ArchiveLine {
             archive: "/a".to_owned(),
             written: Some(written),
             ..ArchiveLine::default()
         };
-        Line::Status {
+        CaptureLine::Status {
             head: Some(head),
             behind: 0,
             behind_seconds: 0.0,
@@ -476,7 +483,7 @@ mod tests {
         }
     }
 
-    fn followed() -> ClusterState {
+    fn state_with_capture() -> ClusterState {
         ClusterState { capture: Some(CaptureState::new(at(0))), ..ClusterState::default() }
     }
 
@@ -485,76 +492,83 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_lags_by_what_it_has_not_and_not_by_what_goes_on() {
-        let mut state = followed();
-        state.hear(status(10, 10), at(0));
+    fn lag_counts_only_unwritten_revisions() {
+        let mut state = state_with_capture();
+        state.apply_line(status(10, 10), at(0));
         assert_eq!(lag(&state, 0), 0);
         // Continuous writes, with the archive 5 s behind.
         for second in 1..60 {
-            state.hear(status(10 + second, 10 + (second - 5).max(0)), at(second));
+            state.apply_line(status(10 + second, 10 + (second - 5).max(0)), at(second));
             assert!(lag(&state, second) <= 6, "{second}: {}", lag(&state, second));
         }
         // The archive stops accepting writes.
         for second in 60..2000 {
-            state.hear(status(10 + second, 64), at(second));
+            state.apply_line(status(10 + second, 64), at(second));
         }
         assert_eq!(lag(&state, 1999), 1945);
-        assert!(state.archives["/a"].awaited.len() <= AWAITED_MAX);
+        assert!(state.archives["/a"].pending_revisions.len() <= PENDING_REVISIONS_MAX);
         // The archive catches up partly, and its revision determines the lag.
-        state.hear(status(2010, 1010), at(2000));
+        state.apply_line(status(2010, 1010), at(2000));
         assert!((1000..1010).contains(&lag(&state, 2000)), "{}", lag(&state, 2000));
-        state.hear(status(2011, 2011), at(2001));
+        state.apply_line(status(2011, 2011), at(2001));
         assert_eq!(lag(&state, 2001), 0);
     }
 
     /// An agent on standby writes nothing, so any lag belongs to the writing agent.
     #[test]
-    fn whoever_stands_by_does_not_lag() {
-        let mut state = followed();
-        let Line::Status { mut archives, head, behind, behind_seconds, silent_seconds } =
+    fn standby_has_no_lag() {
+        let mut state = state_with_capture();
+        let CaptureLine::Status { mut archives, head, behind, behind_seconds, silent_seconds } =
             status(10, 1)
         else {
             unreachable!()
         };
         archives[0].stands_by = true;
-        let stands_by = Line::Status { archives, head, behind, behind_seconds, silent_seconds };
-        state.hear(status(10, 1), at(0));
+        let stands_by =
+            CaptureLine::Status { archives, head, behind, behind_seconds, silent_seconds };
+        state.apply_line(status(10, 1), at(0));
         assert_eq!(lag(&state, 90), 90);
-        state.hear(stands_by, at(100));
+        state.apply_line(stands_by, at(100));
         assert_eq!(lag(&state, 100), 0);
     }
 
     #[test]
-    fn it_is_remembered_at_which_revision_the_cluster_was() {
+    fn samples_cluster_revision_over_time() {
         let mut capture = CaptureState::new(at(0));
-        assert_eq!(capture.around(at(5)), (None, None));
+        assert_eq!(capture.revisions_around(at(5)), (None, None));
         // One minute of writes, two idle hours, then another write.
         for second in 0..60 {
-            capture.see(100 + second, at(second));
+            capture.sample_revision(100 + second, at(second));
         }
         for second in 60..7260 {
-            capture.see(160, at(second));
+            capture.sample_revision(160, at(second));
         }
-        capture.see(200, at(7300));
-        assert_eq!(capture.around(at(20)), (Some(115), Some(130)));
-        assert_eq!(capture.around(at(3600)), (Some(160), Some(160)));
-        assert_eq!(capture.around(at(7299)), (Some(160), Some(200)));
-        assert_eq!(capture.around(at(9000)), (Some(200), None));
-        assert!(capture.seen.len() < 10, "{:?}", capture.seen);
+        capture.sample_revision(200, at(7300));
+        assert_eq!(capture.revisions_around(at(20)), (Some(115), Some(130)));
+        assert_eq!(capture.revisions_around(at(3600)), (Some(160), Some(160)));
+        assert_eq!(capture.revisions_around(at(7299)), (Some(160), Some(200)));
+        assert_eq!(capture.revisions_around(at(9000)), (Some(200), None));
+        assert!(capture.revision_samples.len() < 10, "{:?}", capture.revision_samples);
     }
 
     #[test]
-    fn where_the_cluster_is_silent_nothing_is_complete() {
-        let mut state = followed();
-        state.hear(status(10, 10), at(0));
-        let Line::Status { head, behind, behind_seconds, archives, .. } = status(10, 10) else {
+    fn lag_grows_while_cluster_is_silent() {
+        let mut state = state_with_capture();
+        state.apply_line(status(10, 10), at(0));
+        let CaptureLine::Status { head, behind, behind_seconds, archives, .. } = status(10, 10)
+        else {
             unreachable!()
         };
-        let silent =
-            Line::Status { head, behind, behind_seconds, silent_seconds: Some(100.0), archives };
-        state.hear(silent, at(100));
+        let silent = CaptureLine::Status {
+            head,
+            behind,
+            behind_seconds,
+            silent_seconds: Some(100.0),
+            archives,
+        };
+        state.apply_line(silent, at(100));
         assert_eq!(lag(&state, 100), 100);
-        assert_eq!(state.capture.unwrap().heard, Some(at(0)));
+        assert_eq!(state.capture.unwrap().last_contact, Some(at(0)));
     }
 
     #[test]
@@ -562,10 +576,10 @@ mod tests {
         let mut job = JobState::default();
         let mut hear = |outcome, slot: i64, attempt| {
             let (cluster, name) = ("a".to_owned(), "j".to_owned());
-            let run = crate::records::Run { cluster, job: name, slot: at(slot), attempt };
-            let agent = crate::records::Agent { id: "1".to_owned(), host: "h".to_owned() };
+            let run = crate::records::JobRun { cluster, job: name, slot: at(slot), attempt };
+            let agent = crate::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
             let ended = at(slot + i64::from(attempt));
-            job.hear(Record::new(&run, &agent, ended, ended, outcome), true);
+            job.apply_record(Record::new(&run, &agent, ended, ended, outcome), true);
             job.failing.as_ref().map(|(since, last)| (*since, last.ended))
         };
         assert_eq!(hear(Outcome::Failed, 10, 1), None);
@@ -584,7 +598,7 @@ mod tests {
     /// Pruning a corrupt archive must not delete the intact restore points and keep the
     /// unrestorable ones.
     #[test]
-    fn an_archive_was_pruned_that_had_lost_something() {
+    fn data_loss_suspends_pruning() {
         let yaml = "clusters:
 - name: a
   endpoints: [127.0.0.1:2379]
@@ -597,15 +611,15 @@ mod tests {
         let mut state = ClusterState { cluster, jobs: states, ..ClusterState::default() };
         let mut waiting = |second, verdict: Option<&str>| {
             let (cluster, job) = ("a".to_owned(), "verify-main".to_owned());
-            let run = crate::records::Run { cluster, job, slot: at(second), attempt: 1 };
-            let agent = crate::records::Agent { id: "1".to_owned(), host: "h".to_owned() };
+            let run = crate::records::JobRun { cluster, job, slot: at(second), attempt: 1 };
+            let agent = crate::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
             let record = Record::new(&run, &agent, at(second), at(second), Outcome::Refused);
             let output = verdict.map(|verdict| serde_json::json!({ "verdict": verdict }));
             let job = state.jobs.get_mut("verify-main").unwrap();
-            job.hear(Record { output, ..record }, true);
+            job.apply_record(Record { output, ..record }, true);
             let waits = |days: i64| {
                 let now = at(second) + SignedDuration::from_hours(24 * days);
-                let waiting = jobs.iter().filter(|job| state.hindrance(job, now).is_some());
+                let waiting = jobs.iter().filter(|job| state.prune_blocker(job, now).is_some());
                 waiting.map(|job| &*job.name).collect::<Vec<_>>()
             };
             assert!(waits(31).is_empty(), "pruning must resume even without a repair");
@@ -621,25 +635,25 @@ mod tests {
     }
 
     #[test]
-    fn each_archive_has_failures_of_its_own() {
-        let mut state = followed();
-        let note = |failed, archive: Option<&str>| Line::Note {
+    fn failures_are_tracked_per_archive() {
+        let mut state = state_with_capture();
+        let note = |failed, archive: Option<&str>| CaptureLine::Note {
             failed,
             archive: archive.map(str::to_owned),
             text: "words".to_owned(),
         };
-        state.hear(note(true, Some("/a")), at(1));
-        state.hear(note(true, None), at(2));
+        state.apply_line(note(true, Some("/a")), at(1));
+        state.apply_line(note(true, None), at(2));
         assert_eq!(state.archives["/a"].failure, Some((at(1), "words".to_owned())));
         assert_eq!(state.capture.as_ref().unwrap().failure, Some((at(2), "words".to_owned())));
-        state.hear(note(false, Some("/a")), at(3));
+        state.apply_line(note(false, Some("/a")), at(3));
         assert_eq!(state.archives["/a"].failure, None);
     }
 
     #[test]
-    fn a_good_base_ends_what_a_bad_one_began() {
-        let mut state = followed();
-        let base = |revision, contradicts| Line::Base {
+    fn successful_base_clears_base_problems() {
+        let mut state = state_with_capture();
+        let base = |revision, contradicts| CaptureLine::Base {
             archive: "/a".to_owned(),
             revision,
             time: None,
@@ -647,14 +661,14 @@ mod tests {
             contradicts,
             text: "words".to_owned(),
         };
-        state.hear(base(None, false), at(1));
-        state.hear(base(None, false), at(2));
+        state.apply_line(base(None, false), at(1));
+        state.apply_line(base(None, false), at(2));
         assert_eq!(state.archives["/a"].base_failure, Some((at(1), "words".to_owned())));
-        state.hear(base(Some(7), true), at(3));
+        state.apply_line(base(Some(7), true), at(3));
         let archive = &state.archives["/a"];
         assert_eq!((archive.bases, archive.bases_failed), (1, 2));
-        assert!(archive.base_failure.is_none() && archive.contradicts.is_some());
-        state.hear(base(Some(8), false), at(4));
-        assert!(state.archives["/a"].contradicts.is_none());
+        assert!(archive.base_failure.is_none() && archive.base_conflict.is_some());
+        state.apply_line(base(Some(8), false), at(4));
+        assert!(state.archives["/a"].base_conflict.is_none());
     }
 }

@@ -9,16 +9,17 @@ use rekindle_client::Status;
 use rekindle_etcd::Version;
 
 /// Maximum number of raft entries by which a healthy member may lag.
-const BEHIND_MAX: u64 = 5000;
+const RAFT_LAG_MAX: u64 = 5000;
 /// etcd versions in which a crash during defragmentation can make the member inconsistent
 /// (etcd#14733).
-const CRASHES: std::ops::Range<Version> = Version::new(3, 5, 0)..Version::new(3, 5, 6);
+const CRASH_UNSAFE_VERSIONS: std::ops::Range<Version> =
+    Version::new(3, 5, 0)..Version::new(3, 5, 6);
 /// The etcd alarm that defragmentation helps to clear, and that therefore does not block it.
-const OF_SPACE: &str = "NOSPACE";
+const NOSPACE_ALARM: &str = "NOSPACE";
 
 /// Thresholds for defragmenting a member. Both must be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Worth {
+pub struct DefragmentThresholds {
     /// Minimum free space in the database file, in bytes.
     pub bytes: u64,
     /// Minimum free space, as a percentage of the database file.
@@ -34,7 +35,7 @@ pub struct DefragmentPlan {
 
 /// Returns the unused bytes in the member's database file.
 #[must_use]
-pub fn free(status: &Status) -> u64 {
+pub fn unused_bytes(status: &Status) -> u64 {
     status.db_size.saturating_sub(status.db_size_in_use)
 }
 
@@ -42,18 +43,22 @@ pub fn free(status: &Status) -> u64 {
 ///
 /// # Errors
 /// Returns the reason if defragmentation is unsafe now.
-pub fn plan(members: &[Candidate], worth: Worth) -> Result<DefragmentPlan, String> {
-    let statuses = whole(members)?;
+pub fn plan(
+    members: &[Candidate],
+    thresholds: DefragmentThresholds,
+) -> Result<DefragmentPlan, String> {
+    let statuses = ensure_healthy(members)?;
     let is_worth = |status: &Status| {
-        let free = free(status);
-        free >= worth.bytes
-            && u128::from(free) * 100 >= u128::from(status.db_size) * u128::from(worth.percent)
+        let free = unused_bytes(status);
+        free >= thresholds.bytes
+            && u128::from(free) * 100 >= u128::from(status.db_size) * u128::from(thresholds.percent)
     };
     let is_leader = |status: &Status| status.leader == status.header.member_id;
     let worthy = statuses.iter().enumerate().filter(|(_, status)| is_worth(status));
     let mut order: Vec<_> = worthy.map(|(number, _)| number).collect();
     if let Some(status) = order.iter().filter_map(|number| statuses.get(*number)).find(|status| {
-        Version::parse(&status.version).is_some_and(|version| CRASHES.contains(&version))
+        Version::parse(&status.version)
+            .is_some_and(|version| CRASH_UNSAFE_VERSIONS.contains(&version))
     }) {
         return Err(format!(
             "etcd {} can crash during defragmentation and become inconsistent with the other \
@@ -70,7 +75,7 @@ pub fn plan(members: &[Candidate], worth: Worth) -> Result<DefragmentPlan, Strin
 ///
 /// # Errors
 /// Describes the first condition that does not hold.
-pub fn whole(members: &[Candidate]) -> Result<Vec<&Status>, String> {
+pub fn ensure_healthy(members: &[Candidate]) -> Result<Vec<&Status>, String> {
     let mut statuses = Vec::new();
     for (number, member) in members.iter().enumerate() {
         match &member.status {
@@ -87,10 +92,10 @@ pub fn whole(members: &[Candidate]) -> Result<Vec<&Status>, String> {
                 "member {id:x} has no leader, or disagrees with the other members about the leader"
             ));
         }
-        if newest.saturating_sub(status.raft_applied_index) > BEHIND_MAX {
+        if newest.saturating_sub(status.raft_applied_index) > RAFT_LAG_MAX {
             return Err(format!("member {id:x} lags behind the other members"));
         }
-        if let Some(complaint) = status.errors.iter().find(|it| !it.contains(OF_SPACE)) {
+        if let Some(complaint) = status.errors.iter().find(|it| !it.contains(NOSPACE_ALARM)) {
             return Err(format!("member {id:x} reports an error: {complaint}"));
         }
         if status.is_learner {
@@ -126,7 +131,7 @@ mod tests {
     fn check(change: impl FnOnce(&mut Vec<Candidate>), want: Result<&[usize], &str>) {
         let mut members = vec![member(1, 400, 100), member(2, 400, 300), member(3, 400, 100)];
         change(&mut members);
-        let plan = plan(&members, Worth { bytes: 100 * MIB, percent: 45 });
+        let plan = plan(&members, DefragmentThresholds { bytes: 100 * MIB, percent: 45 });
         match (plan, want) {
             (Ok(plan), Ok(want)) => assert_eq!(plan.order, want),
             (Err(why), Err(want)) => assert!(why.contains(want), "{why}"),
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn where_it_is_worth_it_the_leader_comes_last() {
+    fn plans_members_over_threshold_with_leader_last() {
         check(|_| (), Ok(&[2, 0]));
         // Enough bytes but too low a percentage, then the reverse.
         check(change(0, |it| it.db_size_in_use = 300 * MIB), Ok(&[2]));
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_cluster_is_not_whole_nothing_is_begun() {
+    fn refuses_unhealthy_cluster() {
         check(|members| members[1].status = Err("refused".to_owned()), Err("is unreachable"));
         check(change(1, |it| it.leader = 0), Err("has no leader, or disagrees"));
         check(change(1, |it| it.leader = 2), Err("has no leader, or disagrees"));

@@ -11,7 +11,7 @@ pub const STATE_FILE: &str = "health.json";
 /// Result of one health check: a subset of the JSON output of `rekindle check`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Report {
+pub struct HealthReport {
     /// Number of voting members.
     pub voters: u32,
     /// Number of voting members that answered a linearizable read.
@@ -97,92 +97,104 @@ pub struct Next {
 impl Next {
     /// Whether an action is needed, by either the agent or an administrator.
     #[must_use]
-    pub fn is_wanted(&self) -> bool {
+    pub fn needs_action(&self) -> bool {
         ["do", "ask"].contains(&&*self.decision)
     }
 }
 
 /// Thresholds that keep brief changes in health from raising or resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Times {
+pub struct HealthThresholds {
     /// Number of consecutive checks that must find a problem to confirm it.
-    pub fails: u32,
+    pub failure: u32,
     /// Number of consecutive checks without a confirmed problem to resolve it.
-    pub well: u32,
+    pub success: u32,
 }
 
 /// A problem that is tracked across health checks.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Seen {
+pub struct TrackedProblem {
     /// Time when the problem was first found.
     pub since: Timestamp,
     /// The latest report of the problem.
     pub finding: Finding,
     /// Consecutive checks with the problem while it is unconfirmed, or without the problem once it
     /// is confirmed.
-    times: u32,
+    streak: u32,
     /// Whether the problem has reached the failure threshold.
-    pub is_believed: bool,
+    pub is_confirmed: bool,
 }
 
 /// Accumulated health check results for one cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
     /// Result of the last completed check.
-    pub report: Report,
+    pub report: HealthReport,
     /// Time of the last completed check.
-    pub at: Option<Timestamp>,
+    pub checked_at: Option<Timestamp>,
     /// Start time and latest error message, while the check itself cannot run.
     pub failure: Option<(Timestamp, String)>,
     /// Tracked problems, by problem name and member name.
-    pub seen: BTreeMap<(String, String), Seen>,
+    pub problems: BTreeMap<(String, String), TrackedProblem>,
     /// Time since which an action has been needed, and the currently recommended action.
-    pub wanted: Option<(Timestamp, Next)>,
+    pub needed_action: Option<(Timestamp, Next)>,
     /// Reason why an automatic repair was skipped or failed.
-    pub hindrance: Option<String>,
+    pub repair_blocker: Option<String>,
 }
 
 impl Health {
     /// Applies the result of a health check.
-    pub fn hear(&mut self, report: Report, now: Timestamp, times: Times) {
+    pub fn apply_report(
+        &mut self,
+        report: HealthReport,
+        now: Timestamp,
+        thresholds: HealthThresholds,
+    ) {
         let key =
             |finding: &Finding| (finding.name.clone(), finding.member.clone().unwrap_or_default());
         let found: BTreeMap<_, _> =
             report.findings.iter().map(|it| (key(it), it.clone())).collect();
-        self.seen.retain(|key, seen| match (found.contains_key(key), seen.is_believed) {
-            (true, _) => true,
-            // An unconfirmed problem is dropped as soon as one check does not find it.
-            (false, false) => false,
-            (false, true) => {
-                seen.times += 1;
-                seen.times < times.well
+        self.problems.retain(|key, problem| {
+            match (found.contains_key(key), problem.is_confirmed) {
+                (true, _) => true,
+                // An unconfirmed problem is dropped as soon as one check does not find it.
+                (false, false) => false,
+                (false, true) => {
+                    problem.streak += 1;
+                    problem.streak < thresholds.success
+                }
             }
         });
         for (key, finding) in found {
-            let new = Seen { since: now, finding: finding.clone(), times: 0, is_believed: false };
-            let seen = self.seen.entry(key).or_insert(new);
-            seen.finding = finding;
-            match seen.is_believed {
-                true => seen.times = 0,
+            let new = TrackedProblem {
+                since: now,
+                finding: finding.clone(),
+                streak: 0,
+                is_confirmed: false,
+            };
+            let problem = self.problems.entry(key).or_insert(new);
+            problem.finding = finding;
+            match problem.is_confirmed {
+                true => problem.streak = 0,
                 false => {
-                    seen.times += 1;
-                    seen.is_believed = seen.times >= times.fails;
-                    if seen.is_believed {
-                        seen.times = 0;
+                    problem.streak += 1;
+                    problem.is_confirmed = problem.streak >= thresholds.failure;
+                    if problem.is_confirmed {
+                        problem.streak = 0;
                     }
                 }
             }
         }
-        let since = self.wanted.as_ref().map_or(now, |(since, _)| *since);
-        self.wanted = report.next.is_wanted().then(|| (since, report.next.clone()));
-        if self.wanted.is_none() {
-            self.hindrance = None;
+        let since = self.needed_action.as_ref().map_or(now, |(since, _)| *since);
+        self.needed_action = report.next.needs_action().then(|| (since, report.next.clone()));
+        if self.needed_action.is_none() {
+            self.repair_blocker = None;
         }
-        (self.report, self.at, self.failure) = (report, Some(now), None);
+        (self.report, self.checked_at, self.failure) = (report, Some(now), None);
     }
 
     /// Records that the health check could not run.
-    pub fn fail(&mut self, why: String, now: Timestamp) {
+    pub fn record_failure(&mut self, why: String, now: Timestamp) {
         self.failure.get_or_insert((now, String::new())).1 = why;
     }
 }
@@ -192,22 +204,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_seen_once_is_not_believed_and_what_is_gone_once_is_not_over() {
+    fn single_check_neither_confirms_nor_resolves() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let finding = Finding { name: "Down".to_owned(), ..Finding::default() };
         let next = Next { decision: "do".to_owned(), ..Next::default() };
-        let bad = Report { findings: vec![finding], next, ..Report::default() };
-        let times = Times { fails: 3, well: 2 };
+        let bad = HealthReport { findings: vec![finding], next, ..HealthReport::default() };
+        let thresholds = HealthThresholds { failure: 3, success: 2 };
         let mut health = Health::default();
-        let mut hear = |report: &Report, second| {
-            health.hear(report.clone(), at(second), times);
-            let wanted = health.wanted.as_ref().map(|(since, _)| since.as_second());
+        let mut hear = |report: &HealthReport, second| {
+            health.apply_report(report.clone(), at(second), thresholds);
+            let wanted = health.needed_action.as_ref().map(|(since, _)| since.as_second());
             (
-                health.seen.values().map(|seen| (seen.since.as_second(), seen.is_believed)).next(),
+                health
+                    .problems
+                    .values()
+                    .map(|problem| (problem.since.as_second(), problem.is_confirmed))
+                    .next(),
                 wanted,
             )
         };
-        let good = Report::default();
+        let good = HealthReport::default();
         assert_eq!(hear(&bad, 1), (Some((1, false)), Some(1)));
         assert_eq!(hear(&bad, 2), (Some((1, false)), Some(1)));
         assert_eq!(hear(&good, 3), (None, None));

@@ -8,10 +8,10 @@ use crate::schedule::{Schedule, jittered};
 use jiff::Timestamp;
 use std::time::Duration;
 
-/// Jobs are delayed by up to their interval divided by this value, and at most `SPREAD_MAX`, so
+/// Jobs are delayed by up to their interval divided by this value, and at most `JITTER_MAX`, so
 /// that many agents do not start at the same second.
-const SPREAD_PART: u32 = 10;
-const SPREAD_MAX: Duration = Duration::from_secs(60);
+const JITTER_DIVISOR: u32 = 10;
+const JITTER_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs at each scheduled time (slot).
 #[derive(Clone, Debug)]
@@ -23,27 +23,27 @@ pub struct Job {
     /// Maximum delay between a slot and the start of its run.
     pub jitter: Duration,
     /// Seed of the jitter. Differs for each cluster and host.
-    pub spread: String,
+    pub jitter_seed: String,
     /// Queue in which the job runs.
     pub lane: Lane,
     /// The work that the job performs.
-    pub what: What,
+    pub work: JobWork,
     /// URL of the archive or of the snapshot destination.
-    pub place: String,
+    pub location: String,
     /// Archive in which agents coordinate who runs the job. If `None`, every agent runs the job
     /// itself.
-    pub shared: Option<Shared>,
+    pub coordination: Option<Coordination>,
     /// Whether to skip the job if agents cannot coordinate, because two concurrent runs would cause
     /// harm.
-    pub needs_agreement: bool,
+    pub is_exclusive: bool,
     /// Whether the job deletes restore points. Such a job is suspended while its archive has data
     /// loss.
-    pub removes: bool,
+    pub is_destructive: bool,
 }
 
 /// The archive that agents use to coordinate a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shared {
+pub enum Coordination {
     /// The archive with this URL.
     Archive(String),
     /// The cluster's first archive, if it has one.
@@ -57,14 +57,14 @@ pub enum Lane {
     /// minute.
     Base,
     /// Snapshots, which long-running jobs must not delay.
-    Save,
+    Snapshot,
     /// Maintenance, such as pruning, verification and drills.
-    Keep,
+    Maintenance,
 }
 
 /// The work of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum JobWork {
     /// Argument lists of `rekindle` commands. Each command runs only if the previous ones
     /// succeeded.
     Commands(Vec<Vec<String>>),
@@ -75,15 +75,15 @@ pub enum What {
 impl Job {
     /// Returns the latest slot after `after`, if its run is due at `now`.
     #[must_use]
-    pub fn due(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    pub fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let slot = self.schedule.latest(after, now)?;
-        (self.begins(slot) <= now).then_some(slot)
+        (self.start_time(slot) <= now).then_some(slot)
     }
 
     /// Returns the start time of the run for `slot`, including jitter.
     #[must_use]
-    pub fn begins(&self, slot: Timestamp) -> Timestamp {
-        jittered(slot, &self.spread, self.jitter)
+    pub fn start_time(&self, slot: Timestamp) -> Timestamp {
+        jittered(slot, &self.jitter_seed, self.jitter)
     }
 }
 
@@ -94,33 +94,33 @@ impl Job {
 pub fn jobs_of(cluster: &Cluster) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
     for archive in &cluster.archives {
-        jobs.extend(of_archive(archive)?);
+        jobs.extend(archive_jobs(archive)?);
     }
     let capture = &cluster.capture;
-    let base = |name: String, what, place: &str| {
+    let base = |name: String, work, place: &str| {
         Ok::<_, String>(Job {
-            spread: String::new(),
+            jitter_seed: String::new(),
             name,
             schedule: Schedule::parse(&capture.bases, capture.time_zone.as_deref())?,
             jitter: Duration::ZERO,
             lane: Lane::Base,
-            what,
-            place: place.to_owned(),
-            shared: (!place.is_empty()).then(|| Shared::Archive(place.to_owned())),
-            needs_agreement: false,
-            removes: false,
+            work,
+            location: place.to_owned(),
+            coordination: (!place.is_empty()).then(|| Coordination::Archive(place.to_owned())),
+            is_exclusive: false,
+            is_destructive: false,
         })
     };
-    if cluster.is_followed() {
-        jobs.push(base("base".to_owned(), What::Base, "")?);
+    if cluster.has_capture() {
+        jobs.push(base("base".to_owned(), JobWork::Base, "")?);
     } else {
         for Archive { name, place, .. } in &cluster.archives {
-            let what = What::Commands(vec![words(&["save", place])]);
-            jobs.push(base(format!("base-{name}"), what, place)?);
+            let work = JobWork::Commands(vec![to_args(&["save", place])]);
+            jobs.push(base(format!("base-{name}"), work, place)?);
         }
     }
     for snapshots in &cluster.snapshots {
-        jobs.extend(of_snapshots(snapshots)?);
+        jobs.extend(snapshot_jobs(snapshots)?);
     }
     if let Some(Defragment { schedule, time_zone, free_bytes, free_percent }) = &cluster.defragment
     {
@@ -128,61 +128,61 @@ pub fn jobs_of(cluster: &Cluster) -> Result<Vec<Job>, String> {
             (format!("--free-bytes={free_bytes}"), format!("--free-percent={free_percent}"));
         jobs.push(Job {
             name: "defragment".to_owned(),
-            spread: String::new(),
+            jitter_seed: String::new(),
             schedule: Schedule::parse(schedule, time_zone.as_deref())?,
             jitter: Duration::ZERO,
-            lane: Lane::Keep,
-            what: What::Commands(vec![words(&["defragment", "--yes", &bytes, &percent])]),
-            place: String::new(),
-            shared: Some(Shared::Cluster),
-            needs_agreement: true,
-            removes: false,
+            lane: Lane::Maintenance,
+            work: JobWork::Commands(vec![to_args(&["defragment", "--yes", &bytes, &percent])]),
+            location: String::new(),
+            coordination: Some(Coordination::Cluster),
+            is_exclusive: true,
+            is_destructive: false,
         });
     }
     for job in &mut jobs {
-        job.spread = format!("{}/{}", cluster.name, job.name);
+        job.jitter_seed = format!("{}/{}", cluster.name, job.name);
         // Snapshots get only the configured jitter, because users expect them at the exact
         // scheduled time.
-        if job.lane != Lane::Save {
-            job.jitter = (job.schedule.shortest() / SPREAD_PART).min(SPREAD_MAX);
+        if job.lane != Lane::Snapshot {
+            job.jitter = (job.schedule.shortest_interval() / JITTER_DIVISOR).min(JITTER_MAX);
         }
     }
     Ok(jobs)
 }
 
-fn words(words: &[&str]) -> Vec<String> {
+fn to_args(words: &[&str]) -> Vec<String> {
     words.iter().map(ToString::to_string).collect()
 }
 
-fn of_archive(archive: &Archive) -> Result<Vec<Job>, String> {
+fn archive_jobs(archive: &Archive) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
     let job = |name: &str, schedule: &str, zone: Option<&str>, commands| {
         Ok::<_, String>(Job {
             name: format!("{name}-{}", archive.name),
-            spread: String::new(),
+            jitter_seed: String::new(),
             schedule: Schedule::parse(schedule, zone)?,
             jitter: Duration::ZERO,
-            lane: Lane::Keep,
-            what: What::Commands(commands),
-            place: archive.place.clone(),
-            shared: Some(Shared::Archive(archive.place.clone())),
-            needs_agreement: false,
-            removes: false,
+            lane: Lane::Maintenance,
+            work: JobWork::Commands(commands),
+            location: archive.place.clone(),
+            coordination: Some(Coordination::Archive(archive.place.clone())),
+            is_exclusive: false,
+            is_destructive: false,
         })
     };
     if let Some(prune) = &archive.prune {
-        let mut command = words(&["archive", "prune", &archive.place, "--yes"]);
-        command.extend(rules(&prune.keep));
+        let mut command = to_args(&["archive", "prune", &archive.place, "--yes"]);
+        command.extend(retention_flags(&prune.keep));
         let prune = job("prune", &prune.schedule, prune.time_zone.as_deref(), vec![command])?;
-        jobs.push(Job { removes: true, ..prune });
+        jobs.push(Job { is_destructive: true, ..prune });
     }
     if let Some(verify) = &archive.verify {
         let level = verify.level.name();
-        let command = words(&["archive", "verify", &archive.place, "--level", level]);
+        let command = to_args(&["archive", "verify", &archive.place, "--level", level]);
         jobs.push(job("verify", &verify.schedule, verify.time_zone.as_deref(), vec![command])?);
     }
     if let Some(drill) = &archive.drill {
-        let mut command = words(&["drill", &archive.place]);
+        let mut command = to_args(&["drill", &archive.place]);
         let mut add = |flag: &str, value: String| command.push(format!("--{flag}={value}"));
         if let Some(etcd) = &drill.etcd {
             add("etcd", etcd.display().to_string());
@@ -191,49 +191,52 @@ fn of_archive(archive: &Archive) -> Result<Vec<Job>, String> {
         if let Some(within) = &drill.within {
             add("max-duration", within.to_string());
         }
-        let older = [command.clone(), words(&["--random"])].concat();
+        let older = [command.clone(), to_args(&["--random"])].concat();
         let zone = drill.time_zone.as_deref();
         jobs.push(job("drill", &drill.schedule, zone, vec![command, older])?);
     }
     if let Some(files) = &archive.host_files {
-        let mut command = words(&["save-files", &archive.place]);
+        let mut command = to_args(&["save-files", &archive.place]);
         command.extend(files.host.iter().map(|host| format!("--host={host}")));
         command.extend(files.paths.iter().map(|path| path.display().to_string()));
         let zone = files.time_zone.as_deref();
-        jobs.push(Job { shared: None, ..job("files", &files.schedule, zone, vec![command])? });
+        jobs.push(Job {
+            coordination: None,
+            ..job("files", &files.schedule, zone, vec![command])?
+        });
     }
     Ok(jobs)
 }
 
 /// Builds one job per destination, so that a failing destination delays no other and each has its
 /// own job history.
-fn of_snapshots(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
+fn snapshot_jobs(snapshots: &Snapshots) -> Result<Vec<Job>, String> {
     let schedule = Schedule::parse(&snapshots.schedule, snapshots.time_zone.as_deref())?;
     let job = |(number, to): (usize, &String)| {
         let name = match number {
             0 => format!("snapshot-{}", snapshots.name),
             number => format!("snapshot-{}-{}", snapshots.name, number + 1),
         };
-        let mut save = words(&["save", to]);
+        let mut save = to_args(&["save", to]);
         save.extend(snapshots.recipients.iter().map(|key| format!("--recipient={key}")));
         let mut commands = vec![save];
         if !snapshots.keep.is_empty() && is_dated(to) {
-            let mut command = words(&["prune-snapshots", to, "--yes"]);
-            command.extend(rules(&snapshots.keep));
+            let mut command = to_args(&["prune-snapshots", to, "--yes"]);
+            command.extend(retention_flags(&snapshots.keep));
             commands.push(command);
         }
         Job {
             name,
-            spread: String::new(),
+            jitter_seed: String::new(),
             schedule: schedule.clone(),
             jitter: snapshots.jitter.0,
-            lane: Lane::Save,
-            what: What::Commands(commands),
-            place: to.clone(),
+            lane: Lane::Snapshot,
+            work: JobWork::Commands(commands),
+            location: to.clone(),
             // A local path exists only on this host, so every agent takes its own snapshot.
-            shared: to.contains("://").then_some(Shared::Cluster),
-            needs_agreement: false,
-            removes: false,
+            coordination: to.contains("://").then_some(Coordination::Cluster),
+            is_exclusive: false,
+            is_destructive: false,
         }
     };
     Ok(snapshots.to.iter().enumerate().map(job).collect())
@@ -246,7 +249,7 @@ pub fn is_dated(place: &str) -> bool {
 }
 
 /// Converts retention rules to command-line flags.
-fn rules(keep: &Keep) -> Vec<String> {
+fn retention_flags(keep: &Keep) -> Vec<String> {
     let mut flags = Vec::new();
     let mut add = |flag: &str, value: Option<String>| {
         flags.extend(value.map(|value| format!("--{flag}={value}")));
@@ -274,20 +277,20 @@ mod tests {
         let head = "clusters:\n- name: prod\n  endpoints: [127.0.0.1:2379]\n";
         let config = Config::parse(&format!("{head}{yaml}")).unwrap();
         let jobs = jobs_of(&config.clusters[0]).unwrap().into_iter();
-        let told = |job: Job| match job.what {
-            What::Base => (job.name, "(capture)".to_owned()),
-            What::Commands(commands) => {
+        let describe = |job: Job| match job.work {
+            JobWork::Base => (job.name, "(capture)".to_owned()),
+            JobWork::Commands(commands) => {
                 let commands: Vec<_> = commands.iter().map(|words| words.join(" ")).collect();
                 (job.name, commands.join(" && "))
             }
         };
-        let found: Vec<_> = jobs.map(told).collect();
+        let found: Vec<_> = jobs.map(describe).collect();
         let found: Vec<_> = found.iter().map(|(name, does)| (&**name, &**does)).collect();
         assert_eq!(found, want);
     }
 
     #[test]
-    fn every_job_is_a_command_that_a_person_could_type() {
+    fn jobs_map_to_command_lines() {
         check(
             "  archives:
   - place: /backup/etcd
@@ -332,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_follows_bases_are_saved() {
+    fn schedules_saves_when_capture_is_disabled() {
         check(
             "  capture: {enabled: false, bases: '@every 10m'}
   archives: [{place: /backup/etcd}]
@@ -344,7 +347,7 @@ mod tests {
     /// Jobs that many clusters schedule for midnight start at different seconds, but keep midnight
     /// as their slot.
     #[test]
-    fn a_fleet_does_not_begin_at_one_second() {
+    fn jitter_spreads_start_times_across_clusters() {
         let yaml = |name: &str| {
             format!(
                 "clusters:
@@ -363,7 +366,7 @@ mod tests {
         for number in 0..20 {
             config.clusters[0].name = format!("c{number}");
             for job in jobs_of(&config.clusters[0]).unwrap() {
-                let begins = job.begins(slot);
+                let begins = job.start_time(slot);
                 let later = begins.duration_since(slot).as_millis();
                 let most = match &*job.name {
                     "snapshot-daily" => 1,
@@ -373,7 +376,7 @@ mod tests {
                 assert!((0..most).contains(&later), "{} begins {later} ms later", job.name);
                 begun.extend((most > 1).then_some(begins));
                 let before = slot.checked_sub(jiff::SignedDuration::from_secs(1)).unwrap();
-                assert_eq!(job.due(before, begins), Some(slot));
+                assert_eq!(job.due_slot(before, begins), Some(slot));
             }
         }
         assert!(begun.len() > 70, "80 jobs begin at {} times", begun.len());
@@ -384,25 +387,25 @@ mod tests {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let job = Job {
             name: "a".to_owned(),
-            spread: "a".to_owned(),
+            jitter_seed: "a".to_owned(),
             schedule: Schedule::parse("@hourly", None).unwrap(),
             jitter: Duration::from_secs(600),
-            lane: Lane::Save,
-            what: What::Base,
-            place: String::new(),
-            shared: None,
-            needs_agreement: false,
-            removes: false,
+            lane: Lane::Snapshot,
+            work: JobWork::Base,
+            location: String::new(),
+            coordination: None,
+            is_exclusive: false,
+            is_destructive: false,
         };
         let slot = at("2026-11-20T10:00:00Z");
-        let begins = job.begins(slot);
+        let begins = job.start_time(slot);
         let before = at("2026-11-20T09:30:00Z");
-        assert_eq!(job.due(before, begins), Some(slot));
+        assert_eq!(job.due_slot(before, begins), Some(slot));
         let sooner = Timestamp::from_millisecond(begins.as_millisecond() - 1).unwrap();
-        assert_eq!(job.due(before, sooner), None);
-        assert_eq!(job.due(slot, begins), None);
+        assert_eq!(job.due_slot(before, sooner), None);
+        assert_eq!(job.due_slot(slot, begins), None);
         // Of several missed slots, only the latest is due.
         let days_later = at("2026-11-23T10:59:00Z");
-        assert_eq!(job.due(slot, days_later), Some(at("2026-11-23T10:00:00Z")));
+        assert_eq!(job.due_slot(slot, days_later), Some(at("2026-11-23T10:00:00Z")));
     }
 }

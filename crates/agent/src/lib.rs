@@ -8,7 +8,7 @@
 //! - [`guard`]: the agent's main loop. It runs [`jobs`], which are ordinary `rekindle` commands, on
 //!   a [`schedule`]. It coordinates with other agents through [`turns`], and keeps the job history
 //!   in [`records`].
-//! - [`board`]: the agent's current state, from which [`mod@alarms`] and [`metrics`] are derived.
+//! - [`lock`]: the agent's current state, from which [`mod@alarms`] and [`metrics`] are derived.
 //!   [`notify`] delivers the alerts.
 //! - [`mod@overview`]: a summary per cluster of its newest restore point, estimated restore time
 //!   and verifications. [`http`] serves the summary from memory, as a dashboard and an API.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// One event of `capture`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Line {
+pub enum CaptureLine {
     /// Current progress, printed every second.
     Status {
         /// The last revision received.
@@ -93,7 +93,7 @@ pub struct ArchiveLine {
     pub proven: Option<i64>,
 }
 
-impl Line {
+impl CaptureLine {
     /// Parses a line. Returns `None` for other text, and for events of a newer version.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -102,7 +102,7 @@ impl Line {
 
     /// Encodes the event as one line of JSON.
     #[must_use]
-    pub fn print(&self) -> String {
+    pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 }
@@ -112,25 +112,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_as_it_was_printed() {
+    fn line_round_trips() {
         let archive =
             ArchiveLine { archive: "/a".to_owned(), base: Some(3), ..ArchiveLine::default() };
         let lines = [
-            Line::Status {
+            CaptureLine::Status {
                 head: Some(7),
                 behind: 0,
                 behind_seconds: 0.5,
                 silent_seconds: None,
                 archives: vec![archive],
             },
-            Line::Members { differ: true, text: "ALARM".to_owned() },
+            CaptureLine::Members { differ: true, text: "ALARM".to_owned() },
         ];
         for line in lines {
-            let text = line.print();
+            let text = line.to_json();
             assert!(!text.contains('\n'));
-            assert_eq!(Line::parse(&text), Some(line));
+            assert_eq!(CaptureLine::parse(&text), Some(line));
         }
-        assert_eq!(Line::parse("writing into /a"), None);
-        assert_eq!(Line::parse(r#"{"event":"ofAnotherVersion"}"#), None);
+        assert_eq!(CaptureLine::parse("writing into /a"), None);
+        assert_eq!(CaptureLine::parse(r#"{"event":"ofAnotherVersion"}"#), None);
     }
 }

@@ -1,7 +1,7 @@
 //! The agent's metrics, in the Prometheus text format.
 
 use crate::alarms::Alarm;
-use crate::board::{Board, JobState};
+use crate::board::{AgentState, JobState};
 use crate::files::Certificate;
 use crate::health::Health;
 use crate::records::Outcome;
@@ -186,10 +186,10 @@ pub const METRICS: &[(&str, &str, &str)] = &[
 
 /// Renders all metrics for the `/metrics` endpoint.
 #[must_use]
-pub fn render(board: &Board, alarms: &[Alarm], now: Timestamp) -> String {
+pub fn render(board: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
     let mut samples = Samples::default();
-    samples.add("rekindle_agent_start_time_seconds", &[], seconds(board.began));
-    samples.add("rekindle_config_good", &[], flag(board.config_fault.is_none()));
+    samples.add("rekindle_agent_start_time_seconds", &[], seconds(board.started_at));
+    samples.add("rekindle_config_good", &[], flag(board.config_error.is_none()));
     for alarm in alarms {
         let labels = [
             ("name", alarm.name),
@@ -204,17 +204,17 @@ pub fn render(board: &Board, alarms: &[Alarm], now: Timestamp) -> String {
         samples.add("rekindle_cluster_paused", &[cluster], flag(state.paused.is_some()));
         if let Some(capture) = &state.capture {
             let one = [cluster];
-            samples.add("rekindle_capture_running", &one, flag(capture.runs));
+            samples.add("rekindle_capture_running", &one, flag(capture.is_running));
             samples.add("rekindle_capture_starts_total", &one, capture.starts as f64);
             samples.add_if("rekindle_head_revision", &one, capture.head.map(|it| it as f64));
-            samples.add("rekindle_behind_revisions", &one, capture.behind as f64);
-            let histories = capture.histories as f64;
+            samples.add("rekindle_behind_revisions", &one, capture.lag_revisions as f64);
+            let histories = capture.timeline_changes as f64;
             samples.add("rekindle_histories_begun_total", &one, histories);
-            samples.add_if("rekindle_heard_time_seconds", &one, capture.heard.map(seconds));
+            samples.add_if("rekindle_heard_time_seconds", &one, capture.last_contact.map(seconds));
             for (place, archive) in &state.archives {
                 let two = [cluster, ("archive", &**place)];
-                let line = &archive.line;
-                let lag = archive.lag(capture.begun, now).as_secs_f64();
+                let line = &archive.status;
+                let lag = archive.lag(capture.first_started_at, now).as_secs_f64();
                 let number = |it: Option<i64>| it.map(|it| it as f64);
                 samples.add_if("rekindle_archive_revision", &two, number(line.written));
                 samples.add("rekindle_archive_lag_seconds", &two, lag);
@@ -233,16 +233,16 @@ pub fn render(board: &Board, alarms: &[Alarm], now: Timestamp) -> String {
                 }
             }
         }
-        of_health(&mut samples, cluster, &state.health);
+        add_health_samples(&mut samples, cluster, &state.health);
         for (job, state) in &state.jobs {
-            of_job(&mut samples, [cluster, ("job_name", &**job)], state);
+            add_job_samples(&mut samples, [cluster, ("job_name", &**job)], state);
         }
     }
     samples.render()
 }
 
-fn of_health(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
-    let Some(at) = health.at else { return };
+fn add_health_samples(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
+    let Some(at) = health.checked_at else { return };
     let report = &health.report;
     samples.add("rekindle_check_time_seconds", &[cluster], seconds(at));
     samples.add("rekindle_voting_members", &[cluster], f64::from(report.voters));
@@ -266,20 +266,20 @@ fn of_health(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
     }
 }
 
-fn of_job(samples: &mut Samples, two: [(&str, &str); 2], state: &JobState) {
+fn add_job_samples(samples: &mut Samples, two: [(&str, &str); 2], state: &JobState) {
     let outcomes =
         [Outcome::Done, Outcome::Failed, Outcome::Refused, Outcome::Away, Outcome::Interrupted];
     for outcome in outcomes.map(Outcome::name) {
-        let count = state.runs.get(outcome).copied().unwrap_or_default();
+        let count = state.run_counts.get(outcome).copied().unwrap_or_default();
         let three = [two[0], two[1], ("result", outcome)];
         samples.add("rekindle_job_runs_total", &three, count as f64);
     }
-    samples.add("rekindle_job_running", &two, flag(state.running.is_some()));
-    let succeeded = state.succeeded.map(seconds);
+    samples.add("rekindle_job_running", &two, flag(state.running_since.is_some()));
+    let succeeded = state.last_success.map(seconds);
     samples.add_if("rekindle_job_success_time_seconds", &two, succeeded);
-    samples.add_if("rekindle_job_next_time_seconds", &two, state.next.map(seconds));
+    samples.add_if("rekindle_job_next_time_seconds", &two, state.next_run.map(seconds));
     samples.add("rekindle_job_period_seconds", &two, state.period.as_secs_f64());
-    let last = state.last.as_ref();
+    let last = state.last_run.as_ref();
     let took = last.map(|it| it.ended.duration_since(it.began).as_secs_f64());
     samples.add_if("rekindle_job_duration_seconds", &two, took);
     let bytes = last.and_then(crate::records::Record::bytes).map(|it| it as f64);
@@ -317,8 +317,10 @@ impl Samples {
     fn add(&mut self, metric: &'static str, labels: &[(&str, &str)], value: f64) {
         let text = self.0.entry(metric).or_default();
         text.push_str(metric);
-        let labels: Vec<_> =
-            labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
+        let labels: Vec<_> = labels
+            .iter()
+            .map(|(name, value)| format!("{name}=\"{}\"", escape_label(value)))
+            .collect();
         if !labels.is_empty() {
             let _ = write!(text, "{{{}}}", labels.join(","));
         }
@@ -343,7 +345,7 @@ impl Samples {
 }
 
 /// Escapes a label value for the Prometheus text format.
-fn escaped(value: &str) -> String {
+fn escape_label(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
@@ -379,8 +381,8 @@ mod tests {
             certificate_expires: Some(at),
             clock_ahead_seconds: Some(0.25),
         };
-        let report = crate::health::Report { members: vec![member], ..Default::default() };
-        Health { report, at: Some(at), ..Health::default() }
+        let report = crate::health::HealthReport { members: vec![member], ..Default::default() };
+        Health { report, checked_at: Some(at), ..Health::default() }
     }
 
     #[test]
@@ -389,9 +391,9 @@ mod tests {
         state.capture = Some(CaptureState::new(at));
         for (first, last) in [(5, 7), (20, 20)] {
             let (archive, text) = ("/a".to_owned(), String::new());
-            state.hear(crate::lines::Line::Gap { archive, first, last, text }, at);
+            state.apply_line(crate::lines::CaptureLine::Gap { archive, first, last, text }, at);
         }
-        let mut board = Board::new(at);
+        let mut board = AgentState::new(at);
         board.clusters.insert("a".to_owned(), state);
         let page = render(&board, &[], at);
         assert!(page.contains("gap_revisions_total{cluster=\"a\",archive=\"/a\"} 4\n"), "{page}");
@@ -400,12 +402,12 @@ mod tests {
     #[test]
     fn every_metric_is_shown_with_its_help() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let mut board = Board::new(at(5));
+        let mut board = AgentState::new(at(5));
         let capture =
-            CaptureState { head: Some(7), heard: Some(at(9)), ..CaptureState::new(at(5)) };
+            CaptureState { head: Some(7), last_contact: Some(at(9)), ..CaptureState::new(at(5)) };
         let mut state = ClusterState { capture: Some(capture), ..ClusterState::default() };
         let text = "another history".to_owned();
-        state.hear(crate::lines::Line::AnotherHistory { text }, at(9));
+        state.apply_line(crate::lines::CaptureLine::AnotherHistory { text }, at(9));
         let line = ArchiveLine {
             written: Some(7),
             base: Some(6),
@@ -413,21 +415,21 @@ mod tests {
             proven: Some(6),
             ..ArchiveLine::default()
         };
-        let archive = ArchiveState { line, ..ArchiveState::default() };
-        let run = crate::records::Run {
+        let archive = ArchiveState { status: line, ..ArchiveState::default() };
+        let run = crate::records::JobRun {
             cluster: "a".to_owned(),
             job: "j".to_owned(),
             slot: at(6),
             attempt: 1,
         };
-        let agent = crate::records::Agent { id: "1".to_owned(), host: "h".to_owned() };
+        let agent = crate::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
         let mut record = crate::records::Record::new(&run, &agent, at(6), at(8), Outcome::Done);
         record.output = Some(serde_json::json!({
             "fileSize": 12, "seconds": 1.5,
             "findings": [{ "found": "FORKED" }, { "found": "ORPHAN" }, { "found": "FORKED" }],
         }));
-        let mut job = JobState { next: Some(at(60)), ..JobState::default() };
-        job.hear(record, true);
+        let mut job = JobState { next_run: Some(at(60)), ..JobState::default() };
+        job.apply_record(record, true);
         let (path, subject) = ("/etc/a".to_owned(), "CN=a".to_owned());
         job.certificates = vec![Certificate { path, subject, not_after: at(70) }];
         let health = health(at(9));

@@ -2,12 +2,12 @@
 
 mod outbox;
 
-use crate::alarms::{Alarm, Key, Severity};
+use crate::alarms::{Alarm, AlertKey, Severity};
 use crate::config::{Config, Heartbeat, Webhook, WebhookFormat};
 use crate::guard::{Level, Log, LogLine};
 use crate::panics;
 use jiff::{SignedDuration, Timestamp};
-use outbox::{Notification, Outbox, Problem};
+use outbox::{DeliveryProblem, Notification, Outbox};
 use reqwest::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -19,37 +19,37 @@ use tokio::runtime::Runtime;
 
 /// Queue capacity per webhook. A notification that does not fit is queued again at the next
 /// evaluation.
-const WAITING: usize = 1000;
+const QUEUE_CAPACITY: usize = 1000;
 /// Timeout for one webhook or heartbeat request.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A webhook or heartbeat target. Each has its own sender thread, so that an unreachable target
 /// delays no other.
-struct Listener<T> {
-    whom: T,
+struct NotifyTarget<T> {
+    config: T,
     messages: SyncSender<Message>,
 }
 
 /// A message for a sender thread.
 enum Message {
     /// An alert is firing or resolved.
-    Alarm(Notification),
+    Alert(Notification),
     /// A heartbeat, which signals that no critical alert is firing.
-    Alive,
+    Heartbeat,
 }
 
 /// Decides which notifications each webhook receives, and when a heartbeat is sent.
 pub struct Notifier {
     /// Each webhook, with the alerts that it was notified of and the time of each last
     /// notification.
-    webhooks: Vec<(Listener<Webhook>, Told)>,
-    heartbeat: Option<Listener<Heartbeat>>,
-    alive: Option<Timestamp>,
-    repeat: SignedDuration,
+    webhooks: Vec<(NotifyTarget<Webhook>, NotifiedAlerts)>,
+    heartbeat: Option<NotifyTarget<Heartbeat>>,
+    last_heartbeat: Option<Timestamp>,
+    repeat_interval: SignedDuration,
     log: Log,
 }
 
-type Told = BTreeMap<Key, (Alarm, Timestamp)>;
+type NotifiedAlerts = BTreeMap<AlertKey, (Alarm, Timestamp)>;
 
 impl Notifier {
     /// Starts the sender threads. They exit when the notifier is dropped.
@@ -62,8 +62,8 @@ impl Notifier {
         let mut notifier = Self {
             webhooks: Vec::new(),
             heartbeat: None,
-            alive: None,
-            repeat: SignedDuration::ZERO,
+            last_heartbeat: None,
+            repeat_interval: SignedDuration::ZERO,
             log,
         };
         notifier.configure(config)?;
@@ -76,49 +76,49 @@ impl Notifier {
     /// Fails if a thread cannot be started. The previous webhooks then stay active.
     pub fn configure(&mut self, config: &Config) -> io::Result<()> {
         for webhook in &config.webhooks {
-            if !self.webhooks.iter().any(|(known, _)| known.whom == *webhook) {
-                let (whom, log) = (webhook.clone(), Arc::clone(&self.log));
-                let listener = listener(whom, WAITING, log, send_alarm)?;
-                self.webhooks.push((listener, Told::new()));
+            if !self.webhooks.iter().any(|(known, _)| known.config == *webhook) {
+                let (target, log) = (webhook.clone(), Arc::clone(&self.log));
+                let listener = spawn_sender(target, QUEUE_CAPACITY, log, build_alert_request)?;
+                self.webhooks.push((listener, NotifiedAlerts::new()));
             }
         }
-        if self.heartbeat.as_ref().map(|it| &it.whom) != config.heartbeat.as_ref() {
-            let start = |whom: &Heartbeat| {
+        if self.heartbeat.as_ref().map(|it| &it.config) != config.heartbeat.as_ref() {
+            let start = |target: &Heartbeat| {
                 // Heartbeats are not queued, because a delayed one could arrive after a critical
                 // alert started.
-                listener(whom.clone(), 0, Arc::clone(&self.log), |client, whom, _, env| {
-                    Ok(client.get(whom.url.reveal(env)?))
+                spawn_sender(target.clone(), 0, Arc::clone(&self.log), |client, target, _, env| {
+                    Ok(client.get(target.url.reveal(env)?))
                 })
             };
             self.heartbeat = config.heartbeat.as_ref().map(start).transpose()?;
         }
-        self.webhooks.retain(|(known, _)| config.webhooks.contains(&known.whom));
-        self.repeat = signed(config.alarms.repeat.0);
+        self.webhooks.retain(|(known, _)| config.webhooks.contains(&known.config));
+        self.repeat_interval = signed(config.alarms.repeat.0);
         Ok(())
     }
 
     /// Queues notifications for new, resolved and repeating alerts, and a heartbeat if one is due.
-    pub fn tell(&mut self, found: &[Alarm], now: Timestamp) {
+    pub fn notify(&mut self, found: &[Alarm], now: Timestamp) {
         let urgent = found.iter().any(|alarm| alarm.severity == Severity::Critical);
         // Alertmanager resolves an alert at `endsAt`, so set it beyond the next repetition.
-        let until = now.checked_add(self.repeat.saturating_add(self.repeat));
+        let until = now.checked_add(self.repeat_interval.saturating_add(self.repeat_interval));
         let until = until.unwrap_or(Timestamp::MAX);
-        for (Listener { whom, messages, .. }, told) in &mut self.webhooks {
-            transitions(told, found, self.repeat, now, |alarm, is_over| {
-                let ends = if is_over { now } else { until };
-                let body = body(whom.format, alarm, is_over, ends);
-                let notification = Notification { alert: alarm.key(), is_resolved: is_over, body };
-                messages.try_send(Message::Alarm(notification)).is_ok()
+        for (NotifyTarget { config: target, messages, .. }, told) in &mut self.webhooks {
+            for_each_transition(told, found, self.repeat_interval, now, |alarm, resolved| {
+                let ends = if resolved { now } else { until };
+                let body = body(target.format, alarm, resolved, ends);
+                let notification = Notification { alert: alarm.key(), is_resolved: resolved, body };
+                messages.try_send(Message::Alert(notification)).is_ok()
             });
         }
-        if let Some(Listener { whom, messages, .. }) = &self.heartbeat
+        if let Some(NotifyTarget { config: target, messages, .. }) = &self.heartbeat
             && !urgent
-            && self.alive.is_none_or(|alive| {
-                alive > now || now.duration_since(alive) >= signed(whom.every.0)
+            && self.last_heartbeat.is_none_or(|alive| {
+                alive > now || now.duration_since(alive) >= signed(target.every.0)
             })
-            && messages.try_send(Message::Alive).is_ok()
+            && messages.try_send(Message::Heartbeat).is_ok()
         {
-            self.alive = Some(now);
+            self.last_heartbeat = Some(now);
         }
     }
 }
@@ -129,8 +129,8 @@ fn signed(time: Duration) -> SignedDuration {
 
 /// Calls `tell` for each alert that is new or due for repetition, and with `true` for each resolved
 /// alert. If `tell` returns false, the notification is offered again on the next call.
-fn transitions(
-    told: &mut Told,
+fn for_each_transition(
+    told: &mut NotifiedAlerts,
     found: &[Alarm],
     repeat: SignedDuration,
     now: Timestamp,
@@ -151,11 +151,11 @@ fn transitions(
 
 /// Builds a webhook's request body. `ends` is the time at which Alertmanager considers the alert
 /// resolved.
-fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) -> Value {
+fn body(format: WebhookFormat, alarm: &Alarm, resolved: bool, ends: Timestamp) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
     match format {
         WebhookFormat::Json => json!({
-            "status": if is_over { "resolved" } else { "firing" },
+            "status": if resolved { "resolved" } else { "firing" },
             "name": name, "severity": severity.name(), "cluster": cluster,
             "subject": subject, "summary": summary, "remedy": remedy, "since": since,
         }),
@@ -172,7 +172,7 @@ fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) ->
             let about = [&**cluster, &**subject];
             let about: Vec<_> = about.into_iter().filter(|it| !it.is_empty()).collect();
             let about = about.join(", ");
-            let text = match is_over {
+            let text = match resolved {
                 true => format!("Resolved: {name} ({about})"),
                 false => format!("{name} ({about}): {summary}. What to do: {remedy}"),
             };
@@ -182,43 +182,44 @@ fn body(format: WebhookFormat, alarm: &Alarm, is_over: bool, ends: Timestamp) ->
 }
 
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
-type Request = Result<reqwest::RequestBuilder, String>;
+type RequestResult = Result<reqwest::RequestBuilder, String>;
 
 /// Starts a sender thread for `whom` with a queue of `waiting` messages. `request` builds the HTTP
 /// request for each message.
-fn listener<T: Clone + Send + 'static>(
-    whom: T,
+fn spawn_sender<T: Clone + Send + 'static>(
+    target: T,
     waiting: usize,
     log: Log,
-    request: impl Fn(&Client, &T, &Message, Env<'_>) -> Request + Send + 'static,
-) -> io::Result<Listener<T>> {
+    request: impl Fn(&Client, &T, &Message, Env<'_>) -> RequestResult + Send + 'static,
+) -> io::Result<NotifyTarget<T>> {
     let (messages, waiting) = sync_channel(waiting);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let to = whom.clone();
+    let to = target.clone();
     std::thread::Builder::new().name("notify".to_owned()).spawn(move || {
-        let mut http = Http { runtime, client: None };
+        let mut http = HttpSender { runtime, client: None };
         let env = |name: &str| std::env::var(name).ok();
         send_all(&waiting, &log, |message| {
             let attempt = || http.send(|client| request(client, &to, message, &env));
             panics::catch(attempt).map_err(|panicked| panicked.to_string())?
         });
     })?;
-    Ok(Listener { whom, messages })
+    Ok(NotifyTarget { config: target, messages })
 }
 
 /// The HTTP client of one sender thread.
-struct Http {
+struct HttpSender {
     runtime: Runtime,
     /// Created on first use, and again after a failure to create it, such as missing CA certificates.
     client: Option<Client>,
 }
 
-impl Http {
-    fn send(&mut self, request: impl FnOnce(&Client) -> Request) -> Result<(), String> {
+impl HttpSender {
+    fn send(&mut self, request: impl FnOnce(&Client) -> RequestResult) -> Result<(), String> {
         let client = match &self.client {
             Some(client) => client,
             None => {
-                let client = Client::builder().timeout(ANSWERS_WITHIN).build().map_err(told)?;
+                let client =
+                    Client::builder().timeout(REQUEST_TIMEOUT).build().map_err(describe_error)?;
                 self.client.insert(client)
             }
         };
@@ -243,19 +244,19 @@ fn send_all(
             None => messages.recv().map_err(RecvTimeoutError::from),
         };
         match received {
-            Ok(Message::Alarm(notification)) => outbox.add(notification, Instant::now()),
-            Ok(Message::Alive) => {
-                if let Err(cause) = send(&Message::Alive) {
+            Ok(Message::Alert(notification)) => outbox.add(notification, Instant::now()),
+            Ok(Message::Heartbeat) => {
+                if let Err(cause) = send(&Message::Heartbeat) {
                     warn(format!("heartbeat request failed: {cause}"));
                 }
             }
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
-                match outbox.attempt(Instant::now(), |it| send(&Message::Alarm(it.clone()))) {
-                    Some(Problem::Failed { alert: (name, ..), cause }) => warn(format!(
+                match outbox.attempt(Instant::now(), |it| send(&Message::Alert(it.clone()))) {
+                    Some(DeliveryProblem::Failed { alert: (name, ..), cause }) => warn(format!(
                         "webhook delivery failed for alert {name} (will retry): {cause}"
                     )),
-                    Some(Problem::Expired { alert: (name, ..), cause }) => warn(format!(
+                    Some(DeliveryProblem::Expired { alert: (name, ..), cause }) => warn(format!(
                         "webhook delivery failed for a day: dropped the resolved alert {name}: {cause}"
                     )),
                     None => {}
@@ -265,8 +266,13 @@ fn send_all(
     }
 }
 
-fn send_alarm(client: &Client, webhook: &Webhook, message: &Message, env: Env<'_>) -> Request {
-    let Message::Alarm(notification) = message else {
+fn build_alert_request(
+    client: &Client,
+    webhook: &Webhook,
+    message: &Message,
+    env: Env<'_>,
+) -> RequestResult {
+    let Message::Alert(notification) = message else {
         return Err("internal error: a heartbeat was queued for an alert webhook".to_owned());
     };
     let mut request = client.post(webhook.url.reveal(env)?);
@@ -278,14 +284,14 @@ fn send_alarm(client: &Client, webhook: &Webhook, message: &Message, env: Env<'_
 
 /// Sends a request. Errors omit the URL, because it may contain a secret.
 async fn send(request: reqwest::RequestBuilder) -> Result<(), String> {
-    let answer = request.send().await.map_err(|error| told(error.without_url()))?;
+    let answer = request.send().await.map_err(|error| describe_error(error.without_url()))?;
     match answer.status().is_success() {
         true => Ok(()),
         false => Err(format!("the server responded with HTTP {}", answer.status())),
     }
 }
 
-fn told(error: reqwest::Error) -> String {
+fn describe_error(error: reqwest::Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(&error);
     while let Some(inner) = cause {
@@ -317,12 +323,12 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_told_once_then_now_and_then_and_when_it_is_over() {
+    fn alert_is_sent_on_fire_repeat_and_resolve() {
         let (mut told, day) = (BTreeMap::new(), SignedDuration::from_secs(100));
         let mut what = |found: &[&str], now| {
             let found: Vec<_> = found.iter().map(|subject| alarm(subject)).collect();
             let mut tell = Vec::new();
-            transitions(&mut told, &found, day, at(now), |alarm, is_over| {
+            for_each_transition(&mut told, &found, day, at(now), |alarm, is_over| {
                 let word = if is_over { "resolved" } else { "firing" };
                 tell.push(format!("{} {word}", alarm.subject));
                 true
@@ -340,11 +346,11 @@ mod tests {
 
     /// A notification that cannot be queued is offered again, for both firing and resolved alerts.
     #[test]
-    fn what_is_not_taken_is_told_again() {
-        let (mut told, day) = (Told::new(), SignedDuration::from_secs(100));
+    fn unqueued_notification_is_offered_again() {
+        let (mut told, day) = (NotifiedAlerts::new(), SignedDuration::from_secs(100));
         let mut what = |found: &[Alarm], now, takes: bool| {
             let mut tell = 0;
-            transitions(&mut told, found, day, at(now), |_, _| {
+            for_each_transition(&mut told, found, day, at(now), |_, _| {
                 tell += 1;
                 takes
             });
@@ -363,17 +369,17 @@ mod tests {
     }
 
     #[test]
-    fn an_alertmanager_is_told_again_before_it_forgets() {
+    fn alertmanager_is_refreshed_before_expiry() {
         let yaml = "webhooks: [{url: 'http://127.0.0.1:1', format: alertmanager}]\nclusters:\n- {name: a, \
                     endpoints: ['h:1'], snapshots: [{name: a, schedule: '@daily', to: [/a]}]}\n";
         let config = Config::parse(yaml).unwrap();
         let mut notifier = Notifier::start(&config, Arc::new(|_| ())).unwrap();
         let (messages, sent) = sync_channel(9);
         notifier.webhooks[0].0.messages = messages;
-        notifier.tell(&[alarm("a")], at(0));
-        let Message::Alarm(said) = sent.recv().unwrap() else { panic!("an alarm") };
+        notifier.notify(&[alarm("a")], at(0));
+        let Message::Alert(said) = sent.recv().unwrap() else { panic!("an alarm") };
         let ends: Timestamp = serde_json::from_value(said.body[0]["endsAt"].clone()).unwrap();
-        assert!(ends.duration_since(at(0)) > notifier.repeat);
+        assert!(ends.duration_since(at(0)) > notifier.repeat_interval);
         // A new webhook is notified of firing alerts, and an existing webhook is not notified
         // twice.
         let more = yaml.replace("[{url", "[{url: 'http://127.0.0.1:2'}, {url");
@@ -382,14 +388,14 @@ mod tests {
             notifier.webhooks.iter().map(|(_, told)| told.len()).collect::<Vec<_>>()
         };
         assert_eq!(told(&notifier), [1, 0]);
-        notifier.tell(&[alarm("a")], at(1));
+        notifier.notify(&[alarm("a")], at(1));
         assert!(sent.try_recv().is_err());
         assert_eq!(told(&notifier), [1, 1]);
     }
 
     fn notification(subject: &str) -> Message {
         let alert = alarm(subject).key();
-        Message::Alarm(Notification { alert, is_resolved: false, body: subject.into() })
+        Message::Alert(Notification { alert, is_resolved: false, body: subject.into() })
     }
 
     #[test]
@@ -410,12 +416,13 @@ mod tests {
     fn the_sender_survives_failures_and_panics() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (attempted, attempts) = std::sync::mpsc::channel();
-        let sender = listener((), WAITING, Arc::new(|_| ()), move |_, (), message, _| {
-            let Message::Alarm(Notification { body, .. }) = message else { panic!("an alarm") };
-            let _ = attempted.send(body.clone());
-            assert_ne!(body, "panics");
-            Err("unreachable".to_owned())
-        });
+        let sender =
+            spawn_sender((), QUEUE_CAPACITY, Arc::new(|_| ()), move |_, (), message, _| {
+                let Message::Alert(Notification { body, .. }) = message else { panic!("an alarm") };
+                let _ = attempted.send(body.clone());
+                assert_ne!(body, "panics");
+                Err("unreachable".to_owned())
+            });
         let sender = sender.unwrap();
         for subject in ["panics", "fails"] {
             sender.messages.send(notification(subject)).unwrap();
@@ -428,7 +435,7 @@ mod tests {
 
     /// A heartbeat queued behind a hanging request could be outdated when it is sent.
     #[test]
-    fn no_sign_of_life_waits_for_one_that_hangs() {
+    fn heartbeat_is_not_queued_after_hung_request() {
         let (to, hangs) = (
             Arc::new(std::sync::Barrier::new(2)),
             Heartbeat {
@@ -437,7 +444,7 @@ mod tests {
             },
         );
         let at_it = Arc::clone(&to);
-        let heartbeat = listener(hangs, 0, Arc::new(|_| ()), move |_, _, _, _| {
+        let heartbeat = spawn_sender(hangs, 0, Arc::new(|_| ()), move |_, _, _, _| {
             at_it.wait();
             at_it.wait();
             Err("it has hung".to_owned())
@@ -448,20 +455,20 @@ mod tests {
         let mut notifier = Notifier::start(&config.unwrap(), Arc::new(|_| ())).unwrap();
         notifier.heartbeat = Some(heartbeat.unwrap());
         // The sender thread may not be receiving yet.
-        while notifier.alive.is_none() {
-            notifier.tell(&[], at(0));
+        while notifier.last_heartbeat.is_none() {
+            notifier.notify(&[], at(0));
             std::thread::yield_now();
         }
         to.wait();
-        notifier.tell(&[], at(1));
+        notifier.notify(&[], at(1));
         assert_eq!(
-            notifier.alive,
+            notifier.last_heartbeat,
             Some(at(0)),
             "a heartbeat must not be queued behind a hanging request"
         );
         to.wait();
-        while notifier.alive == Some(at(0)) {
-            notifier.tell(&[], at(2));
+        while notifier.last_heartbeat == Some(at(0)) {
+            notifier.notify(&[], at(2));
             std::thread::yield_now();
         }
         to.wait();
@@ -470,7 +477,7 @@ mod tests {
 
     /// Critical alerts stop the heartbeat, so that the external monitor pages. Warnings do not.
     #[test]
-    fn there_is_no_sign_of_life_while_something_urgent_is_wrong() {
+    fn critical_alert_stops_heartbeat() {
         let yaml = "heartbeat: {url: 'http://127.0.0.1:1', every: 60s}\nclusters:\n- {name: a, endpoints: ['h:1'], \
                     snapshots: [{name: a, schedule: '@daily', to: [/a]}]}\n";
         let mut notifier =
@@ -479,7 +486,7 @@ mod tests {
         notifier.heartbeat.as_mut().unwrap().messages = messages;
         let warning = Alarm { severity: Severity::Warning, ..alarm("a") };
         let mut lives = |found: &[Alarm], now| {
-            notifier.tell(found, at(now));
+            notifier.notify(found, at(now));
             sent.try_iter().count()
         };
         assert_eq!(lives(&[alarm("a")], 0), 0);
@@ -495,19 +502,19 @@ mod tests {
 
     /// A webhook URL is a secret, so errors must not contain it.
     #[test]
-    fn a_url_is_in_no_fault() {
+    fn errors_omit_webhook_url() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = Client::builder().build().unwrap();
         for url in ["http://127.0.0.1:1/canary", "http://canary.invalid/", "canary"] {
-            let fault = runtime.block_on(send(client.get(url))).unwrap_err();
-            assert!(!fault.contains("/canary") && !fault.is_empty(), "{fault}");
+            let failure = runtime.block_on(send(client.get(url))).unwrap_err();
+            assert!(!failure.contains("/canary") && !failure.is_empty(), "{failure}");
         }
     }
 
     #[test]
-    fn everybody_is_told_as_he_wants() {
-        let told = |format, is_over| body(format, &alarm("daily"), is_over, at(7));
+    fn body_matches_webhook_format() {
+        let told = |format, resolved| body(format, &alarm("daily"), resolved, at(7));
         let json = told(WebhookFormat::Json, false);
         assert_eq!((&json["status"], &json["name"]), (&json!("firing"), &json!("JobFailed")));
         let alerts = told(WebhookFormat::Alertmanager, false);

@@ -2,10 +2,10 @@
 //! and how the backups were verified.
 
 use crate::alarms::{Alarm, Severity};
-use crate::board::{Board, ClusterState, JobState};
-use crate::points::Points;
+use crate::board::{AgentState, ClusterState, JobState};
+use crate::points::ArchivePoints;
 use crate::records::{Outcome, Record};
-use crate::words::grouped;
+use crate::words::group_digits;
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::cmp::Reverse;
 
 /// Time after startup during which a cluster without a known backup is shown as Unknown.
-const BEGINS_FOR: SignedDuration = SignedDuration::from_secs(60);
+const STARTUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 /// Backup status of a cluster, ordered from most to least severe.
 #[derive(
@@ -40,7 +40,7 @@ impl Standing {
 
     /// The state's label in the dashboard and in `rekindle top`.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Lost => "No backup",
             Self::Urgent => "Critical",
@@ -154,15 +154,15 @@ pub struct Voters {
 
 /// Returns the summaries of all clusters, most critical first.
 #[must_use]
-pub fn overview(board: &Board, now: Timestamp) -> Vec<ClusterView> {
+pub fn overview(board: &AgentState, now: Timestamp) -> Vec<ClusterView> {
     let mut views: Vec<_> =
         board.clusters.iter().map(|(name, state)| view(name, state, board, now)).collect();
-    worst_first(&mut views);
+    sort_by_severity(&mut views);
     views
 }
 
 /// Sorts clusters by severity, then by most alerts, stalest restore point and name.
-pub fn worst_first(views: &mut [ClusterView]) {
+pub fn sort_by_severity(views: &mut [ClusterView]) {
     views.sort_by_cached_key(|view| {
         let newest = view.newest.as_ref().map(|newest| newest.at);
         (view.standing, Reverse(view.alarms.len()), newest, view.name.clone())
@@ -193,20 +193,20 @@ pub fn headline(standings: &[Standing]) -> String {
 
 /// Builds the summary of one cluster.
 #[must_use]
-pub fn view(name: &str, state: &ClusterState, board: &Board, now: Timestamp) -> ClusterView {
+pub fn view(name: &str, state: &ClusterState, board: &AgentState, now: Timestamp) -> ClusterView {
     let mut alarms: Vec<_> =
-        board.alarms.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
+        board.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
     alarms.sort_by_key(|alarm| (alarm.severity, alarm.since));
     let destinations = destinations(state);
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
-    let members = health.at.map(|_| Voters {
+    let members = health.checked_at.map(|_| Voters {
         serving: health.report.serving,
         voters: health.report.voters,
         quorum: health.report.quorum,
     });
     let has_failed = destinations.iter().any(|it| it.failure.is_some());
-    let begins = now.duration_since(board.began) < BEGINS_FOR && !has_failed;
+    let begins = now.duration_since(board.started_at) < STARTUP_GRACE_PERIOD && !has_failed;
     let standing = match (&newest, alarms.first().map(|alarm| alarm.severity)) {
         (None, _) if begins => Standing::Begins,
         (None, _) => Standing::Lost,
@@ -215,7 +215,8 @@ pub fn view(name: &str, state: &ClusterState, board: &Board, now: Timestamp) -> 
         (Some(_), None) => Standing::Well,
     };
     let drilled = state.jobs.iter().filter(|(name, _)| name.starts_with("drill-"));
-    let drilled = drilled.filter_map(|(_, job)| done(job)).max_by_key(|record| record.ended);
+    let drilled =
+        drilled.filter_map(|(_, job)| successful_run(job)).max_by_key(|record| record.ended);
     ClusterView {
         name: name.to_owned(),
         standing,
@@ -257,13 +258,13 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
     let Some(cluster) = &state.cluster else { return Vec::new() };
     let archives = cluster.archives.iter().map(|archive| {
         let place = &archive.place;
-        let (followed, holding) = (state.archives.get(place), state.holdings.get(place));
-        let points = state.points(place).map(|(_, points)| points);
-        let listed = points.as_ref().and_then(Points::newest);
+        let (followed, holding) = (state.archives.get(place), state.listings.get(place));
+        let points = state.restore_points(place).map(|(_, points)| points);
+        let listed = points.as_ref().and_then(ArchivePoints::newest);
         let listed = listed.map(|it| (it.at, Some(it.revision_max)));
         // The change log cannot be restored without a base backup.
-        let written = followed.filter(|it| it.line.base.is_some());
-        let written = written.and_then(|it| Some((it.complete?, Some(it.line.written?))));
+        let written = followed.filter(|it| it.status.base.is_some());
+        let written = written.and_then(|it| Some((it.complete_at?, Some(it.status.written?))));
         let failure = followed.and_then(|it| it.failure.as_ref());
         let failure = failure.or_else(|| holding.and_then(|it| it.failure.as_ref()));
         Destination {
@@ -271,7 +272,7 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
             place: place.clone(),
             is_archive: true,
             newest: newest_of(place, listed.max(written)),
-            stands_by: followed.is_some_and(|it| it.line.stands_by),
+            stands_by: followed.is_some_and(|it| it.status.stands_by),
             failure: failure.map(|(_, why)| why.clone()),
             stored_bytes: points.map(|points| points.stored.total()),
         }
@@ -283,10 +284,10 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
                 number => format!("snapshot-{}-{}", job.name, number + 1),
             };
             let job = state.jobs.get(&name);
-            let last = job.and_then(done);
+            let last = job.and_then(successful_run);
             let revision = last.and_then(|last| output(last, "revision")?.as_i64());
             let file = last.and_then(|last| output(last, "file")?.as_str()).unwrap_or(to);
-            let at = last.map(|last| last.began).or_else(|| job?.succeeded);
+            let at = last.map(|last| last.began).or_else(|| job?.last_success);
             let failing = job.and_then(|job| job.failing.as_ref());
             Destination {
                 name,
@@ -307,8 +308,8 @@ fn newest_of(place: &str, point: Option<(Timestamp, Option<i64>)>) -> Option<New
 }
 
 /// Returns the job's last run if it succeeded.
-fn done(job: &JobState) -> Option<&Record> {
-    job.last.as_ref().filter(|record| record.outcome == Outcome::Done)
+fn successful_run(job: &JobState) -> Option<&Record> {
+    job.last_run.as_ref().filter(|record| record.outcome == Outcome::Done)
 }
 
 fn output<'a>(record: &'a Record, field: &str) -> Option<&'a Value> {
@@ -323,11 +324,13 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
             proofs.push(Proof { how, at, place: archive.place.clone(), words });
         };
         let job = |kind: &str| state.jobs.get(&format!("{kind}-{}", archive.name));
-        if let Some((at, last)) = job("drill").and_then(|job| Some((job.succeeded?, done(job)))) {
+        if let Some((at, last)) =
+            job("drill").and_then(|job| Some((job.last_success?, successful_run(job))))
+        {
             let booted = last.and_then(|last| output(last, "booted")?.as_bool());
             let revision = last.and_then(|last| output(last, "revision")?.as_i64());
-            let of =
-                revision.map_or(" a backup".to_owned(), |it| format!(" revision {}", grouped(it)));
+            let of = revision
+                .map_or(" a backup".to_owned(), |it| format!(" revision {}", group_digits(it)));
             match booted {
                 Some(false) => {
                     add(
@@ -341,7 +344,9 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
                 _ => add(How::Drilled, at, format!("a drill restored{of} and started etcd on it")),
             }
         }
-        if let Some((at, last)) = job("verify").and_then(|job| Some((job.succeeded?, done(job)))) {
+        if let Some((at, last)) =
+            job("verify").and_then(|job| Some((job.last_success?, successful_run(job))))
+        {
             let (how, what) = match last.and_then(|last| output(last, "level")?.as_str()) {
                 Some("proven") => (How::Proven, "rebuilt and had the expected HashKV"),
                 Some("listed") => (How::Listed, "checked for missing objects"),
@@ -349,18 +354,18 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
             };
             let good = last.and_then(|last| output(last, "restorePointsGood")?.as_i64());
             let points = good.map_or("all restore points".to_owned(), |good| {
-                format!("{} restore points", grouped(good))
+                format!("{} restore points", group_digits(good))
             });
             add(how, at, format!("{points} were {what}"));
         }
-        let line = state.archives.get(&archive.place).map(|it| &it.line);
+        let line = state.archives.get(&archive.place).map(|it| &it.status);
         if let Some((revision, at)) = line.and_then(|line| line.proven.zip(line.base_time)) {
             add(
                 How::Compared,
                 at,
                 format!(
                     "the archive matched a snapshot of the cluster at revision {}",
-                    grouped(revision)
+                    group_digits(revision)
                 ),
             );
         }
@@ -374,7 +379,7 @@ mod tests {
     use super::*;
     use crate::board::{ArchiveState, CaptureState};
     use crate::config::Config;
-    use crate::records::{Agent, Run};
+    use crate::records::{AgentIdentity, JobRun};
     use serde_json::json;
     use std::sync::Arc;
 
@@ -394,8 +399,8 @@ mod tests {
 
     fn written() -> ClusterState {
         let mut state = state();
-        let mut archive = ArchiveState { complete: Some(at(90)), ..ArchiveState::default() };
-        (archive.line.written, archive.line.base) = (Some(7), Some(5));
+        let mut archive = ArchiveState { complete_at: Some(at(90)), ..ArchiveState::default() };
+        (archive.status.written, archive.status.base) = (Some(7), Some(5));
         state.archives.insert("/a".to_owned(), archive);
         state
     }
@@ -415,13 +420,13 @@ mod tests {
 
     #[track_caller]
     fn check(state: &ClusterState, alarms: &[Alarm], now: i64, want: (Standing, &str)) {
-        let board = Board { alarms: alarms.to_vec(), ..Board::new(at(0)) };
+        let board = AgentState { alerts: alarms.to_vec(), ..AgentState::new(at(0)) };
         let view = view("a", state, &board, at(now));
         assert_eq!((view.standing, &*view.verdict), want);
     }
 
     #[test]
-    fn the_verdict_says_the_worst() {
+    fn verdict_reports_most_severe_problem() {
         let lost = "Not restorable: no backup exists yet.";
         check(
             &state(),
@@ -439,37 +444,38 @@ mod tests {
         check(&written(), &down, 100, (Standing::Urgent, back));
         check(&state(), &down, 100, (Standing::Lost, lost));
         let mut unread = state();
-        let holding = unread.holdings.entry("/a".to_owned()).or_default();
+        let holding = unread.listings.entry("/a".to_owned()).or_default();
         holding.failure = Some((at(1), "denied".to_owned()));
         let read = "Not restorable: no backup can be read.";
         check(&unread, &[], 2, (Standing::Lost, read));
     }
 
     #[test]
-    fn the_worst_comes_first() {
-        let mut board = Board::new(at(0));
+    fn sorts_most_severe_first() {
+        let mut board = AgentState::new(at(0));
         for (name, state) in [("b", written()), ("a", written()), ("c", state())] {
             board.clusters.insert(name.to_owned(), state);
         }
-        board.alarms =
+        board.alerts =
             vec![Alarm { cluster: "b".to_owned(), ..alarm("ArchiveBehind", Severity::Critical) }];
         let names: Vec<_> = overview(&board, at(100)).into_iter().map(|view| view.name).collect();
         assert_eq!(names, ["c", "b", "a"]);
     }
 
     #[test]
-    fn what_proves_it_is_told_the_strongest_first() {
+    fn lists_strongest_verification_first() {
         let mut state = written();
         let mut add = |job: &str, second: i64, output: Value| {
-            let run = Run { cluster: "a".to_owned(), job: job.to_owned(), slot: at(0), attempt: 1 };
-            let agent = Agent { id: "1".to_owned(), host: "h".to_owned() };
+            let run =
+                JobRun { cluster: "a".to_owned(), job: job.to_owned(), slot: at(0), attempt: 1 };
+            let agent = AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
             let record = Record::new(&run, &agent, at(second), at(second), Outcome::Done);
             let record = Record { output: Some(output), ..record };
-            state.jobs.entry(job.to_owned()).or_default().hear(record, true);
+            state.jobs.entry(job.to_owned()).or_default().apply_record(record, true);
         };
         add("verify-main", 80, json!({ "level": "read", "restorePointsGood": 3 }));
         add("drill-main", 50, json!({ "booted": true, "revision": 5, "seconds": 4.5 }));
-        let view = view("a", &state, &Board::new(at(0)), at(100));
+        let view = view("a", &state, &AgentState::new(at(0)), at(100));
         assert_eq!(view.restore_seconds, Some(4.5));
         let told: Vec<_> = view.proofs.iter().map(|it| (it.how, &*it.words)).collect();
         assert_eq!(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// The restore points of an archive, as of its last listing.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Points {
+pub struct ArchivePoints {
     /// Base backups, oldest first.
     pub bases: Arc<Vec<BasePoint>>,
     /// Continuously restorable ranges, oldest first. Between two ranges, only base backups can be
@@ -19,7 +19,7 @@ pub struct Points {
     /// Number of objects that could not be read.
     pub unreadable: usize,
     /// Whether the archive is encrypted, so that restoring requires a private key.
-    pub sealed: bool,
+    pub is_encrypted: bool,
 }
 
 /// Summary of one base backup.
@@ -104,7 +104,7 @@ impl Restorable {
     /// Narrows the revision range with bounds from another source. The bounds are ignored if they
     /// contradict the range or the restore point is not continuous.
     #[must_use]
-    pub fn known_between(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
+    pub fn narrowed_to(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
         let revision = self.revision.max(low.unwrap_or(i64::MIN));
         let revision_max = self.revision_max.min(high.unwrap_or(i64::MAX));
         match self.continuous && revision <= revision_max {
@@ -114,11 +114,11 @@ impl Restorable {
     }
 }
 
-impl Points {
+impl ArchivePoints {
     /// Returns the restore points extended by newer changes: the change log reaches revision
     /// `written` without a gap, and was complete at time `at`.
     #[must_use]
-    pub fn gone_on(&self, written: i64, at: Timestamp) -> Self {
+    pub fn extended_to(&self, written: i64, at: Timestamp) -> Self {
         let mut points = self.clone();
         let Some(base) = self.bases.last() else { return points };
         match points.spans.last_mut().filter(|span| span.last >= base.revision) {
@@ -159,8 +159,8 @@ impl Points {
         });
         let span = self.spans.iter().rev().find(|span| span.from <= moment);
         let of_span = span.map(|span| {
-            let behind = self.bases.partition_point(|it| it.at < moment);
-            let mut later = self.bases.get(behind..).unwrap_or_default().iter();
+            let after = self.bases.partition_point(|it| it.at < moment);
+            let mut later = self.bases.get(after..).unwrap_or_default().iter();
             let next = later.find(|it| it.revision <= span.last);
             let before = base.map_or(span.first, |base| base.revision.max(span.first));
             let is_last = moment >= span.to;
@@ -177,8 +177,8 @@ impl Points {
 
     /// Returns the latest base backup at or before `moment`.
     fn base_at(&self, moment: Timestamp) -> Option<&BasePoint> {
-        let behind = self.bases.partition_point(|base| base.at <= moment);
-        self.bases.get(behind.checked_sub(1)?)
+        let after = self.bases.partition_point(|base| base.at <= moment);
+        self.bases.get(after.checked_sub(1)?)
     }
 
     /// Returns the gaps between the continuous ranges. Within a gap, only base backups can be
@@ -193,7 +193,7 @@ impl Points {
     #[must_use]
     pub fn columns(&self, from: Timestamp, to: Timestamp, columns: u32) -> Vec<(u32, u32)> {
         let mut runs: Vec<(u32, u32)> = Vec::new();
-        for base in self.within(from, to) {
+        for base in self.bases_within(from, to) {
             let Some(column) = column(base.at, from, to, columns) else { continue };
             match runs.last_mut() {
                 Some((_, last)) if column <= last.saturating_add(1) => *last = column,
@@ -205,7 +205,7 @@ impl Points {
 
     /// Returns the base backups in an inclusive time range.
     #[must_use]
-    pub fn within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
+    pub fn bases_within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
         let begin = self.bases.partition_point(|base| base.at < from);
         let end = self.bases.partition_point(|base| base.at <= to);
         self.bases.get(begin..end).unwrap_or_default()
@@ -244,13 +244,13 @@ mod tests {
     }
 
     /// Two old base backups whose change log was pruned, followed by a change log with a gap.
-    fn points() -> Points {
+    fn points() -> ArchivePoints {
         let bases = [(0, 10), (100, 20), (200, 30), (300, 60), (500, 90)];
         let span = |from, to, first, last| Span { from: at(from), to: at(to), first, last };
-        Points {
+        ArchivePoints {
             bases: Arc::new(bases.map(|(second, revision)| base(second, revision)).to_vec()),
             spans: vec![span(200, 350, 30, 70), span(500, 600, 90, 120)],
-            ..Points::default()
+            ..ArchivePoints::default()
         }
     }
 
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_comes_back_as_what_was_kept_of_it_or_before() {
+    fn time_resolves_to_point_at_or_before() {
         check(-1, None);
         check(0, Some((0, 10, 10, false)));
         check(99, Some((0, 10, 10, false)));
@@ -277,13 +277,13 @@ mod tests {
         check(550, Some((550, 90, 120, true)));
         check(9999, Some((600, 120, 120, false)));
         assert_eq!(points().newest().unwrap().revision, 120);
-        assert_eq!(Points::default().newest(), None);
+        assert_eq!(ArchivePoints::default().newest(), None);
     }
 
     #[test]
-    fn what_else_is_known_of_a_revision_counts_where_each_second_comes_back() {
+    fn bounds_narrow_only_continuous_points() {
         let told = |moment, between| {
-            let found = points().at(at(moment)).unwrap().known_between(between);
+            let found = points().at(at(moment)).unwrap().narrowed_to(between);
             (found.revision, found.revision_max)
         };
         assert_eq!(told(250, (Some(40), Some(42))), (40, 42));
@@ -295,22 +295,24 @@ mod tests {
 
     /// A listing can be minutes old, so newer changes are added from the capture status.
     #[test]
-    fn the_log_goes_on_behind_what_was_listed() {
-        let newest = |points: Points| points.newest().map(|it| (it.at, it.revision));
-        assert_eq!(newest(points().gone_on(130, at(700))), Some((at(700), 130)));
-        assert_eq!(newest(points().gone_on(110, at(700))), Some((at(600), 120)));
-        let only =
-            |revision| Points { bases: Arc::new(vec![base(5, revision)]), ..Points::default() };
+    fn capture_status_extends_listing() {
+        let newest = |points: ArchivePoints| points.newest().map(|it| (it.at, it.revision));
+        assert_eq!(newest(points().extended_to(130, at(700))), Some((at(700), 130)));
+        assert_eq!(newest(points().extended_to(110, at(700))), Some((at(600), 120)));
+        let only = |revision| ArchivePoints {
+            bases: Arc::new(vec![base(5, revision)]),
+            ..ArchivePoints::default()
+        };
         // With no writes since the base backup, it is still the cluster's current state.
-        assert_eq!(newest(only(9).gone_on(9, at(700))), Some((at(700), 9)));
-        assert_eq!(newest(only(9).gone_on(8, at(700))), Some((at(5), 9)));
-        assert_eq!(newest(Points::default().gone_on(8, at(700))), None);
+        assert_eq!(newest(only(9).extended_to(9, at(700))), Some((at(700), 9)));
+        assert_eq!(newest(only(9).extended_to(8, at(700))), Some((at(5), 9)));
+        assert_eq!(newest(ArchivePoints::default().extended_to(8, at(700))), None);
     }
 
     #[test]
-    fn gaps_are_what_lies_between_spans() {
+    fn finds_gaps_between_spans() {
         assert_eq!(points().gaps().collect::<Vec<_>>(), [(at(350), at(500))]);
-        assert_eq!(Points::default().gaps().count(), 0);
+        assert_eq!(ArchivePoints::default().gaps().count(), 0);
     }
 
     /// The number of drawn shapes is bounded by the number of columns, however many base backups
@@ -322,12 +324,12 @@ mod tests {
             points().columns(at(0), at(500), 50),
             [(0, 0), (10, 10), (20, 20), (30, 30), (49, 49)]
         );
-        let many = Points {
+        let many = ArchivePoints {
             bases: Arc::new((0..43_200).map(|minute| base(minute * 60, minute)).collect()),
-            ..Points::default()
+            ..ArchivePoints::default()
         };
         assert_eq!(many.columns(at(0), at(43_200 * 60), 600).len(), 1);
-        assert_eq!(many.within(at(0), at(3600)).len(), 61);
+        assert_eq!(many.bases_within(at(0), at(3600)).len(), 61);
         assert_eq!(column(at(5), at(5), at(5), 3), None);
     }
 }

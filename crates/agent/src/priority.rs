@@ -7,7 +7,7 @@ const NICE: i32 = 10;
 ///
 /// Use this for CPU-heavy work such as hashing and compression. etcd must respond within
 /// milliseconds, or its cluster elects a new leader.
-pub(crate) fn give_way() {
+pub(crate) fn lower_priority() {
     // On Linux, the nice value is per thread. Failure is harmless, and an already lower priority is
     // kept.
     if rustix::process::getpriority_process(None).is_ok_and(|own| own < NICE) {
@@ -22,21 +22,21 @@ mod tests {
 
     /// At normal priority, a base backup on two cores delayed single etcd puts by 300 ms.
     #[test]
-    fn a_command_of_a_thread_that_gives_way_goes_behind_others() {
+    fn child_inherits_lowered_priority() {
         let niceness = || {
-            let said = Command::new("nice").output().unwrap().stdout;
-            String::from_utf8(said).unwrap().trim().parse::<i32>().unwrap()
+            let stdout = Command::new("nice").output().unwrap().stdout;
+            String::from_utf8(stdout).unwrap().trim().parse::<i32>().unwrap()
         };
         let own = niceness();
         let lowered = std::thread::spawn(move || {
-            give_way();
+            lower_priority();
             niceness()
         });
         assert_eq!(lowered.join().unwrap(), own.max(NICE));
         assert_eq!(niceness(), own, "the priority of other threads must not change");
         let further = std::thread::spawn(move || {
             rustix::process::setpriority_process(None, NICE + 5).unwrap();
-            give_way();
+            lower_priority();
             niceness()
         });
         assert_eq!(further.join().unwrap(), NICE + 5);

@@ -6,7 +6,7 @@ pub struct Probe {
     /// The key prefix.
     pub prefix: String,
     /// Minimum number of keys, at least 1.
-    pub least: i64,
+    pub min_count: i64,
 }
 
 impl Probe {
@@ -20,7 +20,9 @@ impl Probe {
             Some((prefix, least)) => (prefix, least.parse().ok().filter(|least| *least > 0)),
         };
         match least {
-            Some(least) if !prefix.is_empty() => Ok(Self { prefix: prefix.to_owned(), least }),
+            Some(least) if !prefix.is_empty() => {
+                Ok(Self { prefix: prefix.to_owned(), min_count: least })
+            }
             _ => Err(format!(
                 "invalid probe \"{text}\": expected PREFIX or PREFIX=COUNT, such as \
                  /registry/pods/=3"
@@ -34,8 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_as_they_are_written() {
-        let probe = |prefix: &str, least| Ok(Probe { prefix: prefix.to_owned(), least });
+    fn parses_prefix_and_count() {
+        let probe = |prefix: &str, least| Ok(Probe { prefix: prefix.to_owned(), min_count: least });
         assert_eq!(Probe::parse("/registry/"), probe("/registry/", 1));
         assert_eq!(Probe::parse("/registry/pods/=30"), probe("/registry/pods/", 30));
         assert_eq!(Probe::parse("a=b=2"), probe("a=b", 2));

@@ -11,7 +11,7 @@
 use crate::files::Certificate;
 use crate::turns::{Attempt, Attempts};
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::{Listed, Store, StoreFault, StoreFaultKind};
+use rekindle_archive::{ListedObject, Store, StoreError, StoreErrorKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,7 +22,7 @@ use std::path::Path;
 const FORMAT: u32 = 1;
 const FOLDER: &str = "records";
 /// Number of recent slots per job that are read to determine the job's status.
-const SLOTS: usize = 3;
+const RECENT_SLOTS: usize = 3;
 /// Maximum number of days that one query searches.
 const DAYS_MAX: usize = 400;
 /// Maximum size of a stored record, in bytes.
@@ -55,7 +55,7 @@ impl Outcome {
     /// Maps the exit code of a `rekindle` command to a result. `None` means that a signal killed
     /// the process.
     #[must_use]
-    pub fn of_code(code: Option<i32>) -> Self {
+    pub fn from_exit_code(code: Option<i32>) -> Self {
         match code {
             Some(0) => Self::Done,
             Some(2..=4) => Self::Refused,
@@ -77,7 +77,7 @@ impl Outcome {
         }
     }
 
-    /// The result as shown to users. [`Self::name`] is the value for programs.
+    /// The result as shown to users. [`Self::object_name`] is the value for programs.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -133,8 +133,8 @@ impl Record {
     /// Creates a record in the current format, without a command, reason or output.
     #[must_use]
     pub fn new(
-        run: &Run,
-        agent: &Agent,
+        run: &JobRun,
+        agent: &AgentIdentity,
         began: Timestamp,
         ended: Timestamp,
         outcome: Outcome,
@@ -167,7 +167,7 @@ impl Record {
     /// Summarizes the run's output: the file, the revision, the verification result or the number
     /// of removed items.
     #[must_use]
-    pub fn made(&self) -> Option<String> {
+    pub fn summary(&self) -> Option<String> {
         let output = self.output.as_ref()?;
         let text = |name: &str| output.get(name).and_then(Value::as_str).map(str::to_owned);
         let number = |name: &str| output.get(name).and_then(Value::as_i64);
@@ -189,7 +189,7 @@ impl Record {
 
     /// Whether the snapshot showed that the cluster was rolled back or replaced since the previous
     /// snapshot.
-    pub(crate) fn went_back(&self) -> bool {
+    pub(crate) fn shows_rollback(&self) -> bool {
         self.output.as_ref().is_some_and(|output| output.get("previousKept").is_some())
     }
 
@@ -206,8 +206,8 @@ impl Record {
         number("newBytes").or_else(|| number("fileSize"))
     }
 
-    fn name(&self) -> String {
-        let run = Run {
+    fn object_name(&self) -> String {
+        let run = JobRun {
             cluster: self.cluster.clone(),
             job: self.job.clone(),
             slot: self.slot,
@@ -219,7 +219,7 @@ impl Record {
 
 /// Identity of an agent that runs jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Agent {
+pub struct AgentIdentity {
     /// Unique ID of the agent, which persists across restarts.
     pub id: String,
     /// Host name shown to users.
@@ -228,7 +228,7 @@ pub struct Agent {
 
 /// Identifies one attempt to run a job for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Run {
+pub struct JobRun {
     /// Name of the cluster in the configuration.
     pub cluster: String,
     /// Name of the job.
@@ -247,7 +247,7 @@ struct ClaimFile {
     claimed: Timestamp,
 }
 
-impl Run {
+impl JobRun {
     fn folder(&self) -> String {
         let at = self.slot.strftime("%Y%m%d/%H%M%S%.3f");
         format!("{FOLDER}/{}/{at}-{}", self.cluster, self.job)
@@ -258,12 +258,17 @@ impl Run {
     ///
     /// # Errors
     /// Fails if the claim cannot be written.
-    pub fn claim(&self, store: &Store, agent: &Agent, now: Timestamp) -> Result<bool, StoreFault> {
-        let Agent { id, host } = agent.clone();
+    pub fn claim(
+        &self,
+        store: &Store,
+        agent: &AgentIdentity,
+        now: Timestamp,
+    ) -> Result<bool, StoreError> {
+        let AgentIdentity { id, host } = agent.clone();
         let claim = ClaimFile { format: FORMAT, agent: id, host, claimed: now };
         let name = format!("{}/{}.claim", self.folder(), self.attempt);
         match store.create(&name, to_json(&claim)) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(false),
+            Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(false),
             created => created.map(|()| true),
         }
     }
@@ -279,29 +284,29 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the slot's objects cannot be listed or read.
-pub fn attempts(store: &Store, run: &Run) -> Result<Attempts, StoreFault> {
-    attempts_of(store, &store.list(&run.folder())?)
+pub fn attempts(store: &Store, run: &JobRun) -> Result<Attempts, StoreError> {
+    read_attempts(store, &store.list(&run.folder())?)
 }
 
-fn attempts_of(store: &Store, listed: &[Listed]) -> Result<Attempts, StoreFault> {
+fn read_attempts(store: &Store, listed: &[ListedObject]) -> Result<Attempts, StoreError> {
     let mut attempts = Attempts::new();
     for listed in listed {
         let stem = listed.name.rsplit('/').next().unwrap_or_default();
         let number = stem.split(['.', '-']).next().and_then(|number| number.parse().ok());
         let Some(number) = number.filter(|number| *number > 0) else { continue };
         let bytes = match store.read(&listed.name, BYTES_MAX) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => continue,
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
             read => read?,
         };
         let found = match stem.ends_with(".claim") {
             true => serde_json::from_slice(&bytes).ok().map(|claim: ClaimFile| Attempt {
                 agent: claim.agent,
-                claimed: claim.claimed,
+                claimed_at: claim.claimed,
                 ended: None,
             }),
             false => serde_json::from_slice(&bytes).ok().map(|record: Record| Attempt {
                 agent: record.agent,
-                claimed: record.began,
+                claimed_at: record.began,
                 ended: Some((record.outcome, record.ended)),
             }),
         };
@@ -319,11 +324,11 @@ fn attempts_of(store: &Store, listed: &[Listed]) -> Result<Attempts, StoreFault>
     Ok(attempts)
 }
 
-/// Selects the claims that [`unfinished`] considers.
+/// Selects the claims that [`find_unfinished`] considers.
 #[derive(Clone, Copy, Debug)]
-pub struct Claimed {
+pub struct ClaimWindow {
     /// Earliest slot to search, in addition to the days from `since` onwards.
-    pub first: Timestamp,
+    pub first_slot: Timestamp,
     /// Claims created at or before this time are considered abandoned.
     pub since: Timestamp,
     /// The current time.
@@ -336,20 +341,20 @@ pub struct Claimed {
 ///
 /// # Errors
 /// Fails if the job history cannot be listed or read.
-pub fn unfinished(
+pub fn find_unfinished(
     store: &Store,
-    run: &Run,
+    run: &JobRun,
     me: &str,
-    claimed: Claimed,
-) -> Result<Option<Attempt>, StoreFault> {
-    let Claimed { first, since, now } = claimed;
+    claimed: ClaimWindow,
+) -> Result<Option<Attempt>, StoreError> {
+    let ClaimWindow { first_slot: first, since, now } = claimed;
     let day = SignedDuration::from_hours(24);
     // Search one day ahead, because another agent's clock may be ahead.
     let until = run.slot.max(now).checked_add(day).unwrap_or(Timestamp::MAX);
     let moments = std::iter::successors(Some(since), |at| at.checked_add(day).ok());
     let moments = moments.take_while(|at| *at <= until).chain([first, run.slot, until]);
     let days: BTreeSet<_> = moments.map(|at| at.strftime("%Y%m%d").to_string()).collect();
-    let (own, mut slots) = (run.folder(), BTreeMap::<String, Vec<Listed>>::new());
+    let (own, mut slots) = (run.folder(), BTreeMap::<String, Vec<ListedObject>>::new());
     for day in days {
         for found in store.list(&format!("{FOLDER}/{}/{day}", run.cluster))? {
             let folder = folder_of(&found.name);
@@ -360,10 +365,13 @@ pub fn unfinished(
         }
     }
     for listed in slots.values_mut() {
-        let ended: BTreeSet<_> = listed.iter().filter_map(|it| ended_of(&it.name)).collect();
-        listed.retain(|it| claim_of(&it.name).is_some_and(|attempt| !ended.contains(attempt)));
-        let mut claims = attempts_of(store, listed)?.into_values();
-        let found = claims.find(|it| it.agent != me && it.claimed > since);
+        let ended: BTreeSet<_> =
+            listed.iter().filter_map(|it| record_attempt_number(&it.name)).collect();
+        listed.retain(|it| {
+            claim_attempt_number(&it.name).is_some_and(|attempt| !ended.contains(attempt))
+        });
+        let mut claims = read_attempts(store, listed)?.into_values();
+        let found = claims.find(|it| it.agent != me && it.claimed_at > since);
         if found.is_some() {
             return Ok(found);
         }
@@ -372,12 +380,12 @@ pub fn unfinished(
 }
 
 /// Returns the attempt number in the name of a claim object.
-fn claim_of(name: &str) -> Option<&str> {
+fn claim_attempt_number(name: &str) -> Option<&str> {
     name.rsplit('/').next()?.strip_suffix(".claim")
 }
 
 /// Returns the attempt number in the name of a record object.
-fn ended_of(name: &str) -> Option<String> {
+fn record_attempt_number(name: &str) -> Option<String> {
     let (attempt, _) = name.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
     Some(attempt.to_owned())
 }
@@ -386,17 +394,17 @@ fn ended_of(name: &str) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the slot cannot be listed or the record cannot be written.
-pub fn put_missing(store: &Store, record: &Record) -> Result<(), StoreFault> {
-    let name = record.name();
-    let is_there = store.list(folder_of(&name))?.iter().any(|found| found.name == name);
-    if is_there { Ok(()) } else { put(store, record) }
+pub fn put_missing(store: &Store, record: &Record) -> Result<(), StoreError> {
+    let name = record.object_name();
+    let exists = store.list(folder_of(&name))?.iter().any(|found| found.name == name);
+    if exists { Ok(()) } else { put(store, record) }
 }
 
 /// Reads the records for the slot of `run`. Unreadable records are skipped.
 ///
 /// # Errors
 /// Fails if the slot cannot be listed.
-pub fn of_slot(store: &Store, run: &Run) -> Result<Vec<Record>, StoreFault> {
+pub fn read_slot(store: &Store, run: &JobRun) -> Result<Vec<Record>, StoreError> {
     let mut listed = store.list(&run.folder())?;
     listed.retain(|found| found.name.ends_with(".json"));
     let read = store.read_starts(listed, BYTES_MAX).into_iter();
@@ -407,10 +415,10 @@ pub fn of_slot(store: &Store, run: &Run) -> Result<Vec<Record>, StoreFault> {
 ///
 /// # Errors
 /// Fails if the record cannot be written.
-pub fn put(store: &Store, record: &Record) -> Result<(), StoreFault> {
-    match store.create(&record.name(), to_json(record)) {
+pub fn put(store: &Store, record: &Record) -> Result<(), StoreError> {
+    match store.create(&record.object_name(), to_json(record)) {
         // The run is already stored with different content. Keep the existing record.
-        Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(()),
+        Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(()),
         created => created,
     }
 }
@@ -423,7 +431,7 @@ pub fn since(
     store: &Store,
     cluster: Option<&str>,
     from: Timestamp,
-) -> Result<Vec<Record>, StoreFault> {
+) -> Result<Vec<Record>, StoreError> {
     let folder = cluster.map_or(FOLDER.to_owned(), |cluster| format!("{FOLDER}/{cluster}"));
     let mut listed = store.list(&folder)?;
     let first = from.strftime("%Y%m%d").to_string();
@@ -433,7 +441,7 @@ pub fn since(
     let mut records = Vec::new();
     for read in store.read_starts(listed, BYTES_MAX) {
         let bytes = match read {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => continue,
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
             read => read?,
         };
         let record: Option<Record> = serde_json::from_slice(&bytes).ok();
@@ -445,7 +453,7 @@ pub fn since(
 
 /// Filter for a query of the job history.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct RecordFilter {
     /// Name of the job. A value that ends with a hyphen matches as a prefix.
     pub job: Option<String>,
     /// Required result of the run.
@@ -466,22 +474,22 @@ pub struct Wanted {
 pub fn newest_first(
     store: &Store,
     cluster: &str,
-    wanted: &Wanted,
-) -> Result<(Vec<Record>, bool), StoreFault> {
-    let is_job = |name: &str| match &wanted.job {
+    filter: &RecordFilter,
+) -> Result<(Vec<Record>, bool), StoreError> {
+    let is_job = |name: &str| match &filter.job {
         Some(job) if job.ends_with('-') => name.starts_with(&**job),
         Some(job) => name == job,
         None => true,
     };
     let fits = |record: &Record| {
-        let is_then = (wanted.from..=wanted.to).contains(&record.slot);
-        is_then && wanted.outcome.is_none_or(|outcome| record.outcome == outcome)
+        let is_then = (filter.from..=filter.to).contains(&record.slot);
+        is_then && filter.outcome.is_none_or(|outcome| record.outcome == outcome)
     };
     let folder = format!("{FOLDER}/{cluster}");
-    let first = wanted.from.strftime("%Y%m%d").to_string();
+    let first = filter.from.strftime("%Y%m%d").to_string();
     let mut found = Vec::new();
     let day_before = |at: &Timestamp| at.checked_sub(SignedDuration::from_hours(24)).ok();
-    let days = std::iter::successors(Some(wanted.to), day_before).take(DAYS_MAX);
+    let days = std::iter::successors(Some(filter.to), day_before).take(DAYS_MAX);
     let days = days.map(|at| at.strftime("%Y%m%d").to_string());
     for day in days.take_while(|day| *day >= first) {
         let mut listed = store.list(&format!("{folder}/{day}"))?;
@@ -490,12 +498,12 @@ pub fn newest_first(
             it.name.ends_with(".json") && slot.is_some_and(|(_, job)| is_job(job))
         });
         listed.reverse();
-        for some in listed.chunks(wanted.limit.max(1)) {
+        for some in listed.chunks(filter.limit.max(1)) {
             let read = store.read_starts(some.to_vec(), BYTES_MAX).into_iter();
             let read = read.filter_map(|it| serde_json::from_slice::<Record>(&it.ok()?).ok());
             found.extend(read.filter(fits));
-            if found.len() > wanted.limit {
-                found.truncate(wanted.limit);
+            if found.len() > filter.limit {
+                found.truncate(filter.limit);
                 return Ok((found, true));
             }
         }
@@ -505,50 +513,54 @@ pub fn newest_first(
 
 /// Subdirectory that caches the job runs of other agents. It is used only for display, never for
 /// scheduling.
-pub const HEARD: &str = "heard";
+pub const REMOTE_RECORDS_DIR: &str = "heard";
 
 /// Like [`newest_first`], but merges this host's records in `directory` with the cached records of
 /// other agents.
 ///
 /// # Errors
 /// Fails if a directory cannot be opened or listed.
-pub fn known(
+pub fn query_merged(
     directory: &Path,
     cluster: &str,
-    wanted: &Wanted,
-) -> Result<(Vec<Record>, bool), StoreFault> {
-    let (mut found, mut has_more) = newest_first(&Store::directory(directory)?, cluster, wanted)?;
-    let heard = directory.join(HEARD);
-    if heard.is_dir() {
-        let (theirs, more) = newest_first(&Store::directory(&heard)?, cluster, wanted)?;
+    filter: &RecordFilter,
+) -> Result<(Vec<Record>, bool), StoreError> {
+    let (mut found, mut has_more) = newest_first(&Store::directory(directory)?, cluster, filter)?;
+    let remote_dir = directory.join(REMOTE_RECORDS_DIR);
+    if remote_dir.is_dir() {
+        let (theirs, more) = newest_first(&Store::directory(&remote_dir)?, cluster, filter)?;
         found.extend(theirs);
         found.sort_by_key(|record| Reverse((record.slot, record.ended)));
-        has_more |= more || found.len() > wanted.limit;
-        found.truncate(wanted.limit);
+        has_more |= more || found.len() > filter.limit;
+        found.truncate(filter.limit);
     }
     Ok((found, has_more))
 }
 
-/// Returns the records that determine each job's status: those of its newest [`SLOTS`] slots, and
+/// Returns the records that determine each job's status: those of its newest [`RECENT_SLOTS`] slots, and
 /// older ones back to its last success. They are sorted by end time. Unreadable records are
 /// skipped.
 ///
 /// # Errors
 /// Fails if the job history cannot be listed.
-pub fn newest(store: &Store, cluster: &str, from: Timestamp) -> Result<Vec<Record>, StoreFault> {
+pub fn latest_per_job(
+    store: &Store,
+    cluster: &str,
+    from: Timestamp,
+) -> Result<Vec<Record>, StoreError> {
     let first = from.strftime("%Y%m%d").to_string();
     let mut listed = store.list(&format!("{FOLDER}/{cluster}"))?;
     listed.retain(|found| day_of(&found.name).is_some_and(|day| day >= &*first));
-    let (mut records, _) = back_to_done(store, by_jobs(listed));
+    let (mut records, _) = read_back_to_success(store, group_by_job(listed));
     records.sort_by_key(|record| record.ended);
     Ok(records)
 }
 
 /// Record objects by job name and slot folder. Slot folders sort chronologically.
-type ByJobs = BTreeMap<String, BTreeMap<String, Vec<Listed>>>;
+type RecordsByJob = BTreeMap<String, BTreeMap<String, Vec<ListedObject>>>;
 
-fn by_jobs(listed: Vec<Listed>) -> ByJobs {
-    let mut jobs = ByJobs::new();
+fn group_by_job(listed: Vec<ListedObject>) -> RecordsByJob {
+    let mut jobs = RecordsByJob::new();
     for found in listed.into_iter().filter(|found| found.name.ends_with(".json")) {
         let folder = folder_of(&found.name).to_owned();
         let job = folder.rsplit('/').next().and_then(|name| name.split_once('-'));
@@ -560,10 +572,13 @@ fn by_jobs(listed: Vec<Listed>) -> ByJobs {
 
 /// Reads each job's slots from the newest back to its last success. Also returns the first read
 /// error other than NotFound.
-fn back_to_done(store: &Store, mut left: ByJobs) -> (Vec<Record>, Option<StoreFault>) {
-    let (mut records, mut unread, mut slots) = (Vec::new(), None, SLOTS);
+fn read_back_to_success(
+    store: &Store,
+    mut left: RecordsByJob,
+) -> (Vec<Record>, Option<StoreError>) {
+    let (mut records, mut unread, mut slots) = (Vec::new(), None, RECENT_SLOTS);
     while !left.is_empty() {
-        let newest = |of: &mut BTreeMap<String, Vec<Listed>>| {
+        let newest = |of: &mut BTreeMap<String, Vec<ListedObject>>| {
             std::iter::from_fn(|| of.pop_last()).take(slots).flat_map(|it| it.1).collect::<Vec<_>>()
         };
         let asked = left.values_mut().flat_map(newest).collect();
@@ -572,7 +587,7 @@ fn back_to_done(store: &Store, mut left: ByJobs) -> (Vec<Record>, Option<StoreFa
                 Ok(bytes) => bytes,
                 Err(fault) => {
                     unread =
-                        unread.or(Some(fault).filter(|it| it.kind != StoreFaultKind::NotFound));
+                        unread.or(Some(fault).filter(|it| it.kind != StoreErrorKind::NotFound));
                     continue;
                 }
             };
@@ -600,17 +615,17 @@ pub fn copy_missing(
     to: &Store,
     cluster: &str,
     since_slot: Timestamp,
-) -> Result<usize, StoreFault> {
+) -> Result<usize, StoreError> {
     let own = since(from, Some(cluster), since_slot)?;
     if own.is_empty() {
         return Ok(0);
     }
     let there = to.list(&format!("{FOLDER}/{cluster}"))?;
-    let is_there = |record: &Record| {
-        let name = record.name();
+    let exists = |record: &Record| {
+        let name = record.object_name();
         there.binary_search_by(|found| found.name.cmp(&name)).is_ok()
     };
-    let missing: Vec<_> = own.iter().filter(|record| !is_there(record)).collect();
+    let missing: Vec<_> = own.iter().filter(|record| !exists(record)).collect();
     missing.iter().try_for_each(|record| put(to, record))?;
     Ok(missing.len())
 }
@@ -621,16 +636,16 @@ pub fn copy_missing(
 ///
 /// # Errors
 /// Fails on a storage error. If the last successes cannot be read, nothing is deleted.
-pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<usize, StoreFault> {
+pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<usize, StoreError> {
     let first = before.strftime("%Y%m%d").to_string();
     let folder = format!("{FOLDER}/{cluster}");
     let listed = store.list(&folder)?;
-    let is_old = |found: &&Listed| day_of(&found.name).is_some_and(|day| day < &*first);
+    let is_old = |found: &&ListedObject| day_of(&found.name).is_some_and(|day| day < &*first);
     let old: Vec<_> = listed.iter().filter(is_old).cloned().collect();
-    let mut jobs = by_jobs(listed);
-    let of_old = by_jobs(old.clone());
+    let mut jobs = group_by_job(listed);
+    let of_old = group_by_job(old.clone());
     jobs.retain(|job, _| of_old.contains_key(job));
-    let (records, unread) = back_to_done(store, jobs);
+    let (records, unread) = read_back_to_success(store, jobs);
     if let Some(fault) = unread {
         return Err(fault);
     }
@@ -639,7 +654,7 @@ pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<
         let newest = kept.entry(&*record.job).or_insert(record);
         *newest = if record.slot > newest.slot { record } else { *newest };
     }
-    let kept: Vec<_> = kept.values().map(|it| folder_of(&it.name()).to_owned()).collect();
+    let kept: Vec<_> = kept.values().map(|it| folder_of(&it.object_name()).to_owned()).collect();
     let mut removed = 0;
     for found in old.iter().filter(|it| !kept.iter().any(|kept| folder_of(&it.name) == kept)) {
         store.remove(&found.name)?;
@@ -669,13 +684,13 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn run(slot: &str, attempt: u32) -> Run {
+    fn run(slot: &str, attempt: u32) -> JobRun {
         let (cluster, job) = ("prod".to_owned(), "snapshot-daily".to_owned());
-        Run { cluster, job, slot: at(slot), attempt }
+        JobRun { cluster, job, slot: at(slot), attempt }
     }
 
-    fn agent(id: &str) -> Agent {
-        Agent { id: id.to_owned(), host: format!("host of {id}") }
+    fn agent(id: &str) -> AgentIdentity {
+        AgentIdentity { id: id.to_owned(), host: format!("host of {id}") }
     }
 
     fn record(slot: &str, attempt: u32, id: &str, outcome: Outcome) -> Record {
@@ -686,7 +701,7 @@ mod tests {
     const TEN: &str = "2026-11-20T10:00:00Z";
 
     #[test]
-    fn a_claim_is_of_the_first_alone() {
+    fn only_first_claim_succeeds() {
         let store = Store::memory().unwrap();
         let (now, first) = (at("2026-11-20T10:00:01Z"), run(TEN, 1));
         assert!(first.claim(&store, &agent("a"), now).unwrap());
@@ -702,23 +717,24 @@ mod tests {
         let seen = attempts(&store, &first).unwrap();
         assert_eq!(seen[&1].ended.unwrap().0, Outcome::Away);
         assert_eq!((&*seen[&2].agent, seen[&2].ended), ("b", None));
-        let other = Run { job: "snapshot-daily-2".to_owned(), ..run(TEN, 1) };
+        let other = JobRun { job: "snapshot-daily-2".to_owned(), ..run(TEN, 1) };
         assert_eq!(attempts(&store, &other).unwrap(), Attempts::new());
     }
 
     /// A job that runs longer than its interval is not started again for the next slot.
     #[test]
-    fn what_is_under_way_for_another_slot_is_seen() {
+    fn finds_unfinished_run_of_another_slot() {
         let store = Store::memory().unwrap();
-        let claimed = |since: &str| Claimed {
-            first: at("2026-11-01T00:00:00Z"),
+        let claimed = |since: &str| ClaimWindow {
+            first_slot: at("2026-11-01T00:00:00Z"),
             since: at(since),
             now: at("2026-11-20T10:20:00Z"),
         };
         let next = run("2026-11-20T10:20:00Z", 1);
-        let seen = |me: &str, since: &str| unfinished(&store, &next, me, claimed(since)).unwrap();
+        let seen =
+            |me: &str, since: &str| find_unfinished(&store, &next, me, claimed(since)).unwrap();
         let (yesterday, later) = ("2026-11-19T10:20:00Z", "2026-11-20T10:10:00Z");
-        let other = Run { job: "other".to_owned(), ..run(TEN, 1) };
+        let other = JobRun { job: "other".to_owned(), ..run(TEN, 1) };
         for run in [&other, &next] {
             assert!(run.claim(&store, &agent("a"), at("2026-11-20T10:00:01Z")).unwrap());
         }
@@ -740,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn who_could_not_see_the_others_record_keeps_his_own() {
+    fn keeps_both_records_of_duplicate_attempt() {
         let store = Store::memory().unwrap();
         for (id, outcome) in [("a", Outcome::Done), ("b", Outcome::Failed)] {
             put(&store, &record(TEN, 1, id, outcome)).unwrap();
@@ -771,9 +787,9 @@ mod tests {
 
     /// A monthly job must not become overdue because the job history is kept for only a week.
     #[test]
-    fn what_was_done_last_is_kept_whatever_its_age() {
+    fn last_success_survives_retention() {
         let objects = FaultStore::in_memory();
-        let store = Store::from_objects(objects.clone(), "faulty").unwrap();
+        let store = Store::from_backend(objects.clone(), "faulty").unwrap();
         let slots = ["2026-09-01T00:00:00Z", "2026-10-01T00:00:00Z", "2026-11-01T00:00:00Z"];
         let outcomes = [Outcome::Done, Outcome::Done, Outcome::Failed];
         for (slot, outcome) in slots.into_iter().zip(outcomes) {
@@ -794,7 +810,7 @@ mod tests {
         objects.heal();
         assert_eq!(remove_before(&store, "prod", at(TEN)).unwrap(), 2 * 2 + 3);
         assert_eq!(remove_before(&store, "prod", at(TEN)).unwrap(), 0);
-        let known = newest(&store, "prod", Timestamp::UNIX_EPOCH).unwrap();
+        let known = latest_per_job(&store, "prod", Timestamp::UNIX_EPOCH).unwrap();
         let known: Vec<_> = known.iter().map(|it| (&*it.job, it.slot)).collect();
         assert_eq!(known, [("other", other.slot), ("snapshot-daily", at(slots[1]))]);
         let claimed = attempts(&store, &run(slots[1], 1)).unwrap();
@@ -816,7 +832,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_shown_the_newest_first_and_no_more_than_wanted() {
+    fn query_returns_newest_first_up_to_limit() {
         let store = Store::memory().unwrap();
         for hour in 0..48 {
             let slot = format!("2026-11-{}T{:02}:00:00Z", 19 + hour / 24, hour % 24);
@@ -825,36 +841,39 @@ mod tests {
             let other = Record { job: "drill-main".to_owned(), ..record(&slot, 1, "a", outcome) };
             put(&store, &other).unwrap();
         }
-        let all = Wanted {
+        let all = RecordFilter {
             job: None,
             outcome: None,
             from: Timestamp::UNIX_EPOCH,
             to: at("2026-11-20T23:30:00Z"),
             limit: 100,
         };
-        let find = |wanted: Wanted| {
-            let (found, more) = newest_first(&store, "prod", &wanted).unwrap();
+        let find = |filter: RecordFilter| {
+            let (found, more) = newest_first(&store, "prod", &filter).unwrap();
             assert!(found.is_sorted_by(|a, b| a.slot >= b.slot));
             (found.len(), more, found.last().map(|it| it.slot))
         };
         let oldest = Some(at("2026-11-19T00:00:00Z"));
         assert_eq!(find(all.clone()), (96, false, oldest));
-        let of = |job: &str| Wanted { job: Some(job.to_owned()), ..all.clone() };
+        let of = |job: &str| RecordFilter { job: Some(job.to_owned()), ..all.clone() };
         assert_eq!(find(of("drill-")).0, 48);
         assert_eq!(find(of("drill")).0, 0);
-        let failed = Wanted { outcome: Some(Outcome::Failed), ..of("drill-main") };
+        let failed = RecordFilter { outcome: Some(Outcome::Failed), ..of("drill-main") };
         assert_eq!(find(failed), (4, false, oldest));
-        let few = Wanted { limit: 3, ..of("snapshot-daily") };
+        let few = RecordFilter { limit: 3, ..of("snapshot-daily") };
         assert_eq!(find(few), (3, true, Some(at("2026-11-20T21:00:00Z"))));
-        let hours =
-            Wanted { from: at("2026-11-19T22:00:00Z"), to: at("2026-11-20T01:00:00Z"), ..all };
+        let hours = RecordFilter {
+            from: at("2026-11-19T22:00:00Z"),
+            to: at("2026-11-20T01:00:00Z"),
+            ..all
+        };
         assert_eq!(find(hours).0, 8);
     }
 
     /// After a restart, the last success must be found behind many failures, because it determines
     /// whether the job is overdue.
     #[test]
-    fn how_a_job_goes_is_known_as_far_back_as_it_was_done() {
+    fn reads_back_to_last_success() {
         let store = Store::memory().unwrap();
         let slot = |number: usize| format!("2026-11-20T{:02}:{:02}:00Z", number / 60, number % 60);
         for number in 0..100 {
@@ -868,9 +887,9 @@ mod tests {
             };
             put(&store, &other).unwrap();
         }
-        let found = newest(&store, "prod", at(TEN).min(Timestamp::UNIX_EPOCH)).unwrap();
+        let found = latest_per_job(&store, "prod", at(TEN).min(Timestamp::UNIX_EPOCH)).unwrap();
         let of = |job: &str| found.iter().filter(|it| it.job == job).collect::<Vec<_>>();
-        assert_eq!(of("other").len(), SLOTS);
+        assert_eq!(of("other").len(), RECENT_SLOTS);
         let failing = of("snapshot-daily");
         let done = failing.iter().filter(|it| it.outcome == Outcome::Done).map(|it| it.slot).max();
         assert_eq!(done, Some(at(&slot(19))));
@@ -878,10 +897,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_of_others_is_shown_among_ones_own() {
+    fn merges_remote_and_local_records() {
         let directory = tempfile::tempdir().unwrap();
-        let heard = directory.path().join(HEARD);
-        let all = Wanted {
+        let remote_dir = directory.path().join(REMOTE_RECORDS_DIR);
+        let all = RecordFilter {
             job: None,
             outcome: None,
             from: Timestamp::UNIX_EPOCH,
@@ -890,43 +909,43 @@ mod tests {
         };
         let own = Store::directory(directory.path()).unwrap();
         put(&own, &record(TEN, 1, "a", Outcome::Done)).unwrap();
-        assert_eq!(known(directory.path(), "prod", &all).unwrap().0.len(), 1);
-        std::fs::create_dir(&heard).unwrap();
-        let theirs = Store::directory(&heard).unwrap();
+        assert_eq!(query_merged(directory.path(), "prod", &all).unwrap().0.len(), 1);
+        std::fs::create_dir(&remote_dir).unwrap();
+        let theirs = Store::directory(&remote_dir).unwrap();
         for hour in 9..12 {
             let slot = format!("2026-11-20T{hour:02}:30:00Z");
             put(&theirs, &record(&slot, 1, "b", Outcome::Done)).unwrap();
         }
-        let (found, has_more) = known(directory.path(), "prod", &all).unwrap();
+        let (found, has_more) = query_merged(directory.path(), "prod", &all).unwrap();
         let agents: Vec<_> = found.iter().map(|it| &*it.agent).collect();
         assert_eq!((agents, has_more), (vec!["b", "b", "a"], true));
         assert_eq!(attempts(&own, &run("2026-11-20T11:30:00Z", 1)).unwrap(), Attempts::new());
     }
 
     #[test]
-    fn what_was_made_is_told_of_each_kind() {
+    fn summarizes_output_of_each_job_kind() {
         let mut record = record(TEN, 1, "a", Outcome::Done);
-        assert_eq!((record.made(), record.bytes()), (None, None));
+        assert_eq!((record.summary(), record.bytes()), (None, None));
         record.output = Some(json!({ "file": "/x.db", "fileSize": 7, "revision": 3 }));
-        assert_eq!((record.made().as_deref(), record.bytes()), (Some("/x.db"), Some(7)));
+        assert_eq!((record.summary().as_deref(), record.bytes()), (Some("/x.db"), Some(7)));
         record.output = Some(json!({ "revision": 3, "newBytes": 5 }));
-        assert_eq!((record.made().as_deref(), record.bytes()), (Some("revision 3"), Some(5)));
+        assert_eq!((record.summary().as_deref(), record.bytes()), (Some("revision 3"), Some(5)));
         record.output = Some(json!({ "revision": 3, "booted": false }));
-        assert_eq!(record.made().as_deref(), Some("revision 3 (etcd was not started)"));
+        assert_eq!(record.summary().as_deref(), Some("revision 3 (etcd was not started)"));
         record.output = Some(json!({ "removed": 2, "collectedBytes": 5 }));
-        assert_eq!((record.made().as_deref(), record.bytes()), (Some("removed: 2"), None));
+        assert_eq!((record.summary().as_deref(), record.bytes()), (Some("removed: 2"), None));
         record.output = Some(json!({
             "verdict": "OK", "level": "read", "restorePointsGood": 3, "restorePointsVerified": 4,
         }));
         assert_eq!(
-            record.made().as_deref(),
+            record.summary().as_deref(),
             Some("OK: 3 of 4 restore points passed verification (level: read)")
         );
     }
 
     #[test]
-    fn exit_codes_say_whether_to_try_again() {
-        let of = |code| Outcome::of_code(code);
+    fn maps_exit_codes_to_outcomes() {
+        let of = |code| Outcome::from_exit_code(code);
         assert_eq!(
             [of(Some(0)), of(Some(1)), of(Some(5))],
             [Outcome::Done, Outcome::Failed, Outcome::Away]

@@ -12,18 +12,18 @@ use std::fmt;
 use std::time::Duration;
 
 /// Minimum interval of an `@every` schedule.
-const EVERY_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Number of slots sampled to find the shortest interval. It covers one hour of a schedule that
 /// fires every second.
-const SLOTS_LOOKED_AT: usize = 3601;
+const SAMPLED_SLOTS: usize = 3601;
 
 /// A recurring schedule: a fixed interval or a cron expression.
 #[derive(Clone, Debug)]
-pub struct Schedule(When);
+pub struct Schedule(ScheduleKind);
 
 #[derive(Clone, Debug)]
-enum When {
+enum ScheduleKind {
     /// Slots are at multiples of this interval since the Unix epoch.
     Every(Duration),
     Cron {
@@ -35,8 +35,8 @@ enum When {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            When::Every(every) => write!(f, "every {}", Period(*every)),
-            When::Cron { cron, zone } => {
+            ScheduleKind::Every(every) => write!(f, "every {}", Period(*every)),
+            ScheduleKind::Cron { cron, zone } => {
                 write!(f, "cron \"{}\" ({})", cron.as_str(), zone.iana_name().unwrap_or("UTC"))
             }
         }
@@ -53,7 +53,7 @@ impl Schedule {
     pub fn parse(text: &str, zone: Option<&str>) -> Result<Self, String> {
         if let Some(every) = text.trim().strip_prefix("@every") {
             let every = crate::config::parse_duration(every.trim())?;
-            if every < EVERY_MIN {
+            if every < INTERVAL_MIN {
                 return Err(format!(
                     "schedule \"{text}\" is too frequent: the minimum interval is 1s"
                 ));
@@ -63,14 +63,14 @@ impl Schedule {
                     "schedule \"{text}\" cannot have a time zone: remove timeZone, or use a cron \
                      expression"
                 )),
-                None => Ok(Self(When::Every(every))),
+                None => Ok(Self(ScheduleKind::Every(every))),
             };
         }
         let parser =
             CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
-        let cron = parser.parse(text).map_err(|fault| {
+        let cron = parser.parse(text).map_err(|parse_error| {
             format!(
-                "invalid schedule \"{text}\": {fault}; use a cron expression with five fields, or \
+                "invalid schedule \"{text}\": {parse_error}; use a cron expression with five fields, or \
                  an interval such as @every 1h"
             )
         })?;
@@ -80,7 +80,7 @@ impl Schedule {
                 format!("unknown time zone \"{name}\": expected a name such as Europe/Berlin")
             })?,
         };
-        let schedule = Self(When::Cron { cron: Box::new(cron), zone });
+        let schedule = Self(ScheduleKind::Cron { cron: Box::new(cron), zone });
         match schedule.next(Timestamp::UNIX_EPOCH) {
             Some(_) => Ok(schedule),
             None => Err(format!("schedule \"{text}\" never matches a date")),
@@ -91,12 +91,12 @@ impl Schedule {
     #[must_use]
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.0 {
-            When::Every(every) => {
+            ScheduleKind::Every(every) => {
                 let every = i64::try_from(every.as_millis()).ok()?;
                 let slot = after.as_millisecond().div_euclid(every).checked_add(1)?;
                 Timestamp::from_millisecond(slot.checked_mul(every)?).ok()
             }
-            When::Cron { cron, zone } => {
+            ScheduleKind::Cron { cron, zone } => {
                 let after = after.to_zoned(zone.clone());
                 cron.find_next_occurrence(&after, false).ok().map(|next| next.timestamp())
             }
@@ -107,12 +107,12 @@ impl Schedule {
     #[must_use]
     pub fn latest(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let found = match &self.0 {
-            When::Every(every) => {
+            ScheduleKind::Every(every) => {
                 let every = i64::try_from(every.as_millis()).ok()?;
                 let slot = now.as_millisecond().div_euclid(every);
                 Timestamp::from_millisecond(slot.checked_mul(every)?).ok()?
             }
-            When::Cron { cron, zone } => {
+            ScheduleKind::Cron { cron, zone } => {
                 let now = now.to_zoned(zone.clone());
                 cron.find_previous_occurrence(&now, true).ok()?.timestamp()
             }
@@ -123,7 +123,7 @@ impl Schedule {
     /// The time at which a job becomes overdue: `runs` slots after its last success, plus the time
     /// that this success took after its own slot.
     #[must_use]
-    pub fn late(&self, succeeded: Timestamp, runs: u32) -> Option<Timestamp> {
+    pub fn overdue_at(&self, succeeded: Timestamp, runs: u32) -> Option<Timestamp> {
         let slots = std::iter::successors(self.next(succeeded), |slot| self.next(*slot));
         let due = slots.take(usize::try_from(runs).unwrap_or(1).max(1)).last()?;
         let own = self.latest(Timestamp::UNIX_EPOCH, succeeded)?;
@@ -132,10 +132,10 @@ impl Schedule {
 
     /// The shortest interval between consecutive slots, in a sample of the schedule.
     #[must_use]
-    pub fn shortest(&self) -> Duration {
+    pub fn shortest_interval(&self) -> Duration {
         let slots =
             std::iter::successors(self.next(Timestamp::UNIX_EPOCH), |slot| self.next(*slot));
-        let slots: Vec<_> = slots.take(SLOTS_LOOKED_AT).collect();
+        let slots: Vec<_> = slots.take(SAMPLED_SLOTS).collect();
         let between = slots.windows(2).filter_map(|pair| match pair {
             [first, second] => Duration::try_from(second.duration_since(*first)).ok(),
             _ => None,
@@ -172,17 +172,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_late_is_told_by_slots() {
+    fn overdue_time_is_counted_in_slots() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let schedule = |text| Schedule::parse(text, None).unwrap();
         let hourly = schedule("@hourly");
         let done = at("2026-11-20T10:05:00Z");
-        assert_eq!(hourly.late(done, 2), Some(at("2026-11-20T12:05:00Z")));
+        assert_eq!(hourly.overdue_at(done, 2), Some(at("2026-11-20T12:05:00Z")));
         // A job that runs on workdays is not overdue during the weekend.
         let workdays = schedule("0 3 * * 1-5");
         let friday = at("2026-11-20T03:10:00Z");
-        assert_eq!(workdays.late(friday, 2), Some(at("2026-11-24T03:10:00Z")));
-        assert_eq!(workdays.late(friday, 1), Some(at("2026-11-23T03:10:00Z")));
+        assert_eq!(workdays.overdue_at(friday, 2), Some(at("2026-11-24T03:10:00Z")));
+        assert_eq!(workdays.overdue_at(friday, 1), Some(at("2026-11-23T03:10:00Z")));
     }
 
     fn at(text: &str) -> Timestamp {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_everybody_reckons_alike() {
+    fn slots_are_deterministic() {
         let every = slots("@every 15m", None, "2026-11-20T10:07:03Z", 2);
         assert_eq!(every, ["2026-11-20T10:15:00Z", "2026-11-20T10:30:00Z"]);
         let cron = slots("30 2 * * *", None, "2026-11-20T02:30:00Z", 1);
@@ -214,7 +214,7 @@ mod tests {
     /// 02:30 does not exist on the night when daylight saving time starts, and exists twice when it
     /// ends.
     #[test]
-    fn a_job_of_the_night_runs_once_a_night() {
+    fn nightly_job_runs_once_across_dst_changes() {
         let spring = slots("30 2 * * *", Some("Europe/Berlin"), "2026-03-28T00:00:00Z", 3);
         assert_eq!((&*spring[0], &*spring[2]), ("2026-03-28T01:30:00Z", "2026-03-30T00:30:00Z"));
         let autumn = slots("30 2 * * *", Some("Europe/Berlin"), "2026-10-24T12:00:00Z", 2);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_is_the_last_one_alone() {
+    fn only_latest_missed_slot_is_due() {
         let schedule = Schedule::parse("@every 1h", None).unwrap();
         let (before, now) = (at("2026-11-20T01:00:00Z"), at("2026-11-20T10:59:59Z"));
         assert_eq!(schedule.latest(before, now), Some(at("2026-11-20T10:00:00Z")));
@@ -237,19 +237,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_said() {
-        let fault = |text, zone| Schedule::parse(text, zone).unwrap_err();
-        assert!(fault("", None).contains("invalid schedule"));
-        assert!(fault("61 * * * *", None).contains("invalid schedule"));
-        assert!(fault("@every soon", None).contains("invalid duration"));
-        assert!(fault("@every 10ms", None).contains("too frequent"));
-        assert!(fault("0 0 30 2 *", None).contains("never matches"));
-        assert!(fault("0 0 * * *", Some("Mars/Olympus")).contains("unknown time zone"));
-        assert!(fault("@every 1h", Some("Europe/Berlin")).contains("cannot have a time zone"));
+    fn rejects_invalid_schedules() {
+        let parse_error = |text, zone| Schedule::parse(text, zone).unwrap_err();
+        assert!(parse_error("", None).contains("invalid schedule"));
+        assert!(parse_error("61 * * * *", None).contains("invalid schedule"));
+        assert!(parse_error("@every soon", None).contains("invalid duration"));
+        assert!(parse_error("@every 10ms", None).contains("too frequent"));
+        assert!(parse_error("0 0 30 2 *", None).contains("never matches"));
+        assert!(parse_error("0 0 * * *", Some("Mars/Olympus")).contains("unknown time zone"));
+        assert!(
+            parse_error("@every 1h", Some("Europe/Berlin")).contains("cannot have a time zone")
+        );
     }
 
     #[test]
-    fn jobs_begin_at_different_times_but_each_at_its_own() {
+    fn jitter_is_stable_and_differs_per_job() {
         let slot = at("2026-11-20T10:00:00Z");
         let begins = |job| jittered(slot, job, Duration::from_secs(60));
         assert_eq!(begins("a"), begins("a"));
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_apart() {
+    fn computes_interval_between_slots() {
         let period = |text| Schedule::parse(text, None).unwrap().period(at("2026-11-20T10:00:00Z"));
         assert_eq!(period("@every 90s"), Duration::from_secs(90));
         assert_eq!(period("0 3 * * *"), Duration::from_secs(86_400));

@@ -11,7 +11,7 @@ pub const RECOVERY_KEY_FILE: &str = "recovery-key.txt";
 
 /// A risk in the setup. Backups still work.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Warning {
+pub struct SetupRisk {
     /// Name of the alert.
     pub name: &'static str,
     /// The archive or file that is at risk; empty for the entire cluster.
@@ -24,22 +24,22 @@ pub struct Warning {
 
 /// Facts about the host and its archives, supplied by the caller.
 #[derive(Clone, Copy)]
-pub struct Look<'a> {
+pub struct HostInfo<'a> {
     /// Path of the Kubernetes encryption configuration, if this host has one.
     pub at_rest: Option<&'a str>,
     /// Counts an archive's recipients whose private keys are not on this host. Returns `None` if
     /// that is unknown.
-    pub other_owners: &'a dyn Fn(&Archive) -> Option<usize>,
+    pub other_recipients: &'a dyn Fn(&Archive) -> Option<usize>,
     /// Returns the device number of the disk that holds a path.
-    pub disk: &'a dyn Fn(&Path) -> Option<u64>,
+    pub device_id: &'a dyn Fn(&Path) -> Option<u64>,
 }
 
 /// Returns every risk in a cluster's setup.
 #[must_use]
-pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
+pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> {
     let mut found = Vec::new();
-    if destinations(cluster, look).len() == 1 {
-        found.push(Warning {
+    if destinations(cluster, host_info).len() == 1 {
+        found.push(SetupRisk {
             name: "OneDestination",
             subject: String::new(),
             summary: "all backups are stored on a single disk or in a single bucket".to_owned(),
@@ -49,8 +49,8 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
     }
     for archive in &cluster.archives {
         let place = &archive.place;
-        if let Some(why) = guarded_place(cluster, archive) {
-            found.push(Warning {
+        if let Some(why) = colocation_reason(cluster, archive) {
+            found.push(SetupRisk {
                 name: "ArchiveInCluster",
                 subject: place.clone(),
                 summary: format!(
@@ -60,8 +60,8 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
                 remedy: "add an archive at another site or in another account",
             });
         }
-        if is_on_member(cluster) && (look.other_owners)(archive) == Some(0) {
-            found.push(Warning {
+        if is_on_member(cluster) && (host_info.other_recipients)(archive) == Some(0) {
+            found.push(SetupRisk {
                 name: "IdentitiesOnHost",
                 subject: place.clone(),
                 summary: format!(
@@ -82,8 +82,8 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
             .into_iter()
             .any(|it| it.paths.is_empty() || it.paths.iter().any(|above| covers(above)))
     };
-    if let Some(path) = look.at_rest.filter(|path| !is_saved(path)) {
-        found.push(Warning {
+    if let Some(path) = host_info.at_rest.filter(|path| !is_saved(path)) {
+        found.push(SetupRisk {
             name: "AtRestKeysUnsaved",
             subject: path.to_owned(),
             summary: format!(
@@ -97,7 +97,7 @@ pub fn warnings(cluster: &Cluster, look: Look<'_>) -> Vec<Warning> {
 }
 
 /// The distinct disks and buckets that receive backups.
-fn destinations(cluster: &Cluster, look: Look<'_>) -> BTreeSet<String> {
+fn destinations(cluster: &Cluster, host_info: HostInfo<'_>) -> BTreeSet<String> {
     let archives = cluster.archives.iter().map(|archive| (&archive.place, &archive.store));
     let snapshots =
         cluster.snapshots.iter().flat_map(|job| job.to.iter().map(|to| (to, &job.store)));
@@ -109,14 +109,15 @@ fn destinations(cluster: &Cluster, look: Look<'_>) -> BTreeSet<String> {
                 let endpoint = store.endpoint_url.as_deref().unwrap_or_default();
                 format!("{scheme}://{}/{bucket}", host_of(endpoint))
             }
-            None => (look.disk)(Path::new(path)).map_or(path.to_owned(), |disk| disk.to_string()),
+            None => (host_info.device_id)(Path::new(path))
+                .map_or(path.to_owned(), |disk| disk.to_string()),
         }
     };
     archives.chain(snapshots).map(destination).collect()
 }
 
 /// Explains why an archive depends on the cluster that it backs up, if it does.
-fn guarded_place(cluster: &Cluster, archive: &Archive) -> Option<&'static str> {
+fn colocation_reason(cluster: &Cluster, archive: &Archive) -> Option<&'static str> {
     let host = host_of(archive.store.endpoint_url.as_deref()?);
     let in_cluster = [".svc", ".cluster.local"].iter().any(|end| host.ends_with(end));
     if in_cluster {
@@ -147,7 +148,7 @@ fn host_of(url: &str) -> &str {
 
 /// Counts an archive's recipients whose private keys are not on this host. Returns `None` if this
 /// host cannot decrypt the archive.
-pub fn other_owners(
+pub fn other_recipients(
     archive: &Archive,
     open: impl FnOnce() -> Option<rekindle_archive::Archive>,
 ) -> Option<usize> {
@@ -170,28 +171,32 @@ mod tests {
     use crate::config::Config;
 
     #[track_caller]
-    fn check(yaml: &str, at_rest: Option<&str>, owners: Option<usize>, want: &[&str]) {
-        let names = names(yaml, Look { at_rest, other_owners: &|_| owners, disk: &|_| None });
+    fn check(yaml: &str, at_rest: Option<&str>, recipients: Option<usize>, want: &[&str]) {
+        let names = names(
+            yaml,
+            HostInfo { at_rest, other_recipients: &|_| recipients, device_id: &|_| None },
+        );
         let names: Vec<_> = names.into_iter().filter(|name| *name != "OneDestination").collect();
         assert_eq!(names, want);
     }
 
-    fn names(yaml: &str, look: Look<'_>) -> Vec<&'static str> {
+    fn names(yaml: &str, host_info: HostInfo<'_>) -> Vec<&'static str> {
         let config = Config::parse(&format!("clusters:\n- name: a\n{yaml}")).unwrap();
-        let found = warnings(&config.clusters[0], look);
+        let found = find_risks(&config.clusters[0], host_info);
         found.iter().map(|warning| warning.name).collect()
     }
 
     #[test]
-    fn one_disk_and_one_bucket_are_one_place() {
+    fn same_disk_or_bucket_counts_as_one_destination() {
         let check = |first: &str, second: &str, want: bool| {
             let yaml = format!(
                 "  endpoints: ['h:1']\n  archives: [{{place: '{first}'}}]\n  snapshots: [{{name: a, schedule: \
                  '@daily', to: ['{second}']}}]\n"
             );
             let disk = |path: &Path| Some(u64::from(path.starts_with("/mnt")));
-            let look = Look { at_rest: None, other_owners: &|_| None, disk: &disk };
-            assert_eq!(names(&yaml, look) == ["OneDestination"], want, "{first} {second}");
+            let host_info =
+                HostInfo { at_rest: None, other_recipients: &|_| None, device_id: &disk };
+            assert_eq!(names(&yaml, host_info) == ["OneDestination"], want, "{first} {second}");
         };
         check("/a", "/b/%Y.db", true);
         check("/a", "file:///b/%Y.db", true);
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_in_what_they_are_of() {
+    fn warns_about_archive_inside_cluster() {
         let yaml = |endpoint: &str| {
             format!(
                 "  endpoints: ['https://10.0.0.1:2379', '[fd00::1]:2379']
@@ -222,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_nowhere_else() {
+    fn warns_about_keys_only_on_member_host() {
         let away = "  endpoints: ['10.0.0.1:2379']\n  archives: [{place: /a}]\n";
         let here = "  endpoints: ['127.0.0.1:2379']\n  archives: [{place: /a}]\n";
         check(away, None, Some(0), &[]);
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_at_rest_that_nobody_saves() {
+    fn warns_about_unsaved_at_rest_keys() {
         let yaml = |files: &str| format!("  manifest: /m\n  archives: [{{place: /a{files}}}]\n");
         check(&yaml(""), None, None, &[]);
         let at_rest = Some("/etc/kubernetes/enc/keys.yaml");

@@ -34,7 +34,7 @@ pub enum Phase {
 }
 
 /// Name of the status file in the state directory.
-pub const FILE: &str = "unattended.standing.json";
+pub const STATUS_FILE: &str = "unattended.standing.json";
 
 impl Standing {
     /// Parses a status line. Returns `None` for other text, or for a newer format that this version
@@ -46,7 +46,7 @@ impl Standing {
 
     /// Formats the status as one line of JSON.
     #[must_use]
-    pub fn print(&self) -> String {
+    pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 }

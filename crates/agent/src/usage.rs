@@ -25,47 +25,47 @@ pub struct DayUse {
 }
 
 /// Storage usage by UTC date, such as `2026-11-20`.
-pub type Days = BTreeMap<String, DayUse>;
+pub type DailyUsage = BTreeMap<String, DayUse>;
 
 /// Daily storage usage of all archives of a cluster, by archive URL.
 #[derive(Debug, Default)]
-pub struct Usage {
+pub struct UsageHistory {
     path: PathBuf,
-    places: BTreeMap<String, Days>,
+    archives: BTreeMap<String, DailyUsage>,
 }
 
-impl Usage {
+impl UsageHistory {
     /// Loads the usage file. A missing or unreadable file gives an empty history.
     #[must_use]
     pub fn read(path: PathBuf) -> Self {
         let places = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        Self { path, places: places.unwrap_or_default() }
+        Self { path, archives: places.unwrap_or_default() }
     }
 
     /// Returns the daily usage of the archive at `place`.
     #[must_use]
-    pub fn of(&self, place: &str) -> Days {
-        self.places.get(place).cloned().unwrap_or_default()
+    pub fn for_archive(&self, place: &str) -> DailyUsage {
+        self.archives.get(place).cloned().unwrap_or_default()
     }
 
     /// Records an archive's usage for `today` and saves the file.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The entry then stays in memory until the agent exits.
-    pub fn note(&mut self, place: &str, today: &str, found: DayUse) -> io::Result<()> {
-        let days = self.places.entry(place.to_owned()).or_default();
+    pub fn record(&mut self, place: &str, today: &str, found: DayUse) -> io::Result<()> {
+        let days = self.archives.entry(place.to_owned()).or_default();
         if days.insert(today.to_owned(), found) == Some(found) {
             return Ok(());
         }
         while days.len() > DAYS_MAX {
             days.pop_first();
         }
-        write(&self.path, &serde_json::to_vec(&self.places)?)
+        write_atomic(&self.path, &serde_json::to_vec(&self.archives)?)
     }
 }
 
 /// Replaces the file atomically, so that readers never see a partial write.
-fn write(path: &Path, text: &[u8]) -> io::Result<()> {
+fn write_atomic(path: &Path, text: &[u8]) -> io::Result<()> {
     let part = path.with_extension("part");
     let mut file = File::create(&part)?;
     file.write_all(text)?;
@@ -78,20 +78,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_are_remembered_and_the_oldest_forgotten() {
+    fn persists_days_and_drops_the_oldest() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("usage.json");
-        let mut usage = Usage::read(path.clone());
-        assert_eq!(usage.of("/a"), Days::new());
+        let mut usage = UsageHistory::read(path.clone());
+        assert_eq!(usage.for_archive("/a"), DailyUsage::new());
         let found = |stored| DayUse { stored, size: 7, dead: None };
         for day in 0..=DAYS_MAX as u64 {
-            usage.note("/a", &format!("day {day:03}"), found(day)).unwrap();
+            usage.record("/a", &format!("day {day:03}"), found(day)).unwrap();
         }
-        usage.note("/a", "day 400", found(5)).unwrap();
-        let days = Usage::read(path.clone()).of("/a");
+        usage.record("/a", "day 400", found(5)).unwrap();
+        let days = UsageHistory::read(path.clone()).for_archive("/a");
         assert_eq!((days.len(), days["day 400"].stored), (DAYS_MAX, 5));
         assert!(!days.contains_key("day 000"));
         std::fs::write(&path, "{").unwrap();
-        assert_eq!(Usage::read(path).of("/a"), Days::new());
+        assert_eq!(UsageHistory::read(path).for_archive("/a"), DailyUsage::new());
     }
 }

@@ -1,9 +1,11 @@
 //! What the machine says in situations that have names.
 
-use rekindle_agent::capture::{Action, Event, From, Machine, Notice, Now, Said, Settings, Tail};
+use rekindle_agent::capture::{
+    Action, CaptureSettings, Event, EventTime, Machine, Notice, Tail, WatchStart, WatchUpdate,
+};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment;
-use rekindle_archive::{Cut, Witness};
+use rekindle_archive::{PendingSegment, SourceMember};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -20,11 +22,11 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        Self { machine: Machine::new(Settings::default(), 1, None), passed: Duration::ZERO }
+        Self { machine: Machine::new(CaptureSettings::default(), 1, None), passed: Duration::ZERO }
     }
 
     fn hear(&mut self, event: Event) -> Vec<Action> {
-        let now = Now { wall: Moment(1), passed: self.passed };
+        let now = EventTime { wall: Moment(1), elapsed: self.passed };
         self.machine.step(event, now).unwrap().into()
     }
 
@@ -40,23 +42,23 @@ impl Scene {
             _ => None,
         });
         let (watch, from) = (watch.unwrap(), revision(from));
-        self.say(watch, Said::Began { from, witness: witness(), newest: from });
-        self.say(watch, Said::Progress { revision: from })
+        self.say(watch, WatchUpdate::Started { from, witness: witness(), newest: from });
+        self.say(watch, WatchUpdate::Progress { revision: from })
     }
 
-    fn say(&mut self, watch: u64, said: Said) -> Vec<Action> {
-        self.hear(Event::Watch { watch, said })
+    fn say(&mut self, watch: u64, said: WatchUpdate) -> Vec<Action> {
+        self.hear(Event::Watch { watch, message: said })
     }
 }
 
-fn witness() -> Witness {
-    Witness { cluster: ClusterId(1), member: MemberId(2), term: RaftTerm(3) }
+fn witness() -> SourceMember {
+    SourceMember { cluster: ClusterId(1), member: MemberId(2), term: RaftTerm(3) }
 }
 
 /// Under more writes than etcd tells anybody of, each watch falls behind before it has outlived a snapshot:
 /// then no base was made at all.
 #[test]
-fn watches_that_never_last_keep_no_base_away() {
+fn short_lived_watches_do_not_block_bases() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
@@ -65,31 +67,31 @@ fn watches_that_never_last_keep_no_base_away() {
         archive: 0,
         end: None,
         has_hole: false,
-        ours: false,
+        is_marked: false,
         backlog: None,
         base_age,
     };
     assert!(scene.hear(opened).contains(&Action::TakeSnapshot));
     let newest = revision(100);
-    scene.say(0, Said::Changes { events: Vec::new(), witness: witness(), newest });
+    scene.say(0, WatchUpdate::Changes { events: Vec::new(), witness: witness(), newest });
     let ended = scene.tick(Duration::from_secs(3));
     assert!(ended.contains(&Action::EndWatch), "{ended:?}");
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 100);
     let told = scene.hear(Event::Snapshot { revision: revision(90), compact: None });
-    let base = Action::MakeBase { archive: 0, end: None, followed: false };
+    let base = Action::WriteBase { archive: 0, end: None, is_same_timeline: false };
     assert!(told.contains(&base), "{told:?}");
 }
 
 /// So many revisions are a blink of a busy cluster: once that ended its watch, and left a hole in the log.
 #[test]
-fn a_watch_may_be_thousands_of_revisions_behind_for_a_moment() {
+fn watch_tolerates_brief_burst_lag() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     let changes = |newest| {
         let newest = revision(newest);
-        Said::Changes { events: Vec::new(), witness: witness(), newest }
+        WatchUpdate::Changes { events: Vec::new(), witness: witness(), newest }
     };
     let told = scene.say(0, changes(20_000));
     assert!(!told.contains(&Action::EndWatch), "{told:?}");
@@ -104,21 +106,21 @@ fn a_watch_may_be_thousands_of_revisions_behind_for_a_moment() {
 
 /// Such a watch is not even opened, and only told of: whoever hears of it must not wait for more.
 #[test]
-fn a_watch_that_begins_far_behind_is_given_up_at_once() {
-    let behind_max = Settings::default().behind_max;
+fn watch_starting_far_behind_is_abandoned() {
+    let behind_max = CaptureSettings::default().max_lag_revisions;
     let begins = |newest| {
         let (mut scene, _) = with_a_tail(false);
         scene.say(0, began(witness(), newest))
     };
     assert!(!begins(10 + behind_max).contains(&Action::EndWatch));
     let told = begins(11 + behind_max);
-    let from = From::Newest;
-    let anew = Action::Watch { watch: 1, from, elsewhere: false };
+    let from = WatchStart::Newest;
+    let anew = Action::Watch { watch: 1, from, switch_member: false };
     assert!(told.contains(&Action::EndWatch) && told.contains(&anew), "{told:?}");
 }
 
 /// Changes of one revision: puts of these keys.
-fn puts(number: i64, keys: &[&str]) -> Said {
+fn puts(number: i64, keys: &[&str]) -> WatchUpdate {
     let event = |key: &&str| {
         let kv = rekindle_client::KeyValue {
             key: (*key).to_owned().into(),
@@ -130,23 +132,23 @@ fn puts(number: i64, keys: &[&str]) -> Said {
         rekindle_client::Event { r#type: kind, kv: Some(kv), prev_kv: None }
     };
     let events = keys.iter().map(event).collect();
-    Said::Changes { events, witness: witness(), newest: revision(number) }
+    WatchUpdate::Changes { events, witness: witness(), newest: revision(number) }
 }
 
 /// How long a lease lasts no watch says: without that a key that hung on it came back with an hour's.
 #[test]
-fn leases_that_keys_hang_on_are_looked_up() {
+fn attached_leases_are_looked_up() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
-    let Said::Changes { mut events, witness, newest } = puts(6, &["lock"]) else { panic!() };
+    let WatchUpdate::Changes { mut events, witness, newest } = puts(6, &["lock"]) else { panic!() };
     events[0].kv.as_mut().unwrap().lease = 7;
-    let told = scene.say(0, Said::Changes { events, witness, newest });
-    assert!(told.contains(&Action::LookUp { lease: 7 }), "{told:?}");
+    let told = scene.say(0, WatchUpdate::Changes { events, witness, newest });
+    assert!(told.contains(&Action::LookUpLease { lease: 7 }), "{told:?}");
     scene.hear(Event::Lease { id: 7, ttl_s: Some(60) });
-    let told = scene.tick(Settings::default().flush_every);
+    let told = scene.tick(CaptureSettings::default().flush_interval);
     let leases = told.iter().find_map(|action| match action {
-        Action::Keep(cut) => Some(cut.leases),
+        Action::AppendJournal(cut) => Some(cut.leases),
         _ => None,
     });
     assert_eq!(leases, Some(1));
@@ -154,22 +156,22 @@ fn leases_that_keys_hang_on_are_looked_up() {
 
 /// A flood is written before the flush interval has passed.
 #[test]
-fn so_many_bytes_are_written_at_once() {
+fn byte_threshold_triggers_flush() {
     let writes = |flush_bytes| {
-        let settings = Settings { flush_bytes, ..Settings::default() };
+        let settings = CaptureSettings { flush_bytes, ..CaptureSettings::default() };
         let machine = Machine::new(settings, 1, None);
         let mut scene = Scene { machine, passed: Duration::ZERO };
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         let told = scene.say(0, puts(6, &["key"]));
-        told.iter().any(|action| matches!(action, Action::Keep(_)))
+        told.iter().any(|action| matches!(action, Action::AppendJournal(_)))
     };
     assert!(writes(1));
     assert!(!writes(1 << 20));
 }
 
 fn tells(actions: &[Action], notice: &Notice) -> bool {
-    actions.contains(&Action::Tell(notice.clone()))
+    actions.contains(&Action::Notify(notice.clone()))
 }
 
 /// A machine that knows a revision from its journal, in which a key was put, or else deleted; and what its first watch
@@ -182,51 +184,52 @@ fn with_a_tail(is_delete: bool) -> (Scene, Vec<Action>) {
     let kv = KeyValue { key: b"a", mod_revision: 10, ..KeyValue::default() };
     let bounds = (revision(3), revision(10));
     let tail = Tail::new(bounds, witness(), vec![(key, kv.to_bytes())]);
-    let machine = Machine::new(Settings::default(), 1, Some(tail));
+    let machine = Machine::new(CaptureSettings::default(), 1, Some(tail));
     let mut scene = Scene { machine, passed: Duration::ZERO };
     let asked = scene.tick(Duration::ZERO);
     (scene, asked)
 }
 
-fn began(witness: Witness, newest: i64) -> Said {
-    Said::Began { from: revision(10), witness, newest: revision(newest) }
+fn began(witness: SourceMember, newest: i64) -> WatchUpdate {
+    WatchUpdate::Started { from: revision(10), witness, newest: revision(newest) }
 }
 
 /// What a cluster is known by before it has said anything: its id, its term, its revision.
 #[test]
-fn another_cluster_is_known_by_how_it_begins() {
-    let left = Notice::AnotherHistory { at: revision(10) };
+fn different_cluster_is_detected_at_watch_start() {
+    let left = Notice::Diverged { at: revision(10) };
     let begins = |witness, newest| {
         let (mut scene, _) = with_a_tail(false);
         scene.say(0, began(witness, newest))
     };
     assert!(!tells(&begins(witness(), 12), &left));
-    assert!(tells(&begins(Witness { cluster: ClusterId(7), ..witness() }, 12), &left));
-    assert!(tells(&begins(Witness { term: RaftTerm(2), ..witness() }, 12), &left));
-    assert!(!tells(&begins(Witness { term: RaftTerm(4), ..witness() }, 12), &left));
-    let back = Notice::AnotherHistory { at: revision(9) };
+    assert!(tells(&begins(SourceMember { cluster: ClusterId(7), ..witness() }, 12), &left));
+    assert!(tells(&begins(SourceMember { term: RaftTerm(2), ..witness() }, 12), &left));
+    assert!(!tells(&begins(SourceMember { term: RaftTerm(4), ..witness() }, 12), &left));
+    let back = Notice::Diverged { at: revision(9) };
     let told = begins(witness(), 9);
     assert!(tells(&told, &back) && told.contains(&Action::ClearJournal), "{told:?}");
 }
 
 /// That all was said, where what is known was not: it is another history, unless that may be gone.
 #[test]
-fn progress_in_place_of_what_is_known() {
-    let left = Notice::AnotherHistory { at: revision(10) };
+fn handles_progress_instead_of_replayed_tail() {
+    let left = Notice::Diverged { at: revision(10) };
     for (is_delete, leaves) in [(false, true), (true, false)] {
         let (mut scene, _) = with_a_tail(is_delete);
         scene.say(0, began(witness(), 10));
         // A member that lags cannot have said it, and old versions of etcd answer too early.
-        let lags = scene.say(0, Said::Progress { revision: revision(9) });
+        let lags = scene.say(0, WatchUpdate::Progress { revision: revision(9) });
         assert!(!lags.contains(&Action::EndWatch), "{lags:?}");
-        let first = scene.say(0, Said::Progress { revision: revision(10) });
+        let first = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
         assert!(!tells(&first, &left), "{first:?}");
         assert_eq!(first.contains(&Action::EndWatch), leaves, "{first:?}");
         if leaves {
-            let is_elsewhere = |it: &Action| matches!(it, Action::Watch { elsewhere: true, .. });
+            let is_elsewhere =
+                |it: &Action| matches!(it, Action::Watch { switch_member: true, .. });
             assert!(first.iter().any(is_elsewhere), "{first:?}");
             scene.say(1, began(witness(), 10));
-            let told = scene.say(1, Said::Progress { revision: revision(10) });
+            let told = scene.say(1, WatchUpdate::Progress { revision: revision(10) });
             assert!(tells(&told, &left), "{told:?}");
         }
     }
@@ -234,12 +237,12 @@ fn progress_in_place_of_what_is_known() {
 
 /// A cluster at rest whose last change was a delete, which a compaction has removed: no base was made until somebody wrote.
 #[test]
-fn what_is_known_may_be_gone_for_good() {
+fn tail_may_have_been_compacted() {
     let (mut scene, _) = with_a_tail(true);
     scene.say(0, began(witness(), 10));
-    let first = scene.say(0, Said::Progress { revision: revision(10) });
+    let first = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
     assert!(!scene.hear(opened(None)).contains(&Action::TakeSnapshot), "{first:?}");
-    let second = scene.say(0, Said::Progress { revision: revision(10) });
+    let second = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
     assert!(second.contains(&Action::TakeSnapshot), "{second:?}");
     assert!(!second.contains(&Action::ClearJournal), "{second:?}");
 }
@@ -247,8 +250,8 @@ fn what_is_known_may_be_gone_for_good() {
 /// An old etcd answers before it has said what is known: then the cluster was taken for another one, where all was to end, or a
 /// snapshot came, just as a watch had begun.
 #[test]
-fn a_watch_is_not_asked_before_it_had_time_to_say_what_is_known() {
-    let asks = |told: &[Action]| told.contains(&Action::AskProgress);
+fn first_progress_request_waits_for_replay() {
+    let asks = |told: &[Action]| told.contains(&Action::RequestProgress);
     let (mut scene, _) = with_a_tail(false);
     assert!(!asks(&scene.say(0, began(witness(), 12))));
     assert!(!asks(&scene.hear(Event::Stop)));
@@ -258,70 +261,73 @@ fn a_watch_is_not_asked_before_it_had_time_to_say_what_is_known() {
 
 /// That all was said up to a revision that never came.
 #[test]
-fn progress_beyond_what_has_come_is_a_loss() {
+fn progress_beyond_received_events_is_a_loss() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
-    let told = scene.say(0, Said::Progress { revision: revision(5) });
+    let told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     assert!(!told.contains(&Action::EndWatch), "{told:?}");
-    let told = scene.say(0, Said::Progress { revision: revision(7) });
-    assert!(tells(&told, &Notice::Lost { first: revision(6) }), "{told:?}");
+    let told = scene.say(0, WatchUpdate::Progress { revision: revision(7) });
+    assert!(tells(&told, &Notice::RevisionsSkipped { first: revision(6) }), "{told:?}");
     assert!(told.contains(&Action::EndWatch), "{told:?}");
 }
 
 fn opened(end: Option<i64>) -> Event {
     let (end, base_age) = (end.map(revision), Duration::ZERO);
-    Event::Opened { archive: 0, end, has_hole: false, ours: false, backlog: None, base_age }
+    Event::Opened { archive: 0, end, has_hole: false, is_marked: false, backlog: None, base_age }
 }
 
 fn base_of(number: i64) -> Event {
-    Event::Base { archive: 0, revision: Some(revision(number)), moved: false }
+    Event::Base { archive: 0, revision: Some(revision(number)), is_new_timeline: false }
 }
 
 fn makes_base(actions: &[Action]) -> bool {
-    actions.iter().any(|action| matches!(action, Action::MakeBase { .. }))
+    actions.iter().any(|action| matches!(action, Action::WriteBase { .. }))
 }
 
 /// An answer to what was asked before a snapshot was there does not show that the watch has outlived it. etcd may never give
 /// it: so many are asked for at once that no base waits for the next question.
 #[test]
-fn an_answer_from_before_a_snapshot_says_nothing_of_it() {
+fn earlier_progress_does_not_confirm_snapshot() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     let watch = asked.iter().find_map(|action| match action {
         Action::Watch { watch, .. } => Some(*watch),
         _ => None,
     });
-    let began = Said::Began { from: revision(5), witness: witness(), newest: revision(5) };
-    assert!(!scene.say(watch.unwrap(), began).contains(&Action::AskProgress), "it is too early");
+    let began = WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(5) };
+    assert!(
+        !scene.say(watch.unwrap(), began).contains(&Action::RequestProgress),
+        "it is too early"
+    );
     let asks = scene.tick(Duration::from_secs(1));
-    assert!(asks.contains(&Action::AskProgress), "{asks:?}");
+    assert!(asks.contains(&Action::RequestProgress), "{asks:?}");
     assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
     let taken = scene.hear(Event::Snapshot { revision: revision(5), compact: None });
-    let questions = taken.iter().filter(|action| **action == Action::AskProgress).count();
+    let questions = taken.iter().filter(|action| **action == Action::RequestProgress).count();
     assert!(questions == 2 && !makes_base(&taken), "{taken:?}");
-    let first = scene.say(0, Said::Progress { revision: revision(5) });
+    let first = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     assert!(!makes_base(&first), "{first:?}");
-    let second = scene.say(0, Said::Progress { revision: revision(5) });
+    let second = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     assert!(makes_base(&second), "{second:?}");
 }
 
 /// A base of a snapshot that a watch did not outlive shows nothing: the archive is not said to go on from it.
 #[test]
-fn a_base_of_a_stale_snapshot_is_no_proof() {
+fn stale_snapshot_does_not_confirm_timeline() {
     let base = |outlived: bool| {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
         if !outlived {
-            scene.say(0, Said::Ended { compacted: true });
+            scene.say(0, WatchUpdate::Ended { compacted: true });
             let asked = scene.tick(Duration::from_secs(60));
             scene.begin(&asked, 5);
         }
         scene.hear(Event::Snapshot { revision: revision(5), compact: None });
         if outlived {
-            scene.say(0, Said::Progress { revision: revision(5) });
+            scene.say(0, WatchUpdate::Progress { revision: revision(5) });
         }
         scene.hear(base_of(5))
     };
@@ -331,23 +337,23 @@ fn a_base_of_a_stale_snapshot_is_no_proof() {
 
 /// Where the cluster became another one, no base is made of a snapshot that was taken before.
 #[test]
-fn a_snapshot_of_a_history_that_ended_becomes_no_base() {
+fn snapshot_of_ended_timeline_is_discarded() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     scene.say(0, puts(6, &["a"]));
     assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
     scene.hear(Event::Snapshot { revision: revision(6), compact: None });
-    scene.say(0, Said::Ended { compacted: false });
+    scene.say(0, WatchUpdate::Ended { compacted: false });
     let asked = scene.tick(Duration::from_secs(10));
     let watch = asked.iter().find_map(|action| match action {
         Action::Watch { watch, .. } => Some(*watch),
         _ => None,
     });
-    let other = Witness { cluster: ClusterId(7), ..witness() };
-    let began = Said::Began { from: revision(6), witness: other, newest: revision(6) };
+    let other = SourceMember { cluster: ClusterId(7), ..witness() };
+    let began = WatchUpdate::Started { from: revision(6), witness: other, newest: revision(6) };
     let told = scene.say(watch.unwrap(), began);
-    assert!(tells(&told, &Notice::AnotherHistory { at: revision(6) }), "{told:?}");
+    assert!(tells(&told, &Notice::Diverged { at: revision(6) }), "{told:?}");
     let mut told = scene.begin(&told, 6);
     told.extend(scene.tick(Duration::from_secs(1)));
     assert!(!makes_base(&told), "{told:?}");
@@ -362,14 +368,14 @@ fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
         scene.begin(&asked, 5);
         scene.say(0, puts(6, &["a"]));
         let kept = scene.tick(Duration::from_secs(6));
-        assert!(kept.iter().any(|action| matches!(action, Action::Keep(_))), "{kept:?}");
-        let asked = scene.say(0, Said::Ended { compacted: true });
+        assert!(kept.iter().any(|action| matches!(action, Action::AppendJournal(_))), "{kept:?}");
+        let asked = scene.say(0, WatchUpdate::Ended { compacted: true });
         let watch = asked.iter().find_map(|action| match action {
             Action::Watch { watch, .. } => Some(*watch),
             _ => None,
         });
         let from = revision(from);
-        let began = Said::Began { from, witness: witness(), newest: from };
+        let began = WatchUpdate::Started { from, witness: witness(), newest: from };
         let told = scene.say(watch.unwrap(), began);
         assert_eq!(told.contains(&Action::ClearJournal), clears, "{told:?}");
     }
@@ -378,53 +384,57 @@ fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
 /// A cluster was restored from an older snapshot, and had come further before it was watched again: only its last revision was
 /// compared, and whoever holds a lock makes the same one again and again.
 #[test]
-fn a_restored_cluster_that_has_overtaken_what_was_known_is_another() {
+fn detects_restored_cluster_ahead_of_tail() {
     // What one member alone has otherwise is no history.
     for (members, is_other) in [(&["b"][..], false), (&["c", "b"], false), (&["c", "c"], true)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         (6..).zip(["a", "b", "lock"]).for_each(|(at, key)| _ = scene.say(0, puts(at, &[key])));
-        scene.say(0, Said::Ended { compacted: false });
+        scene.say(0, WatchUpdate::Ended { compacted: false });
         let asked = scene.tick(Duration::from_secs(10));
-        let from = From::Revision(revision(6));
-        assert!(asked.contains(&Action::Watch { watch: 1, from, elsewhere: true }), "{asked:?}");
+        let from = WatchStart::Revision(revision(6));
+        assert!(
+            asked.contains(&Action::Watch { watch: 1, from, switch_member: true }),
+            "{asked:?}"
+        );
         let mut told = Vec::new();
         for (watch, second) in (1..).zip(members) {
-            let began = Said::Began { from: revision(6), witness: witness(), newest: revision(9) };
+            let began =
+                WatchUpdate::Started { from: revision(6), witness: witness(), newest: revision(9) };
             told.extend(scene.say(watch, began));
             for (at, key) in (6..).zip(["a", second, "lock", "new"]) {
                 told.extend(scene.say(watch, puts(at, &[key])));
             }
         }
         assert_eq!(scene.machine.head() == Some(revision(9)), !is_other);
-        assert_eq!(tells(&told, &Notice::AnotherHistory { at: revision(7) }), is_other, "{told:?}");
+        assert_eq!(tells(&told, &Notice::Diverged { at: revision(7) }), is_other, "{told:?}");
     }
 }
 
 /// What was known before the last revision is compacted away: that one is asked for before all is begun anew.
 #[test]
-fn a_compaction_of_what_is_said_again_leaves_the_last_revision() {
+fn compacted_replay_falls_back_to_last_revision() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     (6..).zip(["a", "b", "c"]).for_each(|(at, key)| _ = scene.say(0, puts(at, &[key])));
-    for (watch, from) in [(0, From::Revision(revision(8))), (1, From::Newest)] {
-        scene.say(watch, Said::Ended { compacted: true });
+    for (watch, from) in [(0, WatchStart::Revision(revision(8))), (1, WatchStart::Newest)] {
+        scene.say(watch, WatchUpdate::Ended { compacted: true });
         let asked = scene.tick(Duration::from_secs(10));
-        let next = Action::Watch { watch: watch + 1, from, elsewhere: true };
+        let next = Action::Watch { watch: watch + 1, from, switch_member: true };
         assert!(asked.contains(&next), "{asked:?}");
     }
 }
 
 /// Whoever comes back after a pause is behind already. One that fails again and again is not asked without end.
 #[test]
-fn a_watch_that_has_lasted_is_opened_anew_at_once() {
+fn long_lived_watch_reopens_without_backoff() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     scene.tick(Duration::from_secs(1));
-    let ended = || Said::Ended { compacted: false };
+    let ended = || WatchUpdate::Ended { compacted: false };
     let opens = |told: &[Action]| told.iter().any(|it| matches!(it, Action::Watch { .. }));
     assert!(opens(&scene.say(0, ended())));
     assert!(!opens(&scene.say(1, ended())), "it had not even begun");
@@ -433,22 +443,22 @@ fn a_watch_that_has_lasted_is_opened_anew_at_once() {
 
 /// What a base has was called lost, once the journal had it no more.
 #[test]
-fn what_is_missing_before_a_base_is_a_gap_once() {
+fn gap_before_base_is_reported_once() {
     for (compact, gap) in [(None, None), (Some(4), Some(3))] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         scene.hear(opened(Some(2)));
         scene.hear(Event::Snapshot { revision: revision(5), compact: compact.map(revision) });
-        let mut told = scene.say(0, Said::Progress { revision: revision(5) });
+        let mut told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
         told.extend(scene.hear(base_of(5)));
         told.extend(scene.hear(opened(Some(2))));
-        told.extend(scene.hear(Event::Missing { archive: 0 }));
-        let is_gap = |it: &&Action| matches!(it, Action::Tell(Notice::Gap { .. }));
+        told.extend(scene.hear(Event::PieceMissing { archive: 0 }));
+        let is_gap = |it: &&Action| matches!(it, Action::Notify(Notice::Gap { .. }));
         let gaps: Vec<_> = told.iter().filter(is_gap).collect();
         let first = revision(3);
         let gap = gap.map(|last| Notice::Gap { archive: 0, first, last: revision(last) });
-        assert_eq!(gaps, gap.map(Action::Tell).iter().collect::<Vec<_>>());
+        assert_eq!(gaps, gap.map(Action::Notify).iter().collect::<Vec<_>>());
     }
 }
 
@@ -459,77 +469,78 @@ fn a_minute_after_a_base() -> Scene {
     scene.begin(&asked, 5);
     assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
     scene.hear(Event::Snapshot { revision: revision(5), compact: None });
-    scene.say(0, Said::Progress { revision: revision(5) });
+    scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     scene.hear(base_of(5));
     scene.passed += Duration::from_secs(60);
-    scene.say(0, Said::Progress { revision: revision(5) });
+    scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     scene
 }
 
 /// The archive was away, and has what it had.
 fn back_at(end: i64) -> Event {
     let (end, base_age) = (Some(revision(end)), Duration::ZERO);
-    Event::Opened { archive: 0, end, has_hole: false, ours: true, backlog: None, base_age }
+    Event::Opened { archive: 0, end, has_hole: false, is_marked: true, backlog: None, base_age }
 }
 
 /// After a restore to an older revision an archive passed for complete until the cluster had overtaken its old one, with nothing
 /// of the new history in it.
 #[test]
-fn an_archive_of_a_later_revision_has_nothing_of_a_restored_cluster() {
+fn archive_ahead_of_restored_cluster_is_another_timeline() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     scene.hear(opened(Some(100)));
-    assert_eq!(scene.machine.followed_into(0), None);
+    assert_eq!(scene.machine.end_on_timeline(0), None);
     assert_eq!(scene.machine.written(0), Some(revision(100)));
 
     // Nor once the cluster has overtaken that.
     let (mut scene, _) = with_a_tail(false);
     scene.hear(back_at(10));
-    assert_eq!(scene.machine.followed_into(0), Some(revision(10)));
-    let asked = scene.say(0, began(Witness { cluster: ClusterId(7), ..witness() }, 12));
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(10)));
+    let asked = scene.say(0, began(SourceMember { cluster: ClusterId(7), ..witness() }, 12));
     scene.begin(&asked, 12);
     assert!(scene.machine.head() > Some(revision(10)));
-    assert_eq!(scene.machine.followed_into(0), None);
+    assert_eq!(scene.machine.end_on_timeline(0), None);
 
     let mut scene = a_minute_after_a_base();
-    assert_eq!(scene.machine.followed_into(0), Some(revision(5)));
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(5)));
     scene.hear(Event::Closed { archive: 0, overtaken: true });
     scene.hear(back_at(4));
-    assert_eq!(scene.machine.followed_into(0), Some(revision(4)), "it has to catch up");
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(4)), "it has to catch up");
 }
 
 /// One that had just come back was left without what came, as it was to be tried again a moment later only.
 #[test]
-fn an_archive_that_was_away_is_tried_once_more_at_the_end() {
-    let ends = |actions: Vec<Action>| actions.contains(&Action::End);
+fn unreachable_archive_is_retried_at_shutdown() {
+    let ends = |actions: Vec<Action>| actions.contains(&Action::Exit);
     for comes in [true, false] {
         let mut scene = a_minute_after_a_base();
         scene.hear(Event::Closed { archive: 0, overtaken: false });
-        scene.hear(Event::Away { archive: 0 });
+        scene.hear(Event::Unreachable { archive: 0 });
         scene.hear(Event::Stop);
-        assert!(!ends(scene.say(0, Said::Progress { revision: revision(5) })));
-        let heard = if comes { back_at(5) } else { Event::Away { archive: 0 } };
+        assert!(!ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
+        let heard = if comes { back_at(5) } else { Event::Unreachable { archive: 0 } };
         assert!(ends(scene.hear(heard)));
     }
     // Whoever stands by is waited for no more.
     let mut scene = a_minute_after_a_base();
     scene.hear(Event::Closed { archive: 0, overtaken: true });
     scene.hear(Event::Stop);
-    assert!(ends(scene.say(0, Said::Progress { revision: revision(5) })));
+    assert!(ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
 }
 
 /// An archive that was away while the cluster was restored got a base of later, and nobody said what was missing before it.
 #[test]
-fn what_came_between_a_restore_and_the_first_base_after_it_is_a_gap() {
+fn revisions_between_restore_and_first_base_are_a_gap() {
     let (mut scene, _) = with_a_tail(false);
     scene.hear(back_at(10));
-    let asked = scene.say(0, began(Witness { cluster: ClusterId(7), ..witness() }, 12));
+    let asked = scene.say(0, began(SourceMember { cluster: ClusterId(7), ..witness() }, 12));
     scene.begin(&asked, 12);
     (13..16).for_each(|number| _ = scene.say(1, puts(number, &["a"])));
     let mut told =
         scene.hear(Event::Snapshot { revision: revision(15), compact: Some(revision(14)) });
-    (0..3).for_each(|_| told.extend(scene.say(1, Said::Progress { revision: revision(15) })));
+    (0..3)
+        .for_each(|_| told.extend(scene.say(1, WatchUpdate::Progress { revision: revision(15) })));
     let gap = Notice::Gap { archive: 0, first: revision(13), last: revision(13) };
     assert!(tells(&told, &gap), "{told:?}");
 }
@@ -537,27 +548,29 @@ fn what_came_between_a_restore_and_the_first_base_after_it_is_a_gap() {
 /// A snapshot of after a restore became the base of an archive with a hole, and what had come before the restore was written
 /// behind it: one log of two histories.
 #[test]
-fn nothing_goes_on_from_a_base_that_may_be_of_another_history() {
+fn log_does_not_continue_from_stale_base() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
     let (end, base_age) = (Some(revision(6)), Duration::ZERO);
     let ours = true;
-    let opened = Event::Opened { archive: 0, end, has_hole: true, ours, backlog: None, base_age };
+    let opened =
+        Event::Opened { archive: 0, end, has_hole: true, is_marked: ours, backlog: None, base_age };
     assert!(scene.hear(opened).contains(&Action::TakeSnapshot));
     scene.hear(Event::Snapshot { revision: revision(7), compact: None });
-    scene.say(0, Said::Ended { compacted: false });
+    scene.say(0, WatchUpdate::Ended { compacted: false });
     scene.tick(Duration::from_secs(10));
-    let began = Said::Began { from: revision(5), witness: witness(), newest: revision(8) };
+    let began = WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(8) };
     let told = scene.say(1, began);
-    assert!(told.iter().any(|it| matches!(it, Action::MakeBase { .. })), "{told:?}");
+    assert!(told.iter().any(|it| matches!(it, Action::WriteBase { .. })), "{told:?}");
     let told = scene.hear(base_of(7));
     assert!(told.contains(&Action::Unmark { archive: 0 }), "{told:?}");
     let mut told = scene.say(1, puts(8, &["of another history"]));
-    told.extend(
-        scene.say(2, Said::Began { from: revision(5), witness: witness(), newest: revision(8) }),
-    );
+    told.extend(scene.say(
+        2,
+        WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(8) },
+    ));
     told.extend(scene.say(2, puts(8, &["of another history"])));
     assert!(told.contains(&Action::ClearJournal), "{told:?}");
     assert!(!told.iter().any(|it| matches!(it, Action::Write { .. })), "{told:?}");
@@ -565,7 +578,7 @@ fn nothing_goes_on_from_a_base_that_may_be_of_another_history() {
 
 /// Whoever has written into an archive meanwhile may have followed something else: a base has to show what is there.
 #[test]
-fn an_archive_that_another_has_written_into_is_trusted_no_more() {
+fn archive_written_by_another_host_is_distrusted() {
     let takes_snapshot = |overtaken: bool| {
         let mut scene = a_minute_after_a_base();
         scene.hear(Event::Closed { archive: 0, overtaken });
@@ -577,12 +590,12 @@ fn an_archive_that_another_has_written_into_is_trusted_no_more() {
 
 /// Somebody asked while the store was away: that was forgotten when it came back, and he waited for ever.
 #[test]
-fn a_base_that_was_asked_for_while_an_archive_was_away_is_made_when_it_is_back() {
+fn base_request_survives_archive_outage() {
     let takes_snapshot = |is_asked: bool| {
         let mut scene = a_minute_after_a_base();
         scene.hear(Event::Closed { archive: 0, overtaken: false });
         if is_asked {
-            scene.hear(Event::BaseWanted);
+            scene.hear(Event::BaseRequested);
         }
         scene.hear(back_at(5)).contains(&Action::TakeSnapshot)
     };
@@ -593,7 +606,7 @@ fn a_base_that_was_asked_for_while_an_archive_was_away_is_made_when_it_is_back()
 /// A host that stood by and was started anew since: what its journal has from before that is of the same history. Once the
 /// log of whoever died before it was left with a hole.
 #[test]
-fn who_takes_over_writes_what_its_journal_has_from_before_it_was_started() {
+fn takeover_writes_journal_from_before_startup() {
     for (end, from) in [(5, 6), (1, 3)] {
         let (mut scene, _) = with_a_tail(false);
         scene.say(0, began(witness(), 11));
@@ -604,11 +617,11 @@ fn who_takes_over_writes_what_its_journal_has_from_before_it_was_started() {
         };
         let kind = rekindle_client::EventType::Put as i32;
         let events = vec![rekindle_client::Event { r#type: kind, kv: Some(known), prev_kv: None }];
-        scene.say(0, Said::Changes { events, witness: witness(), newest: revision(11) });
+        scene.say(0, WatchUpdate::Changes { events, witness: witness(), newest: revision(11) });
         scene.say(0, puts(11, &["b"]));
         assert!(scene.hear(opened(Some(end))).contains(&Action::TakeSnapshot));
         scene.hear(Event::Snapshot { revision: revision(11), compact: None });
-        scene.say(0, Said::Progress { revision: revision(11) });
+        scene.say(0, WatchUpdate::Progress { revision: revision(11) });
         let mut told = scene.hear(base_of(11));
         told.extend(scene.say(0, puts(12, &["c"])));
         told.extend(scene.tick(Duration::from_secs(6)));
@@ -624,15 +637,15 @@ fn who_takes_over_writes_what_its_journal_has_from_before_it_was_started() {
 /// An archive was away, and the cluster was compacted meanwhile beyond what had been followed: what the journal had for it was
 /// passed over.
 #[test]
-fn what_the_journal_has_for_an_archive_comes_before_its_next_base() {
+fn backlog_is_written_before_next_base() {
     for is_open in [true, false] {
         let (mut scene, _) = with_a_tail(false);
         let opened = |ours, backlog| {
             let (end, base_age) = (Some(revision(5)), Duration::ZERO);
-            Event::Opened { archive: 0, end, has_hole: false, ours, backlog, base_age }
+            Event::Opened { archive: 0, end, has_hole: false, is_marked: ours, backlog, base_age }
         };
         let mut told = if is_open { scene.hear(opened(true, None)) } else { Vec::new() };
-        told.extend(scene.say(0, Said::Ended { compacted: true }));
+        told.extend(scene.say(0, WatchUpdate::Ended { compacted: true }));
         told.extend(scene.tick(Duration::from_secs(1)));
         told.extend(scene.begin(&told, 20));
         if !is_open {
@@ -650,23 +663,23 @@ fn what_the_journal_has_for_an_archive_comes_before_its_next_base() {
 
 /// The watch began anew twice before anything came: what the journal has still waits, or is of a cluster that went back.
 #[test]
-fn what_the_journal_has_outlives_a_watch_that_said_nothing() {
+fn backlog_survives_silent_watch() {
     for (from, is_of_it) in [(20, true), (7, false)] {
         let (mut scene, _) = with_a_tail(false);
-        let mut told = scene.say(0, Said::Ended { compacted: true });
+        let mut told = scene.say(0, WatchUpdate::Ended { compacted: true });
         told.extend(scene.tick(Duration::from_secs(1)));
         let began = scene.begin(&told, 20);
         assert!(!began.contains(&Action::ClearJournal), "{began:?}");
         let (end, base_age) = (Some(revision(5)), Duration::ZERO);
         let backlog = Some(revision(10));
         let opened =
-            Event::Opened { archive: 0, end, has_hole: false, ours: false, backlog, base_age };
+            Event::Opened { archive: 0, end, has_hole: false, is_marked: false, backlog, base_age };
         let write = |from| Action::Write { archive: 0, from: revision(from) };
         assert!(scene.hear(opened).contains(&write(6)));
-        scene.say(1, Said::Ended { compacted: false });
+        scene.say(1, WatchUpdate::Ended { compacted: false });
         scene.tick(Duration::from_secs(1));
         let (from, witness) = (revision(from), witness());
-        let began = scene.say(2, Said::Began { from, witness, newest: from });
+        let began = scene.say(2, WatchUpdate::Started { from, witness, newest: from });
         assert_eq!(began.contains(&Action::ClearJournal), !is_of_it, "{began:?}");
         // Where it was cleared, what archives lack was put aside.
         let told = scene.hear(Event::Written { archive: 0, last: revision(6) });
@@ -680,7 +693,7 @@ fn two_bases_in_the_making() -> Scene {
 
 /// With so many archives, of which bases are being made.
 fn bases_in_the_making(archives: usize) -> Scene {
-    let machine = Machine::new(Settings::default(), archives, None);
+    let machine = Machine::new(CaptureSettings::default(), archives, None);
     let mut scene = Scene { machine, passed: Duration::ZERO };
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
@@ -690,7 +703,7 @@ fn bases_in_the_making(archives: usize) -> Scene {
             archive,
             end: None,
             has_hole: false,
-            ours: false,
+            is_marked: false,
             backlog: None,
             base_age,
         });
@@ -703,9 +716,9 @@ fn bases_in_the_making(archives: usize) -> Scene {
 fn bases_of_a_snapshot(scene: &mut Scene, watch: u64) -> Vec<usize> {
     let revision = revision(5);
     scene.hear(Event::Snapshot { revision, compact: None });
-    let told = scene.say(watch, Said::Progress { revision });
+    let told = scene.say(watch, WatchUpdate::Progress { revision });
     let archive = |action: &Action| match action {
-        Action::MakeBase { archive, .. } => Some(*archive),
+        Action::WriteBase { archive, .. } => Some(*archive),
         _ => None,
     };
     told.iter().filter_map(archive).collect()
@@ -713,7 +726,7 @@ fn bases_of_a_snapshot(scene: &mut Scene, watch: u64) -> Vec<usize> {
 
 /// The watch ends, and begins anew a minute later behind what is known: all need a base. Archives that get one.
 fn bases_after_a_gap(scene: &mut Scene, watch: u64) -> Vec<usize> {
-    scene.say(watch - 1, Said::Ended { compacted: true });
+    scene.say(watch - 1, WatchUpdate::Ended { compacted: true });
     let asked = scene.tick(Duration::from_secs(60));
     scene.begin(&asked, 5);
     bases_of_a_snapshot(scene, watch)
@@ -722,7 +735,7 @@ fn bases_after_a_gap(scene: &mut Scene, watch: u64) -> Vec<usize> {
 /// The base of an archive that is far away took 40 minutes. When the watch was given up meanwhile, nothing came into any
 /// archive until it was there.
 #[test]
-fn an_archive_whose_base_takes_long_keeps_no_other_from_its_own() {
+fn slow_base_does_not_block_other_archives() {
     let mut scene = two_bases_in_the_making();
     for watch in 1..4 {
         scene.hear(base_of(5));
@@ -732,9 +745,10 @@ fn an_archive_whose_base_takes_long_keeps_no_other_from_its_own() {
 
 /// Two snapshots lay in the spool, each for one that was slow: a third archive got nothing until one of them was read.
 #[test]
-fn two_slow_archives_keep_no_third_from_its_base() {
+fn two_slow_archives_do_not_block_a_third() {
     let mut scene = bases_in_the_making(3);
-    let made_of = |archive| Event::Base { archive, revision: Some(revision(5)), moved: false };
+    let made_of =
+        |archive| Event::Base { archive, revision: Some(revision(5)), is_new_timeline: false };
     scene.hear(made_of(1));
     scene.hear(made_of(2));
     assert_eq!(bases_after_a_gap(&mut scene, 1), [1, 2]);
@@ -746,12 +760,12 @@ fn two_slow_archives_keep_no_third_from_its_base() {
 
 /// Etcd is spared when nothing comes of its snapshots: once that kept them from archives of which bases could be made.
 #[test]
-fn an_archive_of_which_no_base_can_be_made_keeps_no_other_from_its_own() {
+fn failing_base_does_not_block_other_archives() {
     let mut scene = two_bases_in_the_making();
     let made = [&[0, 1][..], &[0, 1], &[0, 1], &[0]];
     for (watch, made) in (1..).zip(made) {
         scene.hear(base_of(5));
-        scene.hear(Event::Base { archive: 1, revision: None, moved: false });
+        scene.hear(Event::Base { archive: 1, revision: None, is_new_timeline: false });
         assert_eq!(bases_after_a_gap(&mut scene, watch), made);
     }
 }
@@ -759,15 +773,15 @@ fn an_archive_of_which_no_base_can_be_made_keeps_no_other_from_its_own() {
 /// Members contradicted each other, and what the wrong one said still went into the log, until each base of another began
 /// a history.
 #[test]
-fn a_member_that_others_contradict_is_watched_no_more() {
+fn watch_leaves_suspect_member() {
     let suspect = witness().member;
     for (member, leaves) in [(suspect, true), (MemberId(7), false)] {
         let mut scene = a_minute_after_a_base();
         scene.say(0, puts(6, &["a"]));
         let (revision, took, suspects) = (revision(6), Duration::ZERO, [member].into());
         let told = scene.hear(Event::Hashed { revision, took, suspects });
-        let from = From::Revision(revision);
-        let elsewhere = Action::Watch { watch: 1, from, elsewhere: true };
+        let from = WatchStart::Revision(revision);
+        let elsewhere = Action::Watch { watch: 1, from, switch_member: true };
         assert_eq!(told.contains(&Action::EndWatch), leaves, "{told:?}");
         assert_eq!(told.contains(&elsewhere), leaves, "{told:?}");
     }
@@ -775,22 +789,26 @@ fn a_member_that_others_contradict_is_watched_no_more() {
 
 /// A member that applies late says nothing of what it has not: the archive was minutes behind, and was told to have everything.
 #[test]
-fn a_member_that_is_behind_the_cluster_is_watched_no_more() {
+fn watch_leaves_lagging_member() {
     for comes in [false, true] {
         let mut scene = a_minute_after_a_base();
         scene.say(0, puts(6, &["a"]));
-        scene.hear(Event::Agreed { revision: revision(8) });
+        scene.hear(Event::Committed { revision: revision(8) });
         scene.tick(Duration::from_secs(9));
         if comes {
             scene.say(0, puts(7, &["a"]));
             scene.say(0, puts(8, &["a"]));
         }
         // What was agreed on later does not put it off.
-        scene.hear(Event::Agreed { revision: revision(9) });
+        scene.hear(Event::Committed { revision: revision(9) });
         let told = scene.tick(Duration::from_secs(1));
-        assert_eq!(tells(&told, &Notice::Lagging { cluster: revision(8) }), !comes, "{told:?}");
-        let from = From::Revision(revision(6));
-        let elsewhere = Action::Watch { watch: 1, from, elsewhere: true };
+        assert_eq!(
+            tells(&told, &Notice::MemberLagging { cluster: revision(8) }),
+            !comes,
+            "{told:?}"
+        );
+        let from = WatchStart::Revision(revision(6));
+        let elsewhere = Action::Watch { watch: 1, from, switch_member: true };
         let told = scene.tick(Duration::ZERO);
         assert_eq!(told.contains(&elsewhere), !comes, "{told:?}");
     }
@@ -799,7 +817,7 @@ fn a_member_that_is_behind_the_cluster_is_watched_no_more() {
 /// After the night in which a cluster was brought back its archive stood still for a minute, for a snapshot of three keys had
 /// just been taken in vain.
 #[test]
-fn a_snapshot_that_cost_nothing_keeps_the_next_one_waiting_for_seconds() {
+fn fast_snapshot_shortens_pause() {
     for (took, pause) in [(0, 10), (1, 20), (5, 55)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
@@ -808,10 +826,10 @@ fn a_snapshot_that_cost_nothing_keeps_the_next_one_waiting_for_seconds() {
         scene.passed += Duration::from_secs(took);
         scene.hear(Event::Snapshot { revision: revision(5), compact: None });
         scene.hear(Event::Closed { archive: 0, overtaken: true });
-        scene.say(0, Said::Progress { revision: revision(5) });
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
         scene.hear(opened(None));
         let waits = (0..100).take_while(|_| {
-            scene.say(0, Said::Progress { revision: revision(5) });
+            scene.say(0, WatchUpdate::Progress { revision: revision(5) });
             !scene.tick(Duration::from_secs(1)).contains(&Action::TakeSnapshot)
         });
         assert_eq!(waits.count() + 1, pause, "after one of {took} s");
@@ -820,17 +838,17 @@ fn a_snapshot_that_cost_nothing_keeps_the_next_one_waiting_for_seconds() {
 
 /// A store was away for hours, and its log began anew up to an hour after it was back.
 #[test]
-fn an_archive_without_a_log_is_tried_every_few_minutes() {
+fn archive_without_log_has_capped_retry_delay() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
     scene.hear(opened(None));
     for _ in 0..20 {
         scene.hear(Event::Snapshot { revision: revision(5), compact: None });
-        scene.say(0, Said::Progress { revision: revision(5) });
-        scene.hear(Event::Base { archive: 0, revision: None, moved: false });
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        scene.hear(Event::Base { archive: 0, revision: None, is_new_timeline: false });
         scene.passed += Duration::from_secs(5 * 60);
-        let told = scene.say(0, Said::Progress { revision: revision(5) });
+        let told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
         assert!(told.contains(&Action::TakeSnapshot), "{told:?}");
     }
 }
@@ -838,7 +856,7 @@ fn an_archive_without_a_log_is_tried_every_few_minutes() {
 /// A base was of a revision that the watch had not come to when it ended, and the cluster was restored before the next one
 /// began: the log went on in another history than the base.
 #[test]
-fn a_watch_that_begins_anew_before_a_base_does_not_go_on_from_it() {
+fn watch_restarted_before_base_does_not_continue_it() {
     for (of, trusted) in [(6, true), (9, false)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
@@ -846,11 +864,12 @@ fn a_watch_that_begins_anew_before_a_base_does_not_go_on_from_it() {
         scene.say(0, puts(6, &["a"]));
         assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
         scene.hear(Event::Snapshot { revision: revision(of), compact: None });
-        assert!(makes_base(&scene.say(0, Said::Progress { revision: revision(6) })));
+        assert!(makes_base(&scene.say(0, WatchUpdate::Progress { revision: revision(6) })));
         assert!(scene.hear(base_of(of)).contains(&Action::Mark { archive: 0 }));
-        scene.say(0, Said::Ended { compacted: false });
+        scene.say(0, WatchUpdate::Ended { compacted: false });
         scene.tick(Duration::from_secs(1));
-        let began = Said::Began { from: revision(6), witness: witness(), newest: revision(9) };
+        let began =
+            WatchUpdate::Started { from: revision(6), witness: witness(), newest: revision(9) };
         let told = scene.say(1, began);
         assert_eq!(told.contains(&Action::Unmark { archive: 0 }), !trusted, "{told:?}");
     }
@@ -859,14 +878,14 @@ fn a_watch_that_begins_anew_before_a_base_does_not_go_on_from_it() {
 /// While a piece of log was on its way into an archive, a base was made there of a snapshot from before the cluster was
 /// restored: the log went on from that, in another history.
 #[test]
-fn what_is_being_written_is_waited_for_before_a_base_of_another_history() {
+fn base_of_new_timeline_waits_for_pending_write() {
     let mut scene = a_minute_after_a_base();
     scene.hear(Event::Written { archive: 0, last: revision(5) });
-    assert!(scene.hear(Event::BaseWanted).contains(&Action::TakeSnapshot));
+    assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
     scene.say(0, puts(6, &["a"]));
     let told = scene.tick(Duration::from_secs(6));
     assert!(told.iter().any(|action| matches!(action, Action::Write { .. })), "{told:?}");
-    let asked = scene.say(0, Said::Ended { compacted: true });
+    let asked = scene.say(0, WatchUpdate::Ended { compacted: true });
     let mut asked = if asked.is_empty() { scene.tick(Duration::from_secs(1)) } else { asked };
     asked.extend(scene.begin(&asked, 9));
     let taken = scene.hear(Event::Snapshot { revision: revision(6), compact: None });
@@ -877,19 +896,19 @@ fn what_is_being_written_is_waited_for_before_a_base_of_another_history() {
 
 /// A store that was away took a snapshot a minute from etcd: the log did not come to where it was, and the next was due.
 #[test]
-fn a_log_that_does_not_come_on_costs_etcd_fewer_and_fewer_snapshots() {
+fn stalled_log_backs_off_snapshots() {
     let mut scene = a_minute_after_a_base();
     scene.hear(Event::Written { archive: 0, last: revision(5) });
     scene.say(0, puts(6, &["a"]));
     scene.tick(Duration::from_secs(6));
-    let mut told = scene.hear(Event::BaseWanted);
+    let mut told = scene.hear(Event::BaseRequested);
     let mut snapshots = 0;
     for _ in 0..60 * 60 {
         if told.contains(&Action::TakeSnapshot) {
             snapshots += 1;
             scene.hear(Event::Snapshot { revision: revision(6), compact: None });
         }
-        told = scene.say(0, Said::Progress { revision: revision(6) });
+        told = scene.say(0, WatchUpdate::Progress { revision: revision(6) });
         told.extend(scene.tick(Duration::from_secs(1)));
     }
     // After 60 s each, and 10, 20, 40 s and so on.
@@ -898,32 +917,35 @@ fn a_log_that_does_not_come_on_costs_etcd_fewer_and_fewer_snapshots() {
 
 /// Whoever wrote last has to be silent for three flush intervals before anything is brought: with long ones it was over by then.
 #[test]
-fn bringing_waits_for_its_turn_and_ends_when_it_is_told_to() {
-    let settings = Settings { flush_every: Duration::from_secs(60), ..Settings::default() };
+fn upload_only_waits_for_takeover_and_obeys_stop() {
+    let settings =
+        CaptureSettings { flush_interval: Duration::from_secs(60), ..CaptureSettings::default() };
     let key = RecordKey { revision: revision(10), sub: 0, tombstone: false };
     let kv = KeyValue { key: b"a", mod_revision: 10, ..KeyValue::default() };
     let tail = Tail::new((revision(3), revision(10)), witness(), vec![(key, kv.to_bytes())]);
-    let bringing =
-        || Scene { machine: Machine::bringing(settings, 1, tail.clone()), passed: Duration::ZERO };
+    let bringing = || Scene {
+        machine: Machine::upload_only(settings, 1, tail.clone()),
+        passed: Duration::ZERO,
+    };
     let mut scene = bringing();
-    assert!(!scene.tick(Duration::from_secs(200)).contains(&Action::End));
+    assert!(!scene.tick(Duration::from_secs(200)).contains(&Action::Exit));
     let (end, base_age) = (Some(revision(5)), Duration::ZERO);
     let told = scene.hear(Event::Opened {
         archive: 0,
         end,
         has_hole: false,
-        ours: true,
+        is_marked: true,
         backlog: None,
         base_age,
     });
     assert_eq!(told, [Action::Write { archive: 0, from: revision(6) }]);
     // An archive that is away keeps nobody who wants to end.
-    assert!(bringing().hear(Event::Stop).contains(&Action::End));
+    assert!(bringing().hear(Event::Stop).contains(&Action::Exit));
 }
 
 /// A restore to a second within the stall took an older revision, and called it exact.
 #[test]
-fn what_waited_during_a_stall_has_no_certain_time() {
+fn events_delayed_by_stall_have_uncertain_time() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
@@ -933,47 +955,52 @@ fn what_waited_during_a_stall_has_no_certain_time() {
         scene.passed += Duration::from_secs(1);
     }
     let unseen =
-        scene.tick(Settings::default().flush_every).iter().find_map(|action| match action {
-            Action::Keep(cut) => Some(segment::parse(&cut.content).unwrap().0.unseen),
-            _ => None,
-        });
+        scene.tick(CaptureSettings::default().flush_interval).iter().find_map(
+            |action| match action {
+                Action::AppendJournal(cut) => {
+                    Some(segment::parse(&cut.content).unwrap().0.unobserved)
+                }
+                _ => None,
+            },
+        );
     assert_eq!(unseen.unwrap(), [(revision(6), revision(7))]);
 }
 
 /// A member that stood still for less than the flush interval was not even asked, and what had waited there got the time at
 /// which it came.
 #[test]
-fn a_member_that_stands_still_is_told_from_a_quiet_cluster() {
+fn distinguishes_stalled_member_from_idle_cluster() {
     for answers in [true, false] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         for _ in 0..30 {
-            if scene.tick(Duration::from_millis(100)).contains(&Action::AskProgress) && answers {
-                scene.say(0, Said::Progress { revision: revision(5) });
+            if scene.tick(Duration::from_millis(100)).contains(&Action::RequestProgress) && answers
+            {
+                scene.say(0, WatchUpdate::Progress { revision: revision(5) });
             }
         }
         scene.say(0, puts(6, &["a"]));
-        let cuts = cuts(scene.tick(Settings::default().flush_every));
-        assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unseen.is_empty(), answers);
+        let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
+        assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unobserved.is_empty(), answers);
     }
 }
 
-fn cuts(actions: Vec<Action>) -> Vec<Cut> {
-    let cut = |action| if let Action::Keep(cut) = action { Some(cut) } else { None };
+fn cuts(actions: Vec<Action>) -> Vec<PendingSegment> {
+    let cut = |action| if let Action::AppendJournal(cut) = action { Some(cut) } else { None };
     actions.into_iter().filter_map(cut).collect()
 }
 
 /// etcd was compacted at a transaction with a put and a delete. A new watch said the put alone, that went into the log, and the
 /// deleted key came back.
 #[test]
-fn the_revision_that_a_watch_begins_at_is_not_taken() {
+fn watch_start_revision_is_not_captured() {
     let mut scene = Scene::new();
     scene.tick(Duration::ZERO);
     scene.say(0, began(witness(), 10));
     scene.say(0, puts(10, &["what is left"]));
     scene.say(0, puts(11, &["a"]));
-    let cuts = cuts(scene.tick(Settings::default().flush_every));
+    let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
     assert_eq!((cuts[0].first, cuts[0].last), (revision(11), revision(11)));
 }
 
@@ -984,71 +1011,79 @@ fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
     for has_snapshot in [false, true] {
         let mut scene = a_minute_after_a_base();
         if has_snapshot {
-            assert!(scene.hear(Event::BaseWanted).contains(&Action::TakeSnapshot));
+            assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
         }
         scene.hear(Event::Written { archive: 0, last: revision(5) });
         let mut told = scene.say(0, puts(6, &["a"]));
         told.extend(scene.hear(Event::Stop));
-        told.extend(scene.say(0, Said::Progress { revision: revision(6) }));
+        told.extend(scene.say(0, WatchUpdate::Progress { revision: revision(6) }));
         (7..100).for_each(|number| told.extend(scene.say(0, puts(number, &["a"]))));
         assert_eq!(told.contains(&Action::EndWatch), !has_snapshot);
         assert_eq!(cuts(told).len(), 1);
         let mut told = scene.hear(Event::Written { archive: 0, last: revision(6) });
         if has_snapshot {
-            assert_eq!(cuts(scene.hear(Event::NoSnapshot)).len(), 1, "what came meanwhile");
+            assert_eq!(cuts(scene.hear(Event::SnapshotFailed)).len(), 1, "what came meanwhile");
             told = scene.hear(Event::Written { archive: 0, last: revision(99) });
         }
-        assert!(told.contains(&Action::End), "{told:?}");
+        assert!(told.contains(&Action::Exit), "{told:?}");
     }
 }
 
 /// Whoever takes over a log that it has seen come needs no base first.
 #[test]
-fn a_stand_by_that_has_seen_the_log_come_goes_on_at_once() {
+fn standby_with_matching_journal_continues_immediately() {
     for goes_on in [true, false] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
         scene.begin(&asked, 5);
         (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
-        scene.tick(Settings::default().flush_every);
+        scene.tick(CaptureSettings::default().flush_interval);
         scene.hear(opened(Some(7)));
-        let told = scene.hear(Event::Seen { archive: 0, goes_on });
+        let told = scene.hear(Event::LogCompared { archive: 0, is_continued: goes_on });
         assert_eq!(told.contains(&Action::Write { archive: 0, from: revision(8) }), goes_on);
     }
 }
 
 /// A member that applied late answered every question, and what the cluster had long agreed on got the time at which it came.
 #[test]
-fn what_the_cluster_agreed_on_long_ago_has_no_certain_time() {
+fn long_committed_revisions_have_uncertain_time() {
     let mut scene = Scene::new();
     let asked = scene.tick(Duration::ZERO);
     scene.begin(&asked, 5);
-    scene.hear(Event::Agreed { revision: revision(6) });
+    scene.hear(Event::Committed { revision: revision(6) });
     for _ in 0..3 {
         scene.tick(Duration::from_secs(1));
-        scene.say(0, Said::Progress { revision: revision(5) });
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
     }
     (6..8).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
-    let cuts = cuts(scene.tick(Settings::default().flush_every));
-    assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unseen, [(revision(6), revision(6))]);
+    let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
+    assert_eq!(
+        segment::parse(&cuts[0].content).unwrap().0.unobserved,
+        [(revision(6), revision(6))]
+    );
 }
 
 /// A stand-by takes over after two and a half flush intervals without a sign, whenever the cluster writes.
 #[test]
-fn a_writer_shows_a_sign_within_one_and_a_half_flush_intervals() {
-    let (flush, step) = (Settings::default().flush_every, Duration::from_millis(100));
+fn writer_shows_liveness_within_one_and_a_half_flush_intervals() {
+    let (flush, step) = (CaptureSettings::default().flush_interval, Duration::from_millis(100));
     for writes_at in 0..60 {
         let mut scene = a_minute_after_a_base();
         scene.hear(Event::Written { archive: 0, last: revision(5) });
         let silent = (0..100).take_while(|steps| {
             let mut told = scene.tick(step);
             told.extend(match steps.cmp(&writes_at) {
-                Ordering::Less => scene.say(0, Said::Progress { revision: revision(5) }),
+                Ordering::Less => scene.say(0, WatchUpdate::Progress { revision: revision(5) }),
                 Ordering::Equal => scene.say(0, puts(6, &["a"])),
-                Ordering::Greater => scene.say(0, Said::Progress { revision: revision(6) }),
+                Ordering::Greater => scene.say(0, WatchUpdate::Progress { revision: revision(6) }),
             });
             let is_sign = |it: &Action| {
-                matches!(it, Action::Write { .. } | Action::Beat { .. } | Action::ShowLife { .. })
+                matches!(
+                    it,
+                    Action::Write { .. }
+                        | Action::WriteHeartbeat { .. }
+                        | Action::WriteLiveness { .. }
+                )
             };
             !told.iter().any(is_sign)
         });
@@ -1058,9 +1093,9 @@ fn a_writer_shows_a_sign_within_one_and_a_half_flush_intervals() {
 
 /// A frozen member was left without a word, while the archive stood still.
 #[test]
-fn a_member_that_falls_silent_is_named() {
+fn unresponsive_member_is_reported() {
     let mut scene = a_minute_after_a_base();
-    assert!(scene.tick(Duration::from_secs(1)).contains(&Action::AskProgress));
+    assert!(scene.tick(Duration::from_secs(1)).contains(&Action::RequestProgress));
     let told = scene.tick(Duration::from_secs(10));
-    assert!(tells(&told, &Notice::Silent { member: witness().member }), "{told:?}");
+    assert!(tells(&told, &Notice::MemberUnresponsive { member: witness().member }), "{told:?}");
 }

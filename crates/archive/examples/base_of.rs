@@ -1,7 +1,9 @@
 //! Makes a base of a snapshot file in a new archive, to measure with: `base_of FILE DIRECTORY`.
 
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseRequest, Error, Origin, Progress, Store, prepare_base};
+use rekindle_archive::{
+    Archive, BaseRequest, Error, SnapshotOrigin, Store, WriteProgress, prepare_base,
+};
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId};
 use std::fs::File;
@@ -32,14 +34,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         opened => opened?,
     };
     let backend = Backend::open(Snapshot(File::open(file)?))?;
-    let origin = Origin {
+    let origin = SnapshotOrigin {
         cluster: ClusterId(1),
         member: MemberId(1),
-        etcd: String::new(),
-        state: Moment(0),
-        current: true,
+        etcd_version: String::new(),
+        state_at: Moment(0),
+        is_linearizable: true,
     };
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let now = || Moment(1);
     let request = BaseRequest::new(&archive, &origin, &now, progress);
     let written = prepare_base(&request, &backend)?.publish(now())?;

@@ -12,9 +12,9 @@
 mod keyspaces;
 
 use keyspaces::{HOST, Keyspace, all_of, cut, forget, now, prepare, told, told_followed};
-use rekindle_archive::format::files::{FileEntry, FileKind, Files};
+use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Identity, Protection, Sealing, Store};
+use rekindle_archive::{Archive, EncryptionMode, Identity, Protection, Store};
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -33,13 +33,13 @@ fn main() -> Result<(), Failed> {
     fs::create_dir(directory)?;
     let identity = Identity::generate();
     fs::write(directory.join("identity.txt"), identity.file_text().as_bytes())?;
-    let sealing = Sealing::To(vec![identity.public()]);
-    let plain = write(&directory.join("plain"), Sealing::Unencrypted, &[])?;
+    let sealing = EncryptionMode::Recipients(vec![identity.public()]);
+    let plain = write(&directory.join("plain"), EncryptionMode::Unencrypted, &[])?;
     let sealed = write(&directory.join("sealed"), sealing, &[identity])?;
     assert_eq!(plain, sealed);
     fs::write(directory.join("records.txt"), plain)?;
     let erased = directory.join("erased");
-    write(&erased, Sealing::Unencrypted, &[])?;
+    write(&erased, EncryptionMode::Unencrypted, &[])?;
     let archive = Archive::open(Store::directory(&erased)?)?;
     forget(&archive, &all_of("/registry/pods/1"), &|| Moment(1_790_000_500_000))?;
     fs::write(directory.join("erased.txt"), told(&archive)?)?;
@@ -50,8 +50,8 @@ fn followed(directory: &Path) -> Result<(), Failed> {
     let identities = Identity::parse_file(&fs::read_to_string(directory.join("identity.txt"))?)?;
     let place = directory.join("followed");
     fs::create_dir(&place)?;
-    let sealing = Sealing::To(identities.iter().map(Identity::public).collect());
-    let protection = Protection { sealing, signers: Vec::new() };
+    let sealing = EncryptionMode::Recipients(identities.iter().map(Identity::public).collect());
+    let protection = Protection { encryption: sealing, signers: Vec::new() };
     let archive = Archive::init(Store::directory(&place)?, now(), &protection)?;
     let archive = archive.with_identities(&identities)?;
     let mut keyspace = Keyspace::new();
@@ -71,20 +71,20 @@ fn followed(directory: &Path) -> Result<(), Failed> {
         writer.append(&cut(&keyspace, first, keyspace.revision), now())?;
     }
     forget(&archive, &all_of("/secret"), &now)?;
-    archive.add_files(&some_files(), now())?;
+    archive.add_host_files(&some_files(), now())?;
     fs::write(directory.join("followed.txt"), told_followed(&archive)?)?;
     Ok(())
 }
 
-fn some_files() -> Files {
+fn some_files() -> HostFilesBackup {
     let entry = |path: &str, mode, what| {
         let path = format!("/etc/kubernetes{path}");
-        FileEntry { path, mode, owner: 0, group: 70_000, what }
+        FileEntry { path, mode, uid: 0, gid: 70_000, kind: what }
     };
-    Files {
+    HostFilesBackup {
         host: "node-1".to_owned(),
-        asked: vec!["/etc/kubernetes".to_owned()],
-        left_out: vec!["/var/lib/kubelet/config.yaml".to_owned()],
+        requested: vec!["/etc/kubernetes".to_owned()],
+        skipped: vec!["/var/lib/kubelet/config.yaml".to_owned()],
         entries: vec![
             entry("", 0o755, FileKind::Directory),
             entry("/ca.key", 0o600, FileKind::File(b"a key".to_vec())),
@@ -94,9 +94,9 @@ fn some_files() -> Files {
 }
 
 /// Writes one, and tells what it brings back.
-fn write(place: &Path, sealing: Sealing, identities: &[Identity]) -> Result<String, Failed> {
+fn write(place: &Path, sealing: EncryptionMode, identities: &[Identity]) -> Result<String, Failed> {
     fs::create_dir(place)?;
-    let protection = Protection { sealing, signers: Vec::new() };
+    let protection = Protection { encryption: sealing, signers: Vec::new() };
     let archive = Archive::init(Store::directory(place)?, Moment(1_790_000_000_000), &protection)?;
     let spool = tempfile::tempdir()?;
     let clock = AtomicI64::new(1_790_000_000_000);

@@ -8,7 +8,7 @@
 //! compresses (with digest and filter, as a save does) and opens again, how many times smaller blocks
 //! become, and the bytes of all of them.
 
-use rekindle_archive::format::block::{Builder, Filled, Packing};
+use rekindle_archive::format::block::{BlockSettings, Builder, RawBlock};
 use rekindle_bolt::{Halt, Pair, ReadAt, Visit, check};
 use rekindle_etcd::{Backend, RecordKey, Revision, read_record, schema};
 use std::error::Error;
@@ -38,7 +38,7 @@ fn main() -> Result<(), Failure> {
 /// What a level does.
 struct Level {
     name: String,
-    packing: Packing,
+    packing: BlockSettings,
     block: Builder,
     raw: usize,
     stored: usize,
@@ -49,8 +49,8 @@ struct Level {
 impl Level {
     fn new(name: String) -> Result<Self, Failure> {
         let packing = match &*name {
-            "dense" => Packing::DENSE,
-            level => Packing { level: level.parse()?, ..Packing::QUICK },
+            "dense" => BlockSettings::DENSE,
+            level => BlockSettings { level: level.parse()?, ..BlockSettings::FAST },
         };
         let (compressing, opening) = (Duration::ZERO, Duration::ZERO);
         let (block, raw, stored) = (Builder::default(), 0, 0);
@@ -68,10 +68,10 @@ impl Level {
     fn work(&mut self) -> Result<(), Failure> {
         let Some(block) = self.block.take() else { return Ok(()) };
         let (stored, entry) =
-            timed(&mut self.compressing, || Filled::compress(block, self.packing))?;
+            timed(&mut self.compressing, || RawBlock::compress(block, self.packing))?;
         let records = timed(&mut self.opening, || entry.open_unchecked(&stored))?;
         drop(records);
-        self.raw += entry.raw;
+        self.raw += entry.raw_bytes;
         self.stored += stored.len();
         Ok(())
     }

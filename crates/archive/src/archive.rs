@@ -2,16 +2,18 @@
 
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
-use crate::format::header::{HEADER_MAX, Header, Moment};
-use crate::format::{ArchiveId, Domain, Fingerprint, FormatFault, Generation, Kind, TimelineId};
+use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
+use crate::format::{
+    ArchiveId, DigestDomain, Fingerprint, FormatError, Generation, ObjectKind, TimelineId,
+};
 use crate::keys::{
-    self, ArchiveKeys, Identity, Keys, Protection, Public, Recipient, RekeyPlan, RekeyRequest,
-    Sealing, Secret, Secrets, Signer, SigningKey,
+    self, ArchiveKeys, EncryptionMode, GenerationKeys, Identity, Keys, Protection, Recipient,
+    RekeyPlan, RekeyRequest, Secret, Secrets, Signer, SigningKey,
 };
 use crate::names::KeyName;
 use crate::plan::order;
-use crate::stock::Stock;
-use crate::store::{Listed, Store, StoreFaultKind};
+use crate::stock::Inventory;
+use crate::store::{ListedObject, Store, StoreErrorKind};
 use crate::{names, object};
 use rekindle_etcd::{ClusterId, Revision};
 use serde::{Deserialize, Serialize};
@@ -27,9 +29,9 @@ pub struct Archive {
 }
 
 /// The format version of the archive's JSON files.
-pub(crate) const FORMAT: u16 = 1;
+pub(crate) const FORMAT_VERSION: u16 = 1;
 /// Maximum size of a JSON file, in bytes.
-pub(crate) const JSON_MAX: u64 = 1 << 20;
+pub(crate) const MAX_JSON_BYTES: u64 = 1 << 20;
 
 /// The contents of `archive.json`. Unknown fields are ignored.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,9 +49,9 @@ struct ArchiveFile {
 impl ArchiveFile {
     /// Reads `archive.json` from a store, and parses the archive ID in it.
     fn read(store: &Store) -> Result<(Self, ArchiveId), Error> {
-        let bytes = match store.read(names::ARCHIVE, JSON_MAX) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => {
-                return Err(Error::NoArchive { place: store.place().to_owned() });
+        let bytes = match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
+            Err(error) if error.kind == StoreErrorKind::NotFound => {
+                return Err(Error::NoArchive { place: store.location().to_owned() });
             }
             read => read?,
         };
@@ -109,7 +111,10 @@ pub struct Listing {
 impl Listing {
     /// The errors of unreadable base backups, except those whose names show that they are older
     /// than `base` in the same timeline.
-    pub fn unreadable_beside<'a>(&'a self, base: &'a BaseEntry) -> impl Iterator<Item = &'a Error> {
+    pub fn unreadable_not_older_than<'a>(
+        &'a self,
+        base: &'a BaseEntry,
+    ) -> impl Iterator<Item = &'a Error> {
         let own = format!("{}/", names::bases(base.header.facts.timeline));
         let is_older = move |error: &Error| {
             let name = error.object().filter(|name| name.contains(&own));
@@ -131,9 +136,10 @@ impl Archive {
     /// Creates an unencrypted archive in an empty location.
     ///
     /// # Errors
-    /// [`Error::IsArchive`], [`Error::NotEmpty`], [`Error::Store`].
+    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::Store`].
     pub fn init_unencrypted(store: Store, created: Moment) -> Result<Self, Error> {
-        let protection = Protection { sealing: Sealing::Unencrypted, signers: Vec::new() };
+        let protection =
+            Protection { encryption: EncryptionMode::Unencrypted, signers: Vec::new() };
         Self::init(store, created, &protection)
     }
 
@@ -141,42 +147,44 @@ impl Archive {
     /// encrypted to the recipients. The returned archive has only the public keys.
     ///
     /// # Errors
-    /// [`Error::IsArchive`], [`Error::NotEmpty`], [`Error::NoRecipients`], [`Error::Store`].
+    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::NoRecipients`], [`Error::Store`].
     pub fn init(store: Store, created: Moment, protection: &Protection) -> Result<Self, Error> {
-        let place = store.place().to_owned();
-        match store.read(names::ARCHIVE, JSON_MAX) {
-            Ok(_) => return Err(Error::IsArchive { place }),
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => {}
-            Err(fault) => return Err(fault.into()),
+        let place = store.location().to_owned();
+        match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
+            Ok(_) => return Err(Error::ArchiveExists { place }),
+            Err(error) if error.kind == StoreErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
         }
-        if !Self::can_begin(&store)? {
+        if !Self::can_init(&store)? {
             return Err(Error::NotEmpty { place });
         }
         let id = ArchiveId(object::random_id()?.0);
-        let secret = match &protection.sealing {
-            Sealing::Unencrypted => None,
-            Sealing::To(recipients) if recipients.is_empty() => return Err(Error::NoRecipients),
-            Sealing::To(recipients) => {
+        let secret = match &protection.encryption {
+            EncryptionMode::Unencrypted => None,
+            EncryptionMode::Recipients(recipients) if recipients.is_empty() => {
+                return Err(Error::NoRecipients);
+            }
+            EncryptionMode::Recipients(recipients) => {
                 Some(Secret { identity: Identity::generate(), recipients: recipients.clone() })
             }
         };
         let identity = secret.as_ref().map(|secret| &secret.identity);
-        let public = Public::of(id, None, identity, &protection.signers);
+        let public = GenerationKeys::derive(id, None, identity, &protection.signers);
         // Store the secret key before anything can be encrypted to it.
-        let seal = |secret| keys::create_key_object(&store, id, Generation::FIRST, secret);
+        let seal = |secret| keys::create_key_file(&store, id, Generation::FIRST, secret);
         let key_object = secret.as_ref().map(seal).transpose()?;
         let file = ArchiveFile {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             requires: public.requires(),
             archive: id.to_string(),
-            created: shown(created),
-            keys: ArchiveKeys::of(&public),
+            created: format_time(created),
+            keys: ArchiveKeys::from_generation(&public),
         };
         match store.create(names::ARCHIVE, to_json(&file)) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => {
+            Err(error) if error.kind == StoreErrorKind::Exists => {
                 // The unused key decrypts nothing, so a failure to remove it is harmless.
                 key_object.into_iter().for_each(|name| drop(store.remove(&name)));
-                Err(Error::IsArchive { place })
+                Err(Error::ArchiveExists { place })
             }
             done => {
                 done?;
@@ -190,16 +198,16 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn can_begin(store: &Store) -> Result<bool, Error> {
-        let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Object(..)));
-        Ok(store.has_only(is_key)?)
+    pub fn can_init(store: &Store) -> Result<bool, Error> {
+        let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Secret(..)));
+        Ok(store.all_names_match(is_key)?)
     }
 
     /// Whether the store contains timelines. If it has no `archive.json`, that file was lost.
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn has_histories(store: &Store) -> Result<bool, Error> {
+    pub fn has_timelines(store: &Store) -> Result<bool, Error> {
         Ok(!store.list(names::TIMELINES)?.is_empty())
     }
 
@@ -208,14 +216,14 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::NoArchive`] only if the store reports that `archive.json` does not exist;
-    /// [`Error::TooNew`]; [`Error::Requires`]; [`Error::Json`]; [`Error::Unendorsed`];
+    /// [`Error::UnsupportedVersion`]; [`Error::UnsupportedFeature`]; [`Error::Json`]; [`Error::Unendorsed`];
     /// [`Error::Store`].
     pub fn open(store: Store) -> Result<Self, Error> {
         let (file, id) = ArchiveFile::read(&store)?;
         let object = store.full_name(names::ARCHIVE);
         let first = file.keys.check(&object, id, &file.requires, None)?;
         let later = match first.recipient {
-            Some(_) => keys::later_generations(&store, id, &first)?,
+            Some(_) => keys::load_later_generations(&store, id, &first)?,
             None => Vec::new(),
         };
         Ok(Self { store, id, keys: Arc::new(Keys::new(first, later)) })
@@ -225,11 +233,11 @@ impl Archive {
     /// unencrypted.
     ///
     /// # Errors
-    /// [`Error::WrongIdentity`]; [`Error::KeysGone`]; [`Error::KeyObject`], [`Error::SwappedKey`]
-    /// or [`Error::Stranger`] if no other key file can be decrypted; [`Error::Store`].
+    /// [`Error::WrongIdentity`]; [`Error::KeyFileMissing`]; [`Error::KeyObject`], [`Error::KeyMismatch`]
+    /// or [`Error::Misplaced`] if no other key file can be decrypted; [`Error::Store`].
     pub fn with_identities(self, identities: &[Identity]) -> Result<Self, Error> {
         let own = self.store.clone();
-        self.opened(&[&own], identities)
+        self.with_decrypted_keys(&[&own], identities)
     }
 
     /// Like [`Self::with_identities`], but also reads the key files of a copy, in case this archive
@@ -243,12 +251,16 @@ impl Archive {
         copy: &Store,
     ) -> Result<Self, Error> {
         let own = self.store.clone();
-        self.opened(&[&own, copy], identities)
+        self.with_decrypted_keys(&[&own, copy], identities)
     }
 
     /// Adds the secret keys that `identities` can decrypt from the key files in `stores`.
-    fn opened(self, stores: &[&Store], identities: &[Identity]) -> Result<Self, Error> {
-        if !self.keys.is_sealed() {
+    fn with_decrypted_keys(
+        self,
+        stores: &[&Store],
+        identities: &[Identity],
+    ) -> Result<Self, Error> {
+        if !self.keys.is_encrypted() {
             return Ok(self);
         }
         let secrets = Secrets::open(stores, self.keys.generations(), identities)?;
@@ -260,15 +272,15 @@ impl Archive {
     /// Sets the key that signs new objects. Does nothing if the archive has no signers.
     ///
     /// # Errors
-    /// [`Error::ForeignSigningKey`].
+    /// [`Error::UntrustedSigningKey`].
     pub fn with_signing_key(self, key: SigningKey) -> Result<Self, Error> {
         if self.signers().is_empty() {
             return Ok(self);
         }
         let signer = key.public();
         if !self.signers().contains(&signer) {
-            let (place, signer) = (self.store.place().to_owned(), signer.to_string());
-            return Err(Error::ForeignSigningKey { place, signer });
+            let (place, signer) = (self.store.location().to_owned(), signer.to_string());
+            return Err(Error::UntrustedSigningKey { place, signer });
         }
         let mut keys = Keys::clone(&self.keys);
         keys.signing = Some(key);
@@ -282,7 +294,7 @@ impl Archive {
     pub fn check_writable(&self) -> Result<(), Error> {
         match self.signers().is_empty() || self.keys.signing.is_some() {
             true => Ok(()),
-            false => Err(Error::NoSigningKey { place: self.store.place().to_owned() }),
+            false => Err(Error::NoSigningKey { place: self.store.location().to_owned() }),
         }
     }
 
@@ -291,26 +303,24 @@ impl Archive {
     /// exist.
     ///
     /// # Errors
-    /// [`Error::KeysGone`]; [`Error::KeysChanged`]; [`Error::Store`].
-    pub(crate) fn check_openable(&self) -> Result<(), Error> {
-        if !self.is_sealed() {
+    /// [`Error::KeyFileMissing`]; [`Error::KeysChanged`]; [`Error::Store`].
+    pub(crate) fn check_recipients_current(&self) -> Result<(), Error> {
+        if !self.is_encrypted() {
             return Ok(());
         }
-        let (newest, place) = (self.generation(), || self.store.place().to_owned());
+        let (newest, place) = (self.generation(), || self.store.location().to_owned());
         let keys = self.store.list(names::KEYS)?;
-        let mut found = Err(Error::KeysGone { place: place() });
+        let mut found = Err(Error::KeyFileMissing { place: place() });
         for key in &keys {
             match names::parse_key(&key.name) {
                 Some(KeyName::Public(generation)) if generation > newest => {
                     return Err(Error::KeysChanged { place: place() });
                 }
-                Some(KeyName::Object(generation, _)) if generation == newest && found.is_err() => {
-                    found = match self.store.read(&key.name, JSON_MAX) {
+                Some(KeyName::Secret(generation, _)) if generation == newest && found.is_err() => {
+                    found = match self.store.read(&key.name, MAX_JSON_BYTES) {
                         // A client that only writes backups may lack permission to read key files.
-                        Err(fault) if fault.kind == StoreFaultKind::Denied => Ok(()),
-                        sealed => {
-                            keys::check_key_object(&self.store.full_name(&key.name), &sealed?)
-                        }
+                        Err(error) if error.kind == StoreErrorKind::Denied => Ok(()),
+                        sealed => keys::check_key_file(&self.store.full_name(&key.name), &sealed?),
                     };
                 }
                 _ => {}
@@ -324,13 +334,13 @@ impl Archive {
     /// # Errors
     /// [`Error::KeysChanged`]; [`Error::Store`].
     pub(crate) fn check_newest_keys(&self) -> Result<(), Error> {
-        if !self.is_sealed() {
+        if !self.is_encrypted() {
             return Ok(());
         }
         match self.store.modified(&names::public_keys(self.generation().next())) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(()),
-            Err(fault) => Err(fault.into()),
-            Ok(_) => Err(Error::KeysChanged { place: self.store.place().to_owned() }),
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(_) => Err(Error::KeysChanged { place: self.store.location().to_owned() }),
         }
     }
 
@@ -338,28 +348,28 @@ impl Archive {
     /// the directory under the mount point.
     ///
     /// # Errors
-    /// [`Error::NoArchive`]; [`Error::Stranger`]; [`Error::Json`]; [`Error::Store`].
-    pub(crate) fn check_place(&self) -> Result<(), Error> {
-        let (_, there) = ArchiveFile::read(&self.store)?;
-        match there == self.id {
+    /// [`Error::NoArchive`]; [`Error::Misplaced`]; [`Error::Json`]; [`Error::Store`].
+    pub(crate) fn check_location(&self) -> Result<(), Error> {
+        let (_, existing) = ArchiveFile::read(&self.store)?;
+        match existing == self.id {
             true => Ok(()),
-            false => Err(Error::Stranger {
+            false => Err(Error::Misplaced {
                 object: self.store.full_name(names::ARCHIVE),
-                got: format!("archive {there}"),
+                got: format!("archive {existing}"),
                 want: format!("archive {}", self.id),
             }),
         }
     }
 
     /// Whether this process can read objects written with the newest key generation.
-    pub(crate) fn can_open(&self) -> bool {
-        !self.is_sealed() || self.keys.secret("", self.generation()).is_ok()
+    pub(crate) fn can_decrypt(&self) -> bool {
+        !self.is_encrypted() || self.keys.secret("", self.generation()).is_ok()
     }
 
     /// Whether the archive is encrypted, so that reading requires a private key.
     #[must_use]
-    pub fn is_sealed(&self) -> bool {
-        self.keys.is_sealed()
+    pub fn is_encrypted(&self) -> bool {
+        self.keys.is_encrypted()
     }
 
     /// The public keys that may sign new objects. Empty if the archive is unsigned.
@@ -378,7 +388,7 @@ impl Archive {
     /// Whether the current or an earlier key generation has this fingerprint. If so, the current
     /// keys were endorsed by a holder of that generation's secret key.
     #[must_use]
-    pub fn has_had(&self, fingerprint: &Fingerprint) -> bool {
+    pub fn has_fingerprint(&self, fingerprint: &Fingerprint) -> bool {
         self.keys.generations().any(|public| public.fingerprint == *fingerprint)
     }
 
@@ -402,13 +412,13 @@ impl Archive {
     /// # Errors
     /// [`Error::Rekey`]; [`Error::Closed`].
     pub fn plan_rekey(&self, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
-        keys::plan(&self.keys, self.store.place(), request)
+        keys::plan(&self.keys, self.store.location(), request)
     }
 
     /// Executes a key change, and returns the archive reopened with public keys only.
     ///
     /// # Errors
-    /// [`RekeyFault::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]. After an error,
+    /// [`RekeyError::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]. After an error,
     /// the newest keys are either unchanged or as planned.
     pub fn rekey(&self, plan: &RekeyPlan, now: Moment) -> Result<Self, Error> {
         keys::execute(&self.store, self.id, &self.keys, plan, now)?;
@@ -422,26 +432,26 @@ impl Archive {
     /// Creates a copy with the same archive ID in an empty location, or opens an existing copy.
     ///
     /// # Errors
-    /// [`Error::NotEmpty`]; [`Error::Stranger`] if the location holds another archive; the errors
+    /// [`Error::NotEmpty`]; [`Error::Misplaced`] if the location holds another archive; the errors
     /// of [`Self::open`].
-    pub fn begin_copy(&self, store: Store) -> Result<Self, Error> {
-        let there = match Self::open(store.clone()) {
+    pub fn open_or_init_copy(&self, store: Store) -> Result<Self, Error> {
+        let existing = match Self::open(store.clone()) {
             Err(Error::NoArchive { place }) => {
-                if !Self::can_begin(&store)? {
+                if !Self::can_init(&store)? {
                     return Err(Error::NotEmpty { place });
                 }
                 // As in `init`, the key files are written before `archive.json`.
                 self.copy_keys(&store, |name| !name.ends_with(".json"))?;
-                let file = self.store.read(names::ARCHIVE, JSON_MAX)?;
+                let file = self.store.read(names::ARCHIVE, MAX_JSON_BYTES)?;
                 store.create(names::ARCHIVE, file.into())?;
                 Self::open(store.clone())?
             }
             opened => opened?,
         };
-        if there.id != self.id {
-            return Err(Error::Stranger {
-                object: there.store.full_name(names::ARCHIVE),
-                got: format!("archive {}", there.id),
+        if existing.id != self.id {
+            return Err(Error::Misplaced {
+                object: existing.store.full_name(names::ARCHIVE),
+                got: format!("archive {}", existing.id),
                 want: format!("archive {}", self.id),
             });
         }
@@ -452,7 +462,7 @@ impl Archive {
     }
 
     /// This archive with its keys, but accessed through another store.
-    pub(crate) fn elsewhere(&self, store: Store) -> Self {
+    pub(crate) fn with_store(&self, store: Store) -> Self {
         Self { store, ..self.clone() }
     }
 
@@ -465,7 +475,7 @@ impl Archive {
         let keys = self.store.list(names::KEYS)?;
         let mut keys = keys.iter().filter_map(|key| names::parse_key(&key.name));
         let newest = self.generation();
-        Ok(keys.any(|key| matches!(key, KeyName::Object(it, _) if it > newest)))
+        Ok(keys.any(|key| matches!(key, KeyName::Secret(it, _) if it > newest)))
     }
 
     /// Restores missing or corrupt public key files in `place`, a copy of this archive, and returns
@@ -473,23 +483,23 @@ impl Archive {
     /// undone.
     ///
     /// # Errors
-    /// [`Error::Stranger`] if `place` holds another archive; the error from opening `place` if a
+    /// [`Error::Misplaced`] if `place` holds another archive; the error from opening `place` if a
     /// restored file does not validate.
-    pub fn mend_public_keys(&self, place: &Store) -> Result<usize, Error> {
-        let (_, there) = ArchiveFile::read(place)?;
-        if there != self.id {
+    pub fn repair_public_keys(&self, place: &Store) -> Result<usize, Error> {
+        let (_, existing) = ArchiveFile::read(place)?;
+        if existing != self.id {
             let object = place.full_name(names::ARCHIVE);
-            let (got, want) = (format!("archive {there}"), format!("archive {}", self.id));
-            return Err(Error::Stranger { object, got, want });
+            let (got, want) = (format!("archive {existing}"), format!("archive {}", self.id));
+            return Err(Error::Misplaced { object, got, want });
         }
         let is_public =
-            |it: &Listed| matches!(names::parse_key(&it.name), Some(KeyName::Public(_)));
+            |it: &ListedObject| matches!(names::parse_key(&it.name), Some(KeyName::Public(_)));
         let mut mended = 0;
         for found in self.store.list(names::KEYS)?.into_iter().filter(is_public) {
-            let bytes = self.store.read(&found.name, JSON_MAX)?;
-            let before = match place.read(&found.name, JSON_MAX) {
+            let bytes = self.store.read(&found.name, MAX_JSON_BYTES)?;
+            let before = match place.read(&found.name, MAX_JSON_BYTES) {
                 Ok(theirs) if theirs == bytes => continue,
-                Err(fault) if fault.kind == StoreFaultKind::NotFound => None,
+                Err(fault) if fault.kind == StoreErrorKind::NotFound => None,
                 theirs => Some(theirs?),
             };
             let full_name = place.full_name(&found.name);
@@ -517,9 +527,9 @@ impl Archive {
     /// [`Transfer`](crate::Transfer).
     fn copy_keys(&self, to: &Store, wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
         for key in self.store.list(names::KEYS)?.into_iter().filter(|found| wanted(&found.name)) {
-            let bytes = self.store.read(&key.name, JSON_MAX)?;
-            let is_sealed = matches!(names::parse_key(&key.name), Some(KeyName::Object(..)));
-            if !is_sealed || keys::check_key_object(&key.name, &bytes).is_ok() {
+            let bytes = self.store.read(&key.name, MAX_JSON_BYTES)?;
+            let is_sealed = matches!(names::parse_key(&key.name), Some(KeyName::Secret(..)));
+            if !is_sealed || keys::check_key_file(&key.name, &bytes).is_ok() {
                 to.create(&key.name, bytes.into())?;
             }
         }
@@ -544,7 +554,7 @@ impl Archive {
     /// [`Error::Store`] if the store cannot be listed. Unreadable base backups are reported in the
     /// listing.
     pub fn list(&self) -> Result<Listing, Error> {
-        self.list_of(self.bases_by_name()?)
+        self.read_base_headers(self.list_base_objects()?)
     }
 
     /// Reads the headers of the given base backups only, so that a caller can skip those it already
@@ -552,12 +562,12 @@ impl Archive {
     ///
     /// # Errors
     /// As [`Self::list`].
-    pub fn list_of(&self, found: Vec<Listed>) -> Result<Listing, Error> {
-        let starts = self.store.read_starts(found.clone(), HEADER_MAX as u64);
+    pub fn read_base_headers(&self, found: Vec<ListedObject>) -> Result<Listing, Error> {
+        let starts = self.store.read_starts(found.clone(), MAX_HEADER_LEN as u64);
         let (mut listing, mut gone) = (Listing::default(), Vec::new());
         for (found, start) in found.into_iter().zip(starts) {
             match start {
-                Err(fault) if fault.kind == StoreFaultKind::NotFound => gone.push((found, fault)),
+                Err(fault) if fault.kind == StoreErrorKind::NotFound => gone.push((found, fault)),
                 start => {
                     match start.map_err(Error::from).and_then(|it| self.base_entry(found, &it)) {
                         Ok(base) => listing.bases.push(base),
@@ -569,8 +579,8 @@ impl Archive {
         if !gone.is_empty() {
             // A base backup that is no longer listed was pruned concurrently, which is not an
             // error.
-            let there = self.bases_by_name()?;
-            gone.retain(|(found, _)| there.contains(found));
+            let existing = self.list_base_objects()?;
+            gone.retain(|(found, _)| existing.contains(found));
             listing.unreadable.extend(gone.into_iter().map(|(_, fault)| fault.into()));
         }
         order::sort(&mut listing.bases);
@@ -581,7 +591,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn bases_by_name(&self) -> Result<Vec<Listed>, Error> {
+    pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
         let mut found = self.store.list(names::TIMELINES)?;
         found.retain(|found| found.name.ends_with(".base"));
         Ok(found)
@@ -601,33 +611,33 @@ impl Archive {
         Ok(listed.iter().filter_map(|found| last_of(&found.name)).max().unwrap_or_default())
     }
 
-    fn base_entry(&self, found: Listed, start: &[u8]) -> Result<BaseEntry, Error> {
+    fn base_entry(&self, found: ListedObject, start: &[u8]) -> Result<BaseEntry, Error> {
         let name = self.store.full_name(&found.name);
-        let header = object::parse(self, &name, Kind::Base, start)?;
+        let header = object::parse(self, &name, ObjectKind::Base, start)?;
         let facts = &header.facts;
         let own = names::base(facts.timeline, facts.last, facts.index, facts.id);
         if own != found.name {
             let (got, want) = (format!("the object name {own}"), "this name".to_owned());
-            return Err(Error::Stranger { object: name, got, want });
+            return Err(Error::Misplaced { object: name, got, want });
         }
         let want = (header.size() as u64).saturating_add(header.body_bytes);
         if found.bytes < want {
-            return Err(Error::damaged(&name, FormatFault::Ends { what: "the object body" }));
+            return Err(Error::corrupt(&name, FormatError::Truncated { what: "the object body" }));
         }
         Ok(BaseEntry { name: found.name, bytes: found.bytes, header })
     }
 
     /// Lists the packs and segments of these timelines without reading them.
-    pub(crate) fn stock(
+    pub(crate) fn inventory(
         &self,
         timelines: impl Iterator<Item = TimelineId>,
-    ) -> Result<Stock, Error> {
+    ) -> Result<Inventory, Error> {
         let mut listed = Vec::new();
         for timeline in timelines.collect::<BTreeSet<_>>() {
             listed.append(&mut self.store.list(&names::packs(timeline))?);
             listed.append(&mut self.store.list(&names::log(timeline))?);
         }
-        Ok(Stock::of(listed))
+        Ok(Inventory::from_listing(listed))
     }
 
     /// Extends the object lock of the existing `wanted` objects that a base backup depends on, to
@@ -636,25 +646,25 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub(crate) fn lock_for_longer(
+    pub(crate) fn extend_locks(
         &self,
         parts: &[Part],
         wanted: impl Fn(&String) -> bool,
     ) -> Result<(), Error> {
-        let stock = self.stock(parts.iter().map(|part| part.timeline))?;
+        let inventory = self.inventory(parts.iter().map(|part| part.timeline))?;
         let mut names: BTreeSet<_> = BTreeSet::from([names::ARCHIVE.to_owned()]);
         names.extend(self.store.list(names::KEYS)?.into_iter().map(|key| key.name));
         for part in parts {
             names.insert(names::timeline(part.timeline));
-            match part.what {
+            match part.kind {
                 PartKind::Pack { id, .. } => _ = names.insert(names::pack(part.timeline, id)),
                 PartKind::Log { .. } => {
-                    names.extend(stock.touching(part).map(|it| it.name.clone()));
+                    names.extend(inventory.overlapping(part).map(|it| it.name.clone()));
                 }
             }
         }
         let names: Vec<_> = names.into_iter().filter(wanted).collect();
-        Ok(self.store.lock_for_longer(&names)?)
+        Ok(self.store.extend_locks(&names)?)
     }
 
     /// The cluster's current timeline: the newest one that is not the parent of another timeline
@@ -695,7 +705,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn began(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
+    pub fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
         let file = self.timeline_file(timeline)?;
         let began = file.and_then(|file| file.began.parse::<jiff::Timestamp>().ok());
         Ok(began.map(|began| Moment(began.as_millisecond())))
@@ -708,9 +718,9 @@ impl Archive {
         timeline: TimelineId,
     ) -> Result<Option<TimelineFile>, Error> {
         let name = names::timeline(timeline);
-        let bytes = match self.store.read(&name, JSON_MAX) {
-            Err(fault)
-                if matches!(fault.kind, StoreFaultKind::NotFound | StoreFaultKind::TooLarge) =>
+        let bytes = match self.store.read(&name, MAX_JSON_BYTES) {
+            Err(error)
+                if matches!(error.kind, StoreErrorKind::NotFound | StoreErrorKind::TooLarge) =>
             {
                 return Ok(None);
             }
@@ -722,7 +732,7 @@ impl Archive {
     /// Checks that the fields of a `timeline.json` produce the timeline's ID.
     ///
     /// # Errors
-    /// [`Error::Json`], [`Error::Stranger`]; [`Error::TooNew`] or [`Error::Requires`] if a later
+    /// [`Error::Json`], [`Error::Misplaced`]; [`Error::UnsupportedVersion`] or [`Error::UnsupportedFeature`] if a later
     /// version wrote the file.
     pub(crate) fn check_timeline(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let object = self.store.full_name(name);
@@ -731,7 +741,7 @@ impl Archive {
         let parent = file.parent.as_deref().map(TimelineId::parse);
         let id = number(&file.cluster).zip(Revision::new(file.fork)).and_then(|(cluster, fork)| {
             let parent = parent.map_or(Some(None), |parent| parent.map(Some))?;
-            Some(TimelineOrigin { parent, fork, reason: "" }.id(ClusterId(cluster)))
+            Some(TimelineOrigin { parent, fork_revision: fork, reason: "" }.id(ClusterId(cluster)))
         });
         let began: Result<jiff::Timestamp, _> = file.began.parse();
         let want = id.filter(|_| began.is_ok()).ok_or_else(|| Error::Json {
@@ -741,7 +751,7 @@ impl Archive {
         })?;
         match file.timeline == want.to_string() && names::timeline(want) == name {
             true => Ok(()),
-            false => Err(Error::Stranger {
+            false => Err(Error::Misplaced {
                 object,
                 got: format!("timeline {}", file.timeline),
                 want: format!("timeline {want}"),
@@ -754,7 +764,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`], [`Error::Json`].
-    pub(crate) fn timeline(
+    pub(crate) fn ensure_timeline(
         &self,
         cluster: ClusterId,
         origin: TimelineOrigin,
@@ -763,29 +773,29 @@ impl Archive {
         let id = origin.id(cluster);
         let name = names::timeline(id);
         let file = TimelineFile {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             requires: Vec::new(),
-            fork: origin.fork.get(),
+            fork: origin.fork_revision.get(),
             timeline: id.to_string(),
             cluster: cluster.to_string(),
             parent: origin.parent.map(|parent| parent.to_string()),
-            began: shown(began),
+            began: format_time(began),
             reason: origin.reason.to_owned(),
         };
         match self.store.create(&name, to_json(&file)) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => {}
+            Err(error) if error.kind == StoreErrorKind::Exists => {}
             done => done?,
         }
         let object = self.store.full_name(&name);
-        let there: TimelineFile = from_json(&object, &self.store.read(&name, JSON_MAX)?)?;
+        let existing: TimelineFile = from_json(&object, &self.store.read(&name, MAX_JSON_BYTES)?)?;
         let ours = [file.timeline, file.cluster];
-        let theirs = [there.timeline, there.cluster];
+        let theirs = [existing.timeline, existing.cluster];
         match ours == theirs {
             true => Ok(id),
             false => {
                 let [got, want] = [theirs, ours]
                     .map(|[timeline, cluster]| format!("timeline {timeline} of cluster {cluster}"));
-                Err(Error::Stranger { object, got, want })
+                Err(Error::Misplaced { object, got, want })
             }
         }
     }
@@ -797,7 +807,7 @@ pub(crate) struct TimelineOrigin {
     /// The parent timeline, if any.
     pub parent: Option<TimelineId>,
     /// The last revision shared with the parent, or 0 if unknown.
-    pub fork: Revision,
+    pub fork_revision: Revision,
     /// A human-readable reason why the timeline started.
     pub reason: &'static str,
 }
@@ -805,8 +815,9 @@ pub(crate) struct TimelineOrigin {
 impl TimelineOrigin {
     fn id(self, cluster: ClusterId) -> TimelineId {
         let parent = self.parent.map_or([0; 16], |parent| parent.0);
-        let parts = [&cluster.0.to_le_bytes()[..], &parent, &self.fork.get().to_le_bytes()];
-        let digest = Domain::Timeline.digest(&parts);
+        let parts =
+            [&cluster.0.to_le_bytes()[..], &parent, &self.fork_revision.get().to_le_bytes()];
+        let digest = DigestDomain::Timeline.digest(&parts);
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(byte, digit)| *byte = digit);
         TimelineId(id)
@@ -843,12 +854,14 @@ pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
             fault: "format version 0 is invalid".to_owned(),
         });
     }
-    if format > FORMAT {
-        let (object, newest) = (object.to_owned(), FORMAT);
-        return Err(Error::TooNew { object, got: format, newest });
+    if format > FORMAT_VERSION {
+        let (object, newest) = (object.to_owned(), FORMAT_VERSION);
+        return Err(Error::UnsupportedVersion { object, got: format, newest });
     }
-    if let Some(what) = requires.into_iter().find(|what| !keys::KNOWN.contains(&what.as_str())) {
-        return Err(Error::Requires { object: object.to_owned(), what });
+    if let Some(what) =
+        requires.into_iter().find(|what| !keys::SUPPORTED_FEATURES.contains(&what.as_str()))
+    {
+        return Err(Error::UnsupportedFeature { object: object.to_owned(), what });
     }
     serde_json::from_slice(bytes).map_err(json)
 }
@@ -859,14 +872,14 @@ pub(crate) fn now() -> Moment {
 }
 
 /// Whether `moment` is so far in the future that the clock that recorded it must have been wrong.
-pub(crate) fn is_to_come(moment: Moment) -> bool {
+pub(crate) fn is_in_future(moment: Moment) -> bool {
     /// The tolerated clock skew between hosts, in milliseconds.
     const DIFFER: i64 = 5 * 60_000;
     moment.0 > now().0.saturating_add(DIFFER)
 }
 
 /// Formats a time as RFC 3339 for the JSON files.
-pub(crate) fn shown(moment: Moment) -> String {
+pub(crate) fn format_time(moment: Moment) -> String {
     jiff::Timestamp::from_millisecond(moment.0).map_or_else(|_| String::new(), |at| at.to_string())
 }
 
@@ -874,17 +887,17 @@ pub(crate) fn shown(moment: Moment) -> String {
 mod tests {
     use super::*;
 
-    fn an_archive() -> Archive {
+    fn memory_archive() -> Archive {
         Archive::init_unencrypted(Store::memory().unwrap(), Moment(0)).unwrap()
     }
 
     #[test]
-    fn an_archive_is_made_once() {
-        let archive = an_archive();
+    fn init_rejects_existing_archive() {
+        let archive = memory_archive();
         let store = archive.store().clone();
         assert_eq!(Archive::open(store.clone()).unwrap().id(), archive.id());
         let again = Archive::init_unencrypted(store, Moment(0)).unwrap_err();
-        assert!(matches!(again, Error::IsArchive { .. }), "{again}");
+        assert!(matches!(again, Error::ArchiveExists { .. }), "{again}");
 
         let store = Store::memory().unwrap();
         let none = Archive::open(store.clone()).unwrap_err();
@@ -895,7 +908,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_archive_of_ours_is_refused() {
+    fn open_rejects_invalid_archives() {
         let check = |json: &str, want: &str| {
             let store = Store::memory().unwrap();
             store.create(names::ARCHIVE, json.as_bytes().to_vec()).unwrap();
@@ -920,18 +933,19 @@ mod tests {
     }
 
     #[test]
-    fn timelines_are_made_once_and_agree() {
-        let archive = an_archive();
-        let origin = TimelineOrigin { parent: None, fork: Revision::default(), reason: "first" };
+    fn timeline_creation_is_idempotent() {
+        let archive = memory_archive();
+        let origin =
+            TimelineOrigin { parent: None, fork_revision: Revision::default(), reason: "first" };
         let (a, b) = (ClusterId(1), ClusterId(2));
-        let one = archive.timeline(a, origin, Moment(0)).unwrap();
-        assert_eq!(archive.timeline(a, origin, Moment(1)).unwrap(), one);
-        assert_ne!(archive.timeline(b, origin, Moment(0)).unwrap(), one);
+        let one = archive.ensure_timeline(a, origin, Moment(0)).unwrap();
+        assert_eq!(archive.ensure_timeline(a, origin, Moment(1)).unwrap(), one);
+        assert_ne!(archive.ensure_timeline(b, origin, Moment(0)).unwrap(), one);
         let child = TimelineOrigin {
             parent: Some(one),
-            fork: Revision::new(7).unwrap(),
+            fork_revision: Revision::new(7).unwrap(),
             reason: "restored",
         };
-        assert_ne!(archive.timeline(a, child, Moment(0)).unwrap(), one);
+        assert_ne!(archive.ensure_timeline(a, child, Moment(0)).unwrap(), one);
     }
 }

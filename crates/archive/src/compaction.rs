@@ -3,14 +3,14 @@
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::TimelineId;
-use crate::index::notes_of;
+use crate::index::read_segment_metas;
 use crate::plan::cover::SegmentEntry;
-use crate::store::{Listed, StoreFaultKind};
-use crate::tail::Erased;
+use crate::store::{ListedObject, StoreErrorKind};
+use crate::tail::ErasedObjects;
 use rekindle_etcd::Revision;
 
 /// How often the log is listed when a segment disappears: capture replaces its heartbeat regularly.
-const LISTINGS: usize = 3;
+const MAX_LIST_ATTEMPTS: usize = 3;
 
 impl Archive {
     /// The highest compact revision that was observed while the cluster was at `revision` or below.
@@ -26,15 +26,15 @@ impl Archive {
         revision: Revision,
     ) -> Result<Option<Revision>, Error> {
         let mut highest = None;
-        for _ in 0..LISTINGS {
+        for _ in 0..MAX_LIST_ATTEMPTS {
             let mut has_vanished = false;
-            for notes in notes_of(self, self.segments_around(timeline, revision)?) {
-                match notes {
-                    Ok(notes) => highest = highest.max(notes.compact_revision_at(revision)),
-                    Err(Error::Store(fault)) if fault.kind == StoreFaultKind::NotFound => {
+            for meta in read_segment_metas(self, self.segments_around(timeline, revision)?) {
+                match meta {
+                    Ok(meta) => highest = highest.max(meta.compact_revision_at(revision)),
+                    Err(Error::Store(fault)) if fault.kind == StoreErrorKind::NotFound => {
                         has_vanished = true;
                     }
-                    Err(error) if error.is_damage() => {}
+                    Err(error) if error.is_corrupt_or_missing() => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -51,12 +51,13 @@ impl Archive {
         &self,
         timeline: TimelineId,
         revision: Revision,
-    ) -> Result<Vec<Listed>, Error> {
-        let erased = Erased::read(self)?;
-        let log = erased.living_log(&self.stock(std::iter::once(timeline))?, timeline);
+    ) -> Result<Vec<ListedObject>, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let log = erased.live_segments(&self.inventory(std::iter::once(timeline))?, timeline);
         let next = revision.later(1).unwrap_or(revision);
         let is_around = |segment: &SegmentEntry| segment.first <= next && segment.last >= revision;
-        let listed = |segment: SegmentEntry| Listed { name: segment.name, bytes: segment.bytes };
+        let listed =
+            |segment: SegmentEntry| ListedObject { name: segment.name, bytes: segment.bytes };
         Ok(log.into_iter().filter(is_around).map(listed).collect())
     }
 }

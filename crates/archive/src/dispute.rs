@@ -12,7 +12,7 @@ use std::fmt;
 
 /// The `reason` in `timeline.json` that marks the parent's log as disputed. The text is part of the
 /// format.
-pub(crate) const DISPUTES: &str = "the cluster contradicts the log that was followed";
+pub(crate) const DISPUTE_REASON: &str = "the cluster contradicts the log that was followed";
 
 /// The end of a change log that may not match the cluster's real history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ pub struct Dispute {
     /// The first disputed revision.
     pub first: Revision,
     /// The timeline that the contradicting snapshot started.
-    pub by: TimelineId,
+    pub disputed_by: TimelineId,
 }
 
 impl fmt::Display for Dispute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { timeline, first, by } = self;
+        let Self { timeline, first, disputed_by: by } = self;
         write!(
             f,
             "the change log of timeline {timeline} may be wrong from revision {first} \
@@ -47,10 +47,10 @@ impl Archive {
             listing.bases.iter().map(|it| it.header.facts.timeline).collect();
         let mut disputes = Vec::new();
         for by in timelines.iter().copied().filter(|_| timelines.len() > 1) {
-            let file = self.timeline_file(by)?.filter(|file| file.reason == DISPUTES);
+            let file = self.timeline_file(by)?.filter(|file| file.reason == DISPUTE_REASON);
             let Some((timeline, fork)) = file.and_then(|file| file.parent()) else { continue };
             let first = fork.later(1).filter(|_| timelines.contains(&timeline));
-            disputes.extend(first.map(|first| Dispute { timeline, first, by }));
+            disputes.extend(first.map(|first| Dispute { timeline, first, disputed_by: by }));
         }
         Ok(disputes)
     }

@@ -1,8 +1,8 @@
 //! The error type of archive operations.
 
-use crate::format::{FormatFault, Generation};
-use crate::keys::{Closed, RekeyFault};
-use crate::store::{StoreFault, StoreFaultKind};
+use crate::format::{FormatError, Generation};
+use crate::keys::{KeyUnavailableReason, RekeyError};
+use crate::store::{StoreError, StoreErrorKind};
 use crate::write::Contradiction;
 use rekindle_etcd::Revision;
 
@@ -12,14 +12,14 @@ use rekindle_etcd::Revision;
 pub enum Error {
     /// A storage request failed.
     #[error(transparent)]
-    Store(#[from] StoreFault),
+    Store(#[from] StoreError),
     /// An object is corrupt, or is not in a supported format.
     #[error("cannot read {object}: {fault}")]
-    Damaged {
+    Corrupt {
         /// The object's full path or URL.
         object: String,
         /// The defect that was found.
-        fault: FormatFault,
+        fault: FormatError,
     },
     /// The location has no `archive.json`.
     #[error("no archive found at {place}")]
@@ -29,7 +29,7 @@ pub enum Error {
     },
     /// An archive cannot be created because the location already holds one.
     #[error("an archive already exists at {place}")]
-    IsArchive {
+    ArchiveExists {
         /// The archive's location.
         place: String,
     },
@@ -44,7 +44,7 @@ pub enum Error {
         "unsupported format version {got} in {object}: this version of rekindle supports format \
          versions up to {newest}"
     )]
-    TooNew {
+    UnsupportedVersion {
         /// The file's full path or URL.
         object: String,
         /// The file's format version.
@@ -56,7 +56,7 @@ pub enum Error {
     #[error(
         "unsupported archive feature \"{what}\": {object} requires a newer version of rekindle"
     )]
-    Requires {
+    UnsupportedFeature {
         /// The file's full path or URL.
         object: String,
         /// The name of the unsupported feature.
@@ -72,7 +72,7 @@ pub enum Error {
     },
     /// An object's contents belong to another archive, timeline or object name.
     #[error("misplaced object {object}: its contents belong to {got}, not to {want}")]
-    Stranger {
+    Misplaced {
         /// The object's full path or URL.
         object: String,
         /// The archive, timeline or name that the contents belong to.
@@ -82,13 +82,13 @@ pub enum Error {
     },
     /// The secret key that decrypts an object is unavailable.
     #[error("cannot decrypt {object} (key generation {generation}): {why}")]
-    Closed {
+    KeyUnavailable {
         /// The object's full path or URL.
         object: String,
         /// The key generation that the object is encrypted to.
         generation: Generation,
         /// The reason why the secret key is unavailable.
-        why: Closed,
+        why: KeyUnavailableReason,
     },
     /// None of the given private keys decrypts any of the archive's key files.
     #[error(
@@ -104,7 +104,7 @@ pub enum Error {
         "missing encryption key: archive {place} is encrypted, but its key file is missing from \
          keys/"
     )]
-    KeysGone {
+    KeyFileMissing {
         /// The archive's location.
         place: String,
     },
@@ -119,7 +119,7 @@ pub enum Error {
     },
     /// A key file is corrupt or does not match its name.
     #[error("invalid key file {object}: {fault}")]
-    KeyObject {
+    InvalidKeyFile {
         /// The object's full path or URL.
         object: String,
         /// The defect that was found.
@@ -130,7 +130,7 @@ pub enum Error {
         "key mismatch: the archive's public key for generation {generation} does not match \
              the secret key in {object}; an attacker may have replaced the public key"
     )]
-    SwappedKey {
+    KeyMismatch {
         /// The key file's full path or URL.
         object: String,
         /// The affected key generation.
@@ -147,7 +147,7 @@ pub enum Error {
     },
     /// An encrypted archive contains an unencrypted object.
     #[error("unencrypted object in an encrypted archive: {object} does not belong to this archive")]
-    NotSealed {
+    NotEncrypted {
         /// The object's full path or URL.
         object: String,
     },
@@ -179,7 +179,7 @@ pub enum Error {
     },
     /// The given signing key is not one of the archive's signers.
     #[error("untrusted signing key: {signer} is not a signer of archive {place}")]
-    ForeignSigningKey {
+    UntrustedSigningKey {
         /// The archive's location.
         place: String,
         /// The public half of the signing key.
@@ -193,7 +193,7 @@ pub enum Error {
         "cannot save host files to {place}: the archive is not encrypted, and host files contain \
          private keys"
     )]
-    FilesUnsealed {
+    FilesNeedEncryption {
         /// The archive's location.
         place: String,
     },
@@ -205,16 +205,16 @@ pub enum Error {
     },
     /// A host name cannot be used in an object name.
     #[error("invalid host name \"{host}\"")]
-    NoHost {
+    InvalidHost {
         /// The invalid host name.
         host: String,
     },
     /// A requested key change is invalid or could not be applied.
     #[error(transparent)]
-    Rekey(#[from] RekeyFault),
+    Rekey(#[from] RekeyError),
     /// Encryption failed.
     #[error("cannot encrypt {what}: {cause}")]
-    Sealing {
+    Encryption {
         /// A description of the data that was being encrypted.
         what: &'static str,
         /// The error message from age.
@@ -222,7 +222,7 @@ pub enum Error {
     },
     /// The snapshot is not a valid etcd database.
     #[error(transparent)]
-    Source(#[from] rekindle_etcd::Error),
+    InvalidSnapshot(#[from] rekindle_etcd::Error),
     /// The frame, which holds every bucket except the records, cannot be written.
     #[error("cannot write etcd's metadata buckets (members, leases, users): {0}")]
     Frame(#[from] rekindle_bolt::BulkError),
@@ -241,11 +241,11 @@ pub enum Error {
         /// The record's position, or a description of where it is.
         record: String,
         /// The reason why the record was rejected.
-        fault: FormatFault,
+        fault: FormatError,
     },
     /// The operating system did not provide a resource, such as random bytes or a thread.
     #[error("{what}: {cause}")]
-    Machine {
+    Os {
         /// The operation that failed.
         what: &'static str,
         /// The operating system's error message.
@@ -291,7 +291,7 @@ pub enum Error {
         "change log mismatch: base backup {base} depends on revisions {first} to {last}, but \
              the archive now has different data for these revisions"
     )]
-    Log {
+    LogMismatch {
         /// The name of the affected base backup.
         base: String,
         /// The first revision of the range.
@@ -312,7 +312,7 @@ pub enum Error {
     Lagging,
     /// Writing the base backup took so long that the objects it reuses may have been pruned.
     #[error("the base backup exceeded the time limit of 12 hours")]
-    TooLate,
+    TimeLimitExceeded,
     /// While a base backup or merged segment was being written, data that it depends on was pruned
     /// or erased.
     #[error(
@@ -334,7 +334,7 @@ pub enum Error {
     },
     /// Another writer has claimed the change log.
     #[error("another writer is active: the change log of {place} is now written by {host}")]
-    Overtaken {
+    WriterSuperseded {
         /// The archive's location.
         place: String,
         /// The host name of that writer.
@@ -345,7 +345,7 @@ pub enum Error {
         "missing writer claim {object}: this file records which host writes the change log. \
              The file was deleted, or the location now points to different storage"
     )]
-    ClaimGone {
+    ClaimMissing {
         /// The full path or URL of the missing object.
         object: String,
     },
@@ -367,25 +367,25 @@ pub enum Error {
     },
     /// The caller asked the operation to stop.
     #[error("interrupted")]
-    Stopped,
+    Interrupted,
 }
 
 impl Error {
     /// The full path or URL of the object that the error is about, if any.
     pub(crate) fn object(&self) -> Option<&str> {
         match self {
-            Self::Store(StoreFault { object, .. })
-            | Self::Damaged { object, .. }
-            | Self::TooNew { object, .. }
-            | Self::Requires { object, .. }
+            Self::Store(StoreError { object, .. })
+            | Self::Corrupt { object, .. }
+            | Self::UnsupportedVersion { object, .. }
+            | Self::UnsupportedFeature { object, .. }
             | Self::Json { object, .. }
-            | Self::NotSealed { object }
+            | Self::NotEncrypted { object }
             | Self::Unsigned { object }
             | Self::WrongSignature { object }
             | Self::Unendorsed { object }
             | Self::Missing { object }
-            | Self::Closed { object, .. }
-            | Self::Stranger { object, .. } => Some(object),
+            | Self::KeyUnavailable { object, .. }
+            | Self::Misplaced { object, .. } => Some(object),
             _ => None,
         }
     }
@@ -393,16 +393,16 @@ impl Error {
     /// Whether an object is missing or corrupt, or its encryption key is lost, so that another
     /// object with the same data may be used instead. False for unreachable storage and for formats
     /// of later releases.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub(crate) fn is_corrupt_or_missing(&self) -> bool {
         match self {
-            Self::Damaged { fault, .. } => !fault.is_too_new(),
-            Self::Store(fault) => {
-                matches!(fault.kind, StoreFaultKind::NotFound | StoreFaultKind::TooLarge)
+            Self::Corrupt { fault: error, .. } => !error.is_too_new(),
+            Self::Store(error) => {
+                matches!(error.kind, StoreErrorKind::NotFound | StoreErrorKind::TooLarge)
             }
-            Self::Closed { why, .. } => why.is_lost(),
+            Self::KeyUnavailable { why, .. } => why.is_lost(),
             Self::Missing { .. }
-            | Self::Stranger { .. }
-            | Self::NotSealed { .. }
+            | Self::Misplaced { .. }
+            | Self::NotEncrypted { .. }
             | Self::Unsigned { .. }
             | Self::WrongSignature { .. } => true,
             _ => false,
@@ -410,14 +410,14 @@ impl Error {
     }
 
     /// Converts a failure to read an object that a base backup depends on.
-    pub(crate) fn reading(fault: StoreFault) -> Self {
-        match fault.kind {
-            StoreFaultKind::NotFound => Self::Missing { object: fault.object },
-            _ => fault.into(),
+    pub(crate) fn from_read_error(error: StoreError) -> Self {
+        match error.kind {
+            StoreErrorKind::NotFound => Self::Missing { object: error.object },
+            _ => error.into(),
         }
     }
 
-    pub(crate) fn damaged(object: &str, fault: FormatFault) -> Self {
-        Self::Damaged { object: object.to_owned(), fault }
+    pub(crate) fn corrupt(object: &str, error: FormatError) -> Self {
+        Self::Corrupt { object: object.to_owned(), fault: error }
     }
 }

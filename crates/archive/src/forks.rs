@@ -5,8 +5,8 @@
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::FormatFault;
-use crate::index::{Clip, Indexed};
+use crate::format::FormatError;
+use crate::index::{IndexedObject, RevisionSpan};
 use crate::object::OpenedRun;
 use crate::plan::cover::SegmentEntry;
 use rekindle_etcd::Revision;
@@ -35,16 +35,16 @@ impl Fork {
 pub(crate) fn find(
     archive: &Archive,
     mut segments: Vec<&SegmentEntry>,
-    mut go_on: impl FnMut() -> Result<(), Error>,
+    mut check_stop: impl FnMut() -> Result<(), Error>,
 ) -> Result<Vec<Fork>, Error> {
     segments.retain(|segment| !segment.is_empty());
     segments.sort_by_key(|segment| (segment.first, segment.last));
     let mut forks = Vec::new();
     // The readable segment with the highest last revision so far. Any segment that overlaps an
     // earlier one also overlaps this one, so all are compared transitively.
-    let mut farthest: Option<(&SegmentEntry, Option<Side>)> = None;
+    let mut farthest: Option<(&SegmentEntry, Option<ComparedSegment>)> = None;
     for segment in segments {
-        go_on()?;
+        check_stop()?;
         let Some((before, opened)) = farthest.as_mut().filter(|(it, _)| it.last >= segment.first)
         else {
             farthest = Some((segment, None));
@@ -72,36 +72,37 @@ pub(crate) fn find(
 
 /// A segment under comparison. Caches the last slice read, because many small segments fall into
 /// the same slice.
-struct Side {
-    indexed: Indexed,
-    last: Option<(Clip, Option<OpenedRun>)>,
+struct ComparedSegment {
+    indexed: IndexedObject,
+    cached_slice: Option<(RevisionSpan, Option<OpenedRun>)>,
 }
 
-impl Side {
+impl ComparedSegment {
     /// The slice that contains `revision` (`None` if corrupt), and the slice's last revision.
-    fn at(&mut self, revision: Revision) -> Result<(Option<&OpenedRun>, Revision), Error> {
-        let known = self.last.take().filter(|((from, to), _)| (*from..=*to).contains(&revision));
+    fn slice_at(&mut self, revision: Revision) -> Result<(Option<&OpenedRun>, Revision), Error> {
+        let known =
+            self.cached_slice.take().filter(|((from, to), _)| (*from..=*to).contains(&revision));
         let slice = match known {
             Some(known) => known,
             None => {
                 let rest = (revision, Revision::MAX);
                 let clip = self.indexed.slices(rest).first().copied().unwrap_or(rest);
-                (clip, unless_damaged(self.indexed.slice(clip))?)
+                (clip, ignore_corrupt(self.indexed.slice(clip))?)
             }
         };
-        let ((_, end), run) = self.last.insert(slice);
+        let ((_, end), run) = self.cached_slice.insert(slice);
         Ok((run.as_ref(), *end))
     }
 }
 
-fn open(archive: &Archive, segment: &SegmentEntry) -> Result<Option<Side>, Error> {
-    let indexed = unless_damaged(Indexed::open(archive, &segment.name, segment.bytes))?;
-    Ok(indexed.map(|indexed| Side { indexed, last: None }))
+fn open(archive: &Archive, segment: &SegmentEntry) -> Result<Option<ComparedSegment>, Error> {
+    let indexed = ignore_corrupt(IndexedObject::open(archive, &segment.name, segment.bytes))?;
+    Ok(indexed.map(|indexed| ComparedSegment { indexed, cached_slice: None }))
 }
 
-fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+fn ignore_corrupt<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Store(fault)) => Err(fault.into()),
+        Err(Error::Store(error)) => Err(error.into()),
         read => Ok(read.ok()),
     }
 }
@@ -109,13 +110,13 @@ fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
 /// The first revision in the range at which two segments differ. Corrupt slices are skipped,
 /// because reading them reports the corruption.
 fn compare(
-    one: &mut Side,
-    other: &mut Side,
-    (first, last): Clip,
+    one: &mut ComparedSegment,
+    other: &mut ComparedSegment,
+    (first, last): RevisionSpan,
 ) -> Result<Option<Revision>, Error> {
     let mut next = Some(first);
     while let Some(from) = next.filter(|from| *from <= last) {
-        let ((this, end), (that, other_end)) = (one.at(from)?, other.at(from)?);
+        let ((this, end), (that, other_end)) = (one.slice_at(from)?, other.slice_at(from)?);
         let to = end.min(other_end).min(last);
         if let Some((this, that)) = this.zip(that)
             && let Ok(Some(revision)) = first_difference(this, that, (from, to))
@@ -132,9 +133,9 @@ fn first_difference(
     one: &OpenedRun,
     other: &OpenedRun,
     (first, last): (Revision, Revision),
-) -> Result<Option<Revision>, FormatFault> {
-    let erased = [one, other].map(|run| run.header.facts.erased);
-    let (mut one, mut other) = (one.within(first, last), other.within(first, last));
+) -> Result<Option<Revision>, FormatError> {
+    let erased = [one, other].map(|run| run.header.facts.has_erased);
+    let (mut one, mut other) = (one.records_within(first, last), other.records_within(first, last));
     // An erased record has an empty value.
     let is_blank = |value: &[u8], erased: bool| erased && value.is_empty();
     loop {

@@ -2,14 +2,14 @@
 //! bucket.
 
 use crate::error::Error;
-use crate::format::base::FRAME_MAX;
+use crate::format::base::MAX_FRAME_BYTES;
 use rekindle_bolt::{BulkWriter, Damage, Db, Halt, Layout, Pair, Part, Visit, check};
 use rekindle_etcd::schema;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 /// Maximum total size of a frame's keys and values, in bytes.
-const BYTES_MAX: usize = FRAME_MAX / 2;
+const MAX_CONTENT_BYTES: usize = MAX_FRAME_BYTES / 2;
 
 /// The key-value pairs of a bucket, sorted by key.
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -28,7 +28,7 @@ impl Frame {
     /// Fails if the file is corrupt.
     pub(crate) fn parse(file: &[u8]) -> Result<(Self, usize), Error> {
         let db = Db::open(file).map_err(rekindle_etcd::Error::from)?;
-        let mut reading = Reading { frame: Self::default(), bucket: Vec::new() };
+        let mut reading = FrameVisitor { frame: Self::default(), bucket: Vec::new() };
         check(&db, &mut reading).map_err(|halt| match halt {
             Halt::Read(error) => rekindle_etcd::Error::from(error).into(),
             Halt::Stopped(error) => error,
@@ -37,7 +37,7 @@ impl Frame {
     }
 
     /// Creates an empty bucket unless it exists.
-    pub(crate) fn bucket(&mut self, name: &[u8]) {
+    pub(crate) fn ensure_bucket(&mut self, name: &[u8]) {
         self.buckets.entry(name.to_vec()).or_default();
     }
 
@@ -47,8 +47,8 @@ impl Frame {
     /// [`Error::FrameTooLarge`].
     pub(crate) fn add(&mut self, bucket: &[u8], pair: Pair<'_>) -> Result<(), Error> {
         self.bytes += pair.key.len() + pair.value.len();
-        if self.bytes > BYTES_MAX {
-            return Err(Error::FrameTooLarge { max: BYTES_MAX });
+        if self.bytes > MAX_CONTENT_BYTES {
+            return Err(Error::FrameTooLarge { max: MAX_CONTENT_BYTES });
         }
         let pairs = self.buckets.entry(bucket.to_vec()).or_default();
         pairs.push((pair.key.to_vec(), pair.value.to_vec()));
@@ -83,8 +83,8 @@ impl Frame {
             }
         }
         self.buckets.insert(bucket.to_vec(), all.into_iter().collect());
-        match self.bytes > BYTES_MAX {
-            true => Err(Error::FrameTooLarge { max: BYTES_MAX }),
+        match self.bytes > MAX_CONTENT_BYTES {
+            true => Err(Error::FrameTooLarge { max: MAX_CONTENT_BYTES }),
             false => Ok(()),
         }
     }
@@ -122,17 +122,17 @@ impl Frame {
 }
 
 /// A visitor that builds a frame from a bbolt file.
-struct Reading {
+struct FrameVisitor {
     frame: Frame,
     bucket: Vec<u8>,
 }
 
-impl Visit for Reading {
+impl Visit for FrameVisitor {
     type Stop = Error;
 
     fn bucket(&mut self, name: &[u8]) -> Result<(), Error> {
         self.bucket = name.to_vec();
-        self.frame.bucket(name);
+        self.frame.ensure_bucket(name);
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl Visit for Reading {
     }
 
     fn damage(&mut self, part: Part, damage: &Damage) -> Result<(), Error> {
-        refuse(part, damage)
+        reject_corruption(part, damage)
     }
 }
 
@@ -155,7 +155,7 @@ impl Visit for Reading {
 ///
 /// # Errors
 /// [`Error::Source`] if the contents are corrupt.
-pub(crate) fn refuse(part: Part, damage: &Damage) -> Result<(), Error> {
+pub(crate) fn reject_corruption(part: Part, damage: &Damage) -> Result<(), Error> {
     match part {
         Part::Bookkeeping => Ok(()),
         Part::Content => {
@@ -170,9 +170,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn frame_round_trips() {
         let mut frame = Frame::default();
-        frame.bucket(b"empty");
+        frame.ensure_bucket(b"empty");
         let pair = |key, value| Pair { key, value, is_bucket: false };
         frame.add(b"lease", pair(b"a", b"1")).unwrap();
         frame.add(b"lease", pair(b"b", b"")).unwrap();

@@ -45,40 +45,47 @@ mod witness;
 mod write;
 
 pub use archive::{Archive, BaseEntry, Listing};
-pub use conflict::{Conflict, Consistency, NotCompared};
+pub use conflict::{Conflict, ConsistencyReport, SkippedComparison};
 pub use dispute::Dispute;
-pub use earlier::Earlier;
+pub use earlier::TruncatedBase;
 pub use error::Error;
-pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, Forgot, Forgotten, plan_forget};
-pub use format::segment::{AtMoment, last_certain};
-pub use host::FilesEntry;
+pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
+pub use format::segment::{RevisionAtTime, last_monotonic_index};
+pub use host::HostFilesEntry;
 pub use keys::{
-    Closed, EncryptedHeader, Identity, KeyFault, Protection, Recipient, RekeyFault, RekeyPlan,
-    RekeyRequest, Sealing, Signer, SigningKey, SnapshotEncryptor, open_sealed, stated,
+    EncryptedHeader, EncryptionMode, Identity, KeyError, KeyUnavailableReason, Protection,
+    Recipient, RekeyError, RekeyPlan, RekeyRequest, Signer, SigningKey, SnapshotEncryptor,
+    decrypt_stream, verify_statement,
 };
 pub use log::{
-    Activity, Change, Claim, Cut, Cutter, Journal, Kept, LogEnd, LogView, LogWriter, Merge, Merger,
-    Merging, Signs, Witness, Written,
+    Change, Claim, Journal, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
+    MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WriterActivity,
+    WrittenSegment,
 };
-pub use look::{FoundRecord, Versions, When};
+pub use look::{FoundRecord, KeyVersions, WriteTime};
 pub use names::Epoch;
-pub use prune::{GRACE, Policy, PrunePlan, PruneRequest, Pruned, Reason, plan_prune, store_time};
-pub use read::{BaseRecords, objects_of, read_base};
-pub use stats::{AgeUse, KindUse, Stats, dead, stats};
+pub use prune::{
+    GRACE_PERIOD_MS, PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason,
+    plan_prune, store_time,
+};
+pub use read::{BaseRecords, objects_to_read, read_base};
+pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
 pub use store::RangedObject;
 pub use store::{
-    Finding as ProbeFinding, Listed, Place, Probe, Provider, Reader, Retention, RetentionMode,
-    Store, StoreFault, StoreFaultKind, StoreOptions, Traffic, Upload, Wanted,
+    ListedObject, Location, ObjectReader, Probe, ProbeFinding, Provider, Retention, RetentionMode,
+    Store, StoreCapability, StoreError, StoreErrorKind, StoreOptions, Traffic, Upload,
 };
-pub use tail::{Following, LogRange, Tail};
-pub use transfer::{Item, Left, Transfer, Transferred};
-pub use users::{UsersDrift, UsersFrom};
-pub use verified::Verified;
+pub use tail::{LogAfterBase, LogRange, Tail};
+pub use transfer::{SkippedObject, Transfer, TransferItem, TransferSummary};
+pub use users::{UsersDrift, UsersSource};
+pub use verified::VerificationRecord;
 pub use verify::{
-    Finding, Level, Point, Verdict, Verification, VerifyProgress, VerifyRequest, Word,
+    Finding, FindingKind, PointResult, Verdict, Verification, VerificationLevel, VerifyProgress,
+    VerifyRequest,
 };
 pub use witness::{MemberHash, WitnessEntry};
 pub use write::{
-    BaseRequest, BaseWritten, Comparison, Continuity, ContinuityNotice, Contradiction,
-    ContradictionKind, Counts, Origin, PreparedBase, Progress, prepare_base,
+    BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Contradiction,
+    ContradictionKind, PreparedBase, PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress,
+    prepare_base,
 };

@@ -19,7 +19,7 @@
 //! Numbers other than levels have 20 digits, so that names sort numerically. Names exist for people
 //! and for ordering. The object's header is authoritative.
 
-use crate::format::files::is_host;
+use crate::format::files::is_valid_host;
 use crate::format::header::Moment;
 use crate::format::{Generation, ObjectId, TimelineId};
 use rekindle_etcd::{RaftIndex, Revision};
@@ -35,7 +35,7 @@ pub(crate) fn public_keys(generation: Generation) -> String {
     format!("{KEYS}/{:020}.json", generation.0)
 }
 
-pub(crate) fn key_object(generation: Generation, id: ObjectId) -> String {
+pub(crate) fn key_file(generation: Generation, id: ObjectId) -> String {
     format!("{KEYS}/{:020}-{id}.age", generation.0)
 }
 
@@ -43,10 +43,10 @@ pub(crate) fn key_object(generation: Generation, id: ObjectId) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyName {
     Public(Generation),
-    Object(Generation, ObjectId),
+    Secret(Generation, ObjectId),
 }
 
-/// Parses a name built by [`public_keys`] or [`key_object`].
+/// Parses a name built by [`public_keys`] or [`key_file`].
 pub(crate) fn parse_key(name: &str) -> Option<KeyName> {
     let stem = name.strip_prefix(KEYS)?.strip_prefix('/')?;
     let number = |text: &str| text.parse().ok().map(Generation);
@@ -58,7 +58,7 @@ pub(crate) fn parse_key(name: &str) -> Option<KeyName> {
         None => {
             let (generation, id) = stem.strip_suffix(".age")?.split_once('-')?;
             let (generation, id) = (number(generation)?, ObjectId::parse(id)?);
-            (KeyName::Object(generation, id), key_object(generation, id))
+            (KeyName::Secret(generation, id), key_file(generation, id))
         }
     };
     (again == name).then_some(parsed)
@@ -125,12 +125,12 @@ impl std::fmt::Display for Epoch {
 
 /// The name of a liveness marker, which shows that the writer is running while it writes no
 /// segments.
-pub(crate) fn sign(timeline: TimelineId, epoch: Epoch, id: ObjectId) -> String {
+pub(crate) fn liveness_marker(timeline: TimelineId, epoch: Epoch, id: ObjectId) -> String {
     format!("{}/{:020}-{id}.alive", claims(timeline), epoch.0)
 }
 
-/// Parses the epoch from a name built by [`sign`].
-pub(crate) fn parse_sign(name: &str) -> Option<Epoch> {
+/// Parses the epoch from a name built by [`liveness_marker`].
+pub(crate) fn parse_liveness_marker(name: &str) -> Option<Epoch> {
     let (_, stem) = name.strip_suffix(".alive")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Epoch)
 }
@@ -160,14 +160,14 @@ pub(crate) fn segment(timeline: TimelineId, name: SegmentName, id: ObjectId) -> 
 }
 
 /// The directory of a timeline's unmerged (level 0) segments.
-pub(crate) fn written(timeline: TimelineId) -> String {
+pub(crate) fn unmerged_dir(timeline: TimelineId) -> String {
     format!("{}/0", log(timeline))
 }
 
 /// A name that sorts just before all unmerged segments of `epoch` that start at revision `first` or
 /// later.
-pub(crate) fn written_before(timeline: TimelineId, epoch: Epoch, first: Revision) -> String {
-    format!("{}/{:020}-{:020}", written(timeline), epoch.0, first.get())
+pub(crate) fn unmerged_list_start(timeline: TimelineId, epoch: Epoch, first: Revision) -> String {
+    format!("{}/{:020}-{:020}", unmerged_dir(timeline), epoch.0, first.get())
 }
 
 /// The level of segments rewritten by an erasure. No base backup refers to such a segment.
@@ -242,11 +242,11 @@ pub(crate) fn parse_files(name: &str) -> Option<&str> {
     let (host, stem) = name.strip_prefix(HOSTS)?.strip_prefix('/')?.split_once('/')?;
     let (time, id) = stem.strip_suffix(".files")?.split_once('-')?;
     let at = Moment(time.parse().ok()?);
-    (is_host(host) && files(host, at, ObjectId::parse(id)?) == name).then_some(host)
+    (is_valid_host(host) && files(host, at, ObjectId::parse(id)?) == name).then_some(host)
 }
 
 /// Parses the time from a name built by [`files`].
-pub(crate) fn time_of_files(name: &str) -> Option<Moment> {
+pub(crate) fn parse_files_time(name: &str) -> Option<Moment> {
     let (_, stem) = name.strip_suffix(".files")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Moment)
 }
@@ -256,10 +256,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_files_say_host_and_time() {
+    fn files_name_encodes_host_and_time() {
         let name = files("node-1.example", Moment(12), ObjectId([2; 16]));
         assert_eq!(parse_files(&name), Some("node-1.example"));
-        assert_eq!(time_of_files(&name), Some(Moment(12)));
+        assert_eq!(parse_files_time(&name), Some(Moment(12)));
         let bad =
             ["", "host/a/1-x.files", &name.replace("node-1", ".."), &name.replace("12-", "012-")];
         for bad in bad {
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_witnesses_say_their_revisions() {
+    fn witness_name_encodes_revision() {
         let revision = Revision::new(12).unwrap();
         let name = witness(TimelineId([1; 16]), revision, ObjectId([2; 16]));
         assert_eq!(parse_witness(&name), Some(revision));
@@ -280,12 +280,12 @@ mod tests {
     }
 
     #[test]
-    fn names_of_keys_have_one_form() {
+    fn key_names_must_be_canonical() {
         let (generation, id) = (Generation(2), ObjectId([3; 16]));
         let public = public_keys(generation);
         assert_eq!(parse_key(&public), Some(KeyName::Public(generation)));
-        let object = key_object(generation, id);
-        assert_eq!(parse_key(&object), Some(KeyName::Object(generation, id)));
+        let object = key_file(generation, id);
+        assert_eq!(parse_key(&object), Some(KeyName::Secret(generation, id)));
         let short = public.replace("/0", "/");
         for other in ["", "keys", "keys/.json", "keys/2.json", "keys/x.age", &short, &public[1..]] {
             assert_eq!(parse_key(other), None, "{other}");
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_tell_their_epoch() {
+    fn claim_name_encodes_epoch() {
         let timeline = TimelineId([1; 16]);
         let name = claim(timeline, Epoch(7));
         assert_eq!(parse_claim(&name), Some(Epoch(7)));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_tell_their_revisions() {
+    fn segment_name_encodes_revisions() {
         let revision = |number| Revision::new(number).unwrap();
         let (first, last) = (revision(7), revision(1200));
         let own = SegmentName { level: 2, epoch: Epoch(31), first, last };

@@ -13,21 +13,21 @@
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
 
-use crate::archive::{Archive, BaseEntry, Listing, from_json, shown, to_json};
+use crate::archive::{Archive, BaseEntry, Listing, format_time, from_json, to_json};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
-use crate::format::header::{HEADER_MAX, Moment};
-use crate::format::{Domain, Facts, Kind, TimelineId, hex};
-use crate::plan::cover::{SegmentEntry, only_in, reach};
-use crate::plan::retain::{Known, Standing, newest_first, retain};
-pub use crate::plan::retain::{Policy, Reason};
-use crate::plan::standing::{Range, brought_back, restorable, standing};
-use crate::plan::verdict::Level;
+use crate::format::header::{MAX_HEADER_LEN, Moment};
+use crate::format::{DigestDomain, ObjectFacts, ObjectKind, TimelineId, hex};
+use crate::plan::cover::{SegmentEntry, cover_from, subtract_ranges};
+use crate::plan::retain::{LogAnchors, RetentionContext, newest_first, retain};
+pub use crate::plan::retain::{RetentionPolicy, RetentionReason};
+use crate::plan::standing::{Range, log_dependencies, restorable_log, restorable_revisions};
+use crate::plan::verdict::VerificationLevel;
 use crate::read::read_base;
-use crate::stock::Stock;
-use crate::store::{Listed, Store, StoreFaultKind};
+use crate::stock::Inventory;
+use crate::store::{ListedObject, Store, StoreErrorKind};
 use crate::tail::LogRange;
-use crate::write::missing_of;
+use crate::write::find_missing_in;
 use crate::{host, names, object};
 use rekindle_etcd::Revision;
 use roaring::RoaringBitmap;
@@ -38,23 +38,23 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 /// The grace period between marking an unneeded object and deleting it, in milliseconds.
-pub const GRACE: i64 = 24 * 60 * 60 * 1000;
+pub const GRACE_PERIOD_MS: i64 = 24 * 60 * 60 * 1000;
 /// The maximum time by which the pruning host's clock may be ahead of the store's, in milliseconds.
-const AHEAD_MAX: i64 = 60 * 60 * 1000;
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 /// Maximum size of a deletion mark, in bytes.
-const MARK_MAX: u64 = 256 << 20;
+const MAX_MARK_BYTES: u64 = 256 << 20;
 /// The format version of deletion marks.
-const FORMAT: u16 = 1;
+const FORMAT_VERSION: u16 = 1;
 
 /// The parameters of a prune.
 #[derive(Clone, Debug)]
 pub struct PruneRequest {
     /// The retention rules and limits.
-    pub policy: Policy,
+    pub policy: RetentionPolicy,
     /// The maximum number of base backups to delete in one run. The oldest are deleted first.
-    pub bases_max: usize,
-    /// The grace period in milliseconds. Always [`GRACE`], except in tests.
-    pub grace: i64,
+    pub max_deletions: usize,
+    /// The grace period in milliseconds. Always [`GRACE_PERIOD_MS`], except in tests.
+    pub grace_ms: i64,
     /// The current time by this host's clock.
     pub now: Moment,
 }
@@ -63,32 +63,32 @@ pub struct PruneRequest {
 #[derive(Clone, Debug)]
 pub struct PrunePlan {
     /// Every base backup, oldest first, with the reason to keep or delete it.
-    pub bases: Vec<(BaseEntry, Reason)>,
+    pub bases: Vec<(BaseEntry, RetentionReason)>,
     /// The number of base backups whose deletion is postponed to the next prune.
     pub postponed: usize,
     /// The objects that will be marked now and deleted after the grace period.
-    pub marked: Vec<Listed>,
+    pub marked: Vec<ListedObject>,
     /// The marked objects whose grace period has ended, and that will be deleted now.
-    pub collected: Vec<Listed>,
+    pub collected: Vec<ListedObject>,
     /// The revisions that will no longer be restorable.
     pub log: Vec<LogRange>,
     /// The revisions that a later base backup can still restore, but whose timestamps will be lost.
     pub undated: Vec<LogRange>,
     /// The host file backups that will be deleted because they predate all restore points.
-    pub files: Vec<Listed>,
+    pub files: Vec<ListedObject>,
     /// The number of unfinished files in a directory store that are older than the grace period.
     pub staged: usize,
     /// The objects that any base backup needed when the plan was created.
-    before: BTreeSet<String>,
+    needed_before: BTreeSet<String>,
     /// The marks that list any of those objects, and are therefore void.
-    void: Vec<Mark>,
-    parts: Parts,
+    void_marks: Vec<DeletionMark>,
+    parts: PartsByBase,
     request: PruneRequest,
 }
 
 /// The result of a prune.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneSummary {
     /// The number of base backups deleted.
     pub bases: usize,
     /// The number of objects newly marked for deletion.
@@ -100,7 +100,7 @@ pub struct Pruned {
     /// The number of unfinished files deleted.
     pub staged: usize,
     /// The objects that the store refused to delete, with its reason.
-    pub held: Vec<(String, String)>,
+    pub undeletable: Vec<(String, String)>,
 }
 
 /// The contents of a deletion mark, `prune/<id>.json`.
@@ -124,26 +124,26 @@ impl MarkFile {
     fn digest(&self) -> String {
         let kind: &[u8] = if self.erased { b"erased" } else { b"pruned" };
         let names = self.objects.join("\n");
-        hex(&Domain::Statement.digest(&[kind, self.marked.as_bytes(), names.as_bytes()]))
+        hex(&DigestDomain::Statement.digest(&[kind, self.marked.as_bytes(), names.as_bytes()]))
     }
 }
 
 /// A deletion mark that was read from the archive.
 #[derive(Clone, Debug)]
-struct Mark {
+struct DeletionMark {
     name: String,
     /// The time of marking by the marking host's clock, and by the store's clock.
-    marked: (Moment, Moment),
+    marked_at: (Moment, Moment),
     objects: BTreeSet<String>,
     erased: bool,
 }
 
-impl Mark {
+impl DeletionMark {
     /// Whether half of the grace period has passed, so that a save that starts now may outlast the
     /// rest.
-    fn is_old(&self, now: Moment) -> bool {
-        let (own, stores) = self.marked;
-        age(now, own).max(age(now, stores)) >= GRACE / 2
+    fn is_past_half_grace(&self, now: Moment) -> bool {
+        let (own, stores) = self.marked_at;
+        age(now, own).max(age(now, stores)) >= GRACE_PERIOD_MS / 2
     }
 }
 
@@ -152,36 +152,41 @@ impl Mark {
 /// # Errors
 /// Fails if any base backup or deletion mark cannot be read.
 pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
-    let look = Look::at(archive, request, Parts::new())?;
-    let mut reasons = retain(&look.bases, &request.policy, &look.known, request.now);
+    let look = PruneState::load(archive, request, PartsByBase::new())?;
+    let mut reasons = retain(&look.bases, &request.policy, &look.retention, request.now);
     for (base, reason) in look.bases.iter().zip(&mut reasons) {
-        if let Reason::Twin { base: other } = &reason
-            && !(is_settled(archive, other, request.now, request.grace)?
-                && is_same(archive, base, look.bases.iter().find(|base| base.name == *other))?)
+        if let RetentionReason::Duplicate { base: other } = &reason
+            && !(is_settled(archive, other, request.now, request.grace_ms)?
+                && restores_same_data(
+                    archive,
+                    base,
+                    look.bases.iter().find(|base| base.name == *other),
+                )?)
         {
-            *reason = Reason::Replaced;
+            *reason = RetentionReason::Replaced;
         }
     }
-    let mut left = request.bases_max;
+    let mut left = request.max_deletions;
     let mut postponed = 0;
-    for reason in reasons.iter_mut().filter(|reason| !reason.stays()) {
+    for reason in reasons.iter_mut().filter(|reason| !reason.is_kept()) {
         match left.checked_sub(1) {
             Some(fewer) => left = fewer,
             None => {
-                *reason = Reason::Postponed;
+                *reason = RetentionReason::Postponed;
                 postponed += 1;
             }
         }
     }
     let bases: Vec<_> = look.bases.iter().cloned().zip(reasons).collect();
-    let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.stays());
+    let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.is_kept());
     let needed_later = look.needed(stays);
     let before = look.needed(|_| true);
     // The plan uses this host's clock only. The store's clock is checked on execution.
-    let is_ripe = |mark: &Mark| age(request.now, mark.marked.0) >= request.grace;
-    let (ripe, marked) = look.marked(&before, is_ripe);
-    let unneeded = |found: &&Listed| !needed_later.contains(&found.name);
-    let marks = |found: &&Listed| !marked.contains(&found.name) && !ripe.contains(&found.name);
+    let is_expired = |mark: &DeletionMark| age(request.now, mark.marked_at.0) >= request.grace_ms;
+    let (ripe, marked) = look.marked(&before, is_expired);
+    let unneeded = |found: &&ListedObject| !needed_later.contains(&found.name);
+    let marks =
+        |found: &&ListedObject| !marked.contains(&found.name) && !ripe.contains(&found.name);
     let unneeded: Vec<_> = look.data.iter().filter(unneeded).collect();
     let marked = unneeded.iter().filter(|it| marks(it)).map(|it| (*it).clone()).collect();
     let ripe = unneeded.iter().filter(|it| ripe.contains(&it.name));
@@ -190,11 +195,11 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
     let void = void.cloned().collect();
     let staged = staged(archive, request)?.len();
     let files = archive.store().list(names::HOSTS)?;
-    let kept = bases.iter().filter(|(_, reason)| reason.stays());
-    let files = host::unneeded(&files, kept.map(|(base, _)| base.header.facts.state).min());
-    let log = look.log_without(&needed_later, &stays, brought_back);
-    let undated = look.log_without(&needed_later, &stays, |log, bases| {
-        restorable(log, &bases.iter().map(|(_, last)| *last).collect())
+    let kept = bases.iter().filter(|(_, reason)| reason.is_kept());
+    let files = host::prunable(&files, kept.map(|(base, _)| base.header.facts.state_at).min());
+    let log = look.lost_revisions(&needed_later, &stays, restorable_revisions);
+    let undated = look.lost_revisions(&needed_later, &stays, |log, bases| {
+        restorable_log(log, &bases.iter().map(|(_, last)| *last).collect())
     });
     let is_gone = |it: &LogRange| {
         log.iter().any(|gone| {
@@ -212,8 +217,8 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         undated,
         files,
         staged,
-        before,
-        void,
+        needed_before: before,
+        void_marks: void,
         parts,
         request,
     })
@@ -223,7 +228,7 @@ impl PrunePlan {
     /// Whether the prune has nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.going().next().is_none()
+        self.bases_to_delete().next().is_none()
             && self.marked.is_empty()
             && self.collected.is_empty()
             && self.files.is_empty()
@@ -231,8 +236,8 @@ impl PrunePlan {
     }
 
     /// The base backups that will be deleted.
-    pub fn going(&self) -> impl Iterator<Item = &BaseEntry> {
-        self.bases.iter().filter(|(_, reason)| !reason.stays()).map(|(base, _)| base)
+    pub fn bases_to_delete(&self) -> impl Iterator<Item = &BaseEntry> {
+        self.bases.iter().filter(|(_, reason)| !reason.is_kept()).map(|(base, _)| base)
     }
 
     /// Executes the plan. The archive is listed again, so that backups written since planning are
@@ -241,39 +246,39 @@ impl PrunePlan {
     /// # Errors
     /// [`Error::ClockAhead`], in which case nothing is deleted. Also fails if the archive cannot be
     /// read; completed deletions remain, and the next prune resumes the work.
-    pub fn carry_out(self, archive: &Archive) -> Result<Pruned, Error> {
-        let mut done = Pruned::default();
+    pub fn execute(self, archive: &Archive) -> Result<PruneSummary, Error> {
+        let mut done = PruneSummary::default();
         // Read the store's time before listing, so that a slow listing does not age the marks.
         let told = store_time(archive.store(), self.request.now);
         let is_full =
-            matches!(&told, Err(Error::Store(fault)) if fault.kind == StoreFaultKind::Full);
+            matches!(&told, Err(Error::Store(error)) if error.kind == StoreErrorKind::Full);
         let store_now = match told {
-            Err(full) if is_full => self.time_of_full(archive, full)?,
+            Err(full) if is_full => self.full_store_time(archive, full)?,
             told => told?,
         };
         // Remove void marks first: once the base backups are deleted, nothing shows that these
         // marks were premature.
-        for mark in &self.void {
-            void(archive, mark, &self.before, self.request.now)?;
+        for mark in &self.void_marks {
+            remove_void_mark(archive, mark, &self.needed_before, self.request.now)?;
         }
-        let going = self.going().map(|base| base.name.clone()).collect();
+        let going = self.bases_to_delete().map(|base| base.name.clone()).collect();
         if !is_full {
-            archive.leave_out(&going)?;
+            archive.remove_verified(&going)?;
         }
-        for (base, reason) in self.bases.iter().filter(|(_, reason)| !reason.stays()) {
-            if let Reason::Twin { base: other } = reason
-                && !is_settled(archive, other, store_now, self.request.grace)?
+        for (base, reason) in self.bases.iter().filter(|(_, reason)| !reason.is_kept()) {
+            if let RetentionReason::Duplicate { base: other } = reason
+                && !is_settled(archive, other, store_now, self.request.grace_ms)?
             {
                 continue;
             }
             match remove(archive, &base.name)? {
                 None => done.bases += 1,
-                Some(reason) => done.held.push((base.name.clone(), reason)),
+                Some(reason) => done.undeletable.push((base.name.clone(), reason)),
             }
         }
         if !is_full {
             // A concurrent verification may have recorded the deleted backups again.
-            archive.leave_out(&going)?;
+            archive.remove_verified(&going)?;
         }
         for found in &self.files {
             match remove(archive, &found.name)? {
@@ -281,23 +286,28 @@ impl PrunePlan {
                     done.collected += 1;
                     done.collected_bytes += found.bytes;
                 }
-                Some(reason) => done.held.push((found.name.clone(), reason)),
+                Some(reason) => done.undeletable.push((found.name.clone(), reason)),
             }
         }
-        let Self { parts, request, before, .. } = self;
-        let look = Look::at(archive, &request, parts)?;
+        let Self { parts, request, needed_before: before, .. } = self;
+        let look = PruneState::load(archive, &request, parts)?;
         let needed = look.needed(|_| true);
         // A mark asserts that none of its objects was needed since. If one was, the grace period
         // restarts.
         let before: BTreeSet<_> = before.union(&needed).cloned().collect();
         let (_, still) = look.marked(&before, |_| false);
-        let is_new = |it: &&Listed| !needed.contains(&it.name) && !still.contains(&it.name);
+        let is_new = |it: &&ListedObject| !needed.contains(&it.name) && !still.contains(&it.name);
         let fresh: Vec<_> = look.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
-        look.remove_ripe(archive, &before, (request.now, store_now, request.grace), &mut done)?;
+        look.remove_expired(
+            archive,
+            &before,
+            (request.now, store_now, request.grace_ms),
+            &mut done,
+        )?;
         look.remove_marks(archive, &before)?;
         // The deletions have freed space by now.
         if is_full {
-            archive.leave_out(&going)?;
+            archive.remove_verified(&going)?;
         }
         // Write the new mark last, when a full store has space for it.
         done.marked = fresh.len();
@@ -314,11 +324,11 @@ impl PrunePlan {
     /// Substitutes for the time of a full store, which accepts neither a probe object nor a new
     /// base backup that could need pruned data. This host's clock is trusted up to one day after
     /// the last base backup. A clock that is further ahead could make every backup look old.
-    fn time_of_full(&self, archive: &Archive, full: Error) -> Result<Moment, Error> {
-        let newest = self.bases.iter().max_by_key(|(base, _)| base.header.facts.ended);
+    fn full_store_time(&self, archive: &Archive, full: Error) -> Result<Moment, Error> {
+        let newest = self.bases.iter().max_by_key(|(base, _)| base.header.facts.ended_at);
         let Some((newest, _)) = newest else { return Err(full) };
         match age(self.request.now, archive.store().modified(&newest.name)?) {
-            ..=GRACE => Ok(self.request.now),
+            ..=GRACE_PERIOD_MS => Ok(self.request.now),
             _ => Err(full),
         }
     }
@@ -328,26 +338,30 @@ impl PrunePlan {
 /// that wrote it can no longer withdraw it.
 fn is_settled(archive: &Archive, base: &str, now: Moment, grace: i64) -> Result<bool, Error> {
     match archive.store().modified(base) {
-        Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(false),
+        Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
         // Clock skew can make the age negative.
         made => Ok(age(now, made?).max(0) >= grace),
     }
 }
 
 /// Whether two base backups with equal header fields also restore the same data.
-fn is_same(archive: &Archive, one: &BaseEntry, other: Option<&BaseEntry>) -> Result<bool, Error> {
+fn restores_same_data(
+    archive: &Archive,
+    one: &BaseEntry,
+    other: Option<&BaseEntry>,
+) -> Result<bool, Error> {
     let Some(other) = other else { return Ok(false) };
     let (one, other) = (read_base(archive, one)?, read_base(archive, other)?);
-    let content = |base: &Base| (base.hash, base.kubernetes, base.erased);
+    let content = |base: &Base| (base.hash, base.is_kubernetes, base.erased);
     Ok(content(&one) == content(&other) && one.frame == other.frame)
 }
 
 /// The unfinished files older than the grace period, by file modification time. No save takes that
 /// long.
 fn staged(archive: &Archive, request: &PruneRequest) -> Result<Vec<PathBuf>, Error> {
-    let grace = Duration::from_millis(request.grace.unsigned_abs());
+    let grace = Duration::from_millis(request.grace_ms.unsigned_abs());
     let before = SystemTime::now().checked_sub(grace);
-    Ok(archive.store().staged(before.unwrap_or(SystemTime::UNIX_EPOCH))?)
+    Ok(archive.store().list_staged(before.unwrap_or(SystemTime::UNIX_EPOCH))?)
 }
 
 fn age(now: Moment, at: Moment) -> i64 {
@@ -357,7 +371,7 @@ fn age(now: Moment, at: Moment) -> i64 {
 /// Deletes an object. Returns the store's reason if it denies the deletion.
 pub(crate) fn remove(archive: &Archive, name: &str) -> Result<Option<String>, Error> {
     match archive.store().remove(name) {
-        Err(fault) if fault.kind == StoreFaultKind::Denied => Ok(Some(fault.cause)),
+        Err(error) if error.kind == StoreErrorKind::Denied => Ok(Some(error.cause)),
         removed => Ok(removed.map(|()| None)?),
     }
 }
@@ -370,8 +384,8 @@ pub(crate) fn write_mark(
     now: Moment,
 ) -> Result<String, Error> {
     let name = names::mark(object::random_id()?);
-    let (requires, marked) = (Vec::new(), shown(now));
-    let (format, digest) = (FORMAT, String::new());
+    let (requires, marked) = (Vec::new(), format_time(now));
+    let (format, digest) = (FORMAT_VERSION, String::new());
     let file = MarkFile { format, requires, marked, objects, erased, digest };
     let file = MarkFile { digest: file.digest(), ..file };
     archive.store().create(&name, to_json(&file))?;
@@ -385,25 +399,27 @@ pub(crate) fn marked_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
 
 /// The names of the objects that a prune may delete before a base backup started now is published.
 /// Their mark is older than half the grace period and lists nothing in `needed`.
-pub(crate) fn about_to_go(
+pub(crate) fn soon_deleted_objects(
     archive: &Archive,
     needed: &BTreeSet<String>,
     now: Moment,
 ) -> Result<BTreeSet<String>, Error> {
-    let is_so = |mark: &Mark| mark.is_old(now) && mark.objects.is_disjoint(needed);
+    let is_so =
+        |mark: &DeletionMark| mark.is_past_half_grace(now) && mark.objects.is_disjoint(needed);
     Ok(marks(archive)?.into_iter().filter(is_so).flat_map(|mark| mark.objects).collect())
 }
 
 /// The names of the objects marked by an erasure, and of the other objects that a prune may delete
 /// before a base backup started now is published.
-pub(crate) fn erased_and_going(
+pub(crate) fn erased_and_soon_deleted(
     archive: &Archive,
     now: Moment,
 ) -> Result<[BTreeSet<String>; 2], Error> {
     let (erased, others): (Vec<_>, Vec<_>) =
         marks(archive)?.into_iter().partition(|mark| mark.erased);
-    let going = others.into_iter().filter(|mark| mark.is_old(now)).collect();
-    let objects = |marks: Vec<Mark>| marks.into_iter().flat_map(|mark| mark.objects).collect();
+    let going = others.into_iter().filter(|mark| mark.is_past_half_grace(now)).collect();
+    let objects =
+        |marks: Vec<DeletionMark>| marks.into_iter().flat_map(|mark| mark.objects).collect();
     Ok([erased, going].map(objects))
 }
 
@@ -415,22 +431,22 @@ pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
 
 /// Removes the marks that list any object in `needed`. Call this before deleting the base backup
 /// that needs them, which is the only evidence that those marks are void.
-pub(crate) fn void_marks(
+pub(crate) fn remove_void_marks(
     archive: &Archive,
     needed: &BTreeSet<String>,
     now: Moment,
 ) -> Result<(), Error> {
     for mark in marks(archive)?.iter().filter(|mark| !mark.objects.is_disjoint(needed)) {
-        void(archive, mark, needed, now)?;
+        remove_void_mark(archive, mark, needed, now)?;
     }
     Ok(())
 }
 
 /// Removes a void mark. If an erasure wrote it, its unneeded objects are marked again, so that they
 /// stay flagged as erased.
-fn void(
+fn remove_void_mark(
     archive: &Archive,
-    mark: &Mark,
+    mark: &DeletionMark,
     needed: &BTreeSet<String>,
     now: Moment,
 ) -> Result<(), Error> {
@@ -451,37 +467,41 @@ pub fn store_time(store: &Store, now: Moment) -> Result<Moment, Error> {
     store.create(&name, Vec::new())?;
     let at = store.modified(&name);
     store.remove(&name)?;
-    let (at, place) = (at?, store.place().to_owned());
+    let (at, place) = (at?, store.location().to_owned());
     match age(now, at) {
-        ahead if ahead > AHEAD_MAX => Err(Error::ClockAhead { place, ahead }),
+        ahead if ahead > MAX_CLOCK_SKEW_MS => Err(Error::ClockAhead { place, ahead }),
         _ => Ok(at),
     }
 }
 
 /// The parts of each base backup, by name. Parts never change and can be cached, unlike the
 /// segments that hold them, which are merged.
-type Parts = BTreeMap<String, Vec<Part>>;
+type PartsByBase = BTreeMap<String, Vec<Part>>;
 
 /// The state of the archive as a prune sees it.
-struct Look {
+struct PruneState {
     bases: Vec<BaseEntry>,
-    parts: Parts,
+    parts: PartsByBase,
     /// The objects that each base backup needs, by the backup's name.
     needs: BTreeMap<String, BTreeSet<String>>,
     /// All packs, segments and member hashes.
-    data: Vec<Listed>,
+    data: Vec<ListedObject>,
     /// The segments within the point-in-time recovery window, and those needed to restore them.
     log: BTreeSet<String>,
-    known: Known,
+    retention: RetentionContext,
     /// The segments after the last base backup of each timeline and after the newest complete one,
     /// by the backup's name. They hold the newest data, so they are kept as long as that backup.
     tails: BTreeMap<String, BTreeSet<String>>,
-    marks: Vec<Mark>,
+    marks: Vec<DeletionMark>,
 }
 
-impl Look {
+impl PruneState {
     /// Lists the archive, and reads the base backups whose parts are not in `known`.
-    fn at(archive: &Archive, request: &PruneRequest, mut known: Parts) -> Result<Self, Error> {
+    fn load(
+        archive: &Archive,
+        request: &PruneRequest,
+        mut known: PartsByBase,
+    ) -> Result<Self, Error> {
         // List data before base backups, so that the objects of a backup that starts in between are
         // not listed.
         let listed = archive.store().list(names::TIMELINES)?;
@@ -490,8 +510,8 @@ impl Look {
         if let Some(unreadable) = listing.unreadable.pop() {
             return Err(unreadable);
         }
-        let stock = Stock::of(data.iter().cloned());
-        let (mut parts, mut needs) = (Parts::new(), BTreeMap::new());
+        let inventory = Inventory::from_listing(data.iter().cloned());
+        let (mut parts, mut needs) = (PartsByBase::new(), BTreeMap::new());
         for entry in &listing.bases {
             let of_base = match known.remove(&entry.name) {
                 Some(of_base) => of_base,
@@ -500,41 +520,54 @@ impl Look {
                     all.map(|part| Part { dead: RoaringBitmap::new(), ..part }).collect()
                 }
             };
-            needs.insert(entry.name.clone(), needs_of(&of_base, &stock));
+            needs.insert(entry.name.clone(), required_objects(&of_base, &inventory));
             parts.insert(entry.name.clone(), of_base);
         }
         let (mut log, marks) =
-            (kept_log(archive, request, (&stock, &listing.bases))?, marks(archive)?);
-        let current = current(archive, &listing)?;
+            (retained_log(archive, request, (&inventory, &listing.bases))?, marks(archive)?);
+        let current = current_timelines(archive, &listing)?;
         let verified = archive.verified()?;
-        let found = |is_it: &dyn Fn(Option<Level>) -> bool| -> BTreeSet<String> {
+        let found = |is_it: &dyn Fn(Option<VerificationLevel>) -> bool| -> BTreeSet<String> {
             let found = verified.iter().filter(|(_, found)| is_it(found.level));
             found.map(|(name, _)| name.clone()).collect()
         };
-        let (proven, read) = (found(&|it| it == Some(Level::Proven)), found(&|it| it.is_some()));
+        let (proven, read) =
+            (found(&|it| it == Some(VerificationLevel::HashVerified)), found(&|it| it.is_some()));
         let lost = found(&|it| it.is_none());
         let not_lost = |base: &&BaseEntry| !lost.contains(&base.name);
         // Verification results are unsigned, so also keep the backups that would be kept without
         // them.
-        let mut whole = newest_whole(archive, &listing.bases, &current, (&stock, |_| true))?;
-        whole.extend(newest_whole(archive, &listing.bases, &current, (&stock, not_lost))?);
-        let mut tails = tails(&listing.bases, &whole, &current, &stock);
+        let mut whole =
+            newest_complete_bases(archive, &listing.bases, &current, (&inventory, |_| true))?;
+        whole.extend(newest_complete_bases(
+            archive,
+            &listing.bases,
+            &current,
+            (&inventory, not_lost),
+        )?);
+        let mut tails = tails(&listing.bases, &whole, &current, &inventory);
         let is_erased =
             |name: &str| marks.iter().any(|mark| mark.erased && mark.objects.contains(name));
         let logs = tails.values_mut().chain([&mut log]);
         logs.for_each(|names| names.retain(|name| !is_erased(name)));
-        let superseded = stock.superseded(is_erased, |merged| is_whole(archive, merged))?;
+        let superseded = inventory.superseded(is_erased, |merged| is_intact(archive, merged))?;
         // Determine the retained log's dependencies among the segments that will remain.
-        let lives = |it: &&Listed| !is_erased(&it.name) && !superseded.contains(&it.name);
-        let living = Stock::of(data.iter().filter(lives).cloned());
+        let lives = |it: &&ListedObject| !is_erased(&it.name) && !superseded.contains(&it.name);
+        let living = Inventory::from_listing(data.iter().filter(lives).cloned());
         let good: Vec<_> = listing.bases.iter().filter(not_lost).cloned().collect();
-        let mut standing = stand(&listing.bases, &living, &mut log);
-        standing.extend(stand(&good, &living, &mut log));
+        let mut standing = anchor_log(&listing.bases, &living, &mut log);
+        standing.extend(anchor_log(&good, &living, &mut log));
         let all = needs.values_mut().chain(tails.values_mut()).chain([&mut log]);
         all.for_each(|names| names.retain(|name| !superseded.contains(name)));
-        let reached = reached(&listing.bases, &stock);
-        let known = Known { standing, current, reached, whole, found: [proven, read] };
-        Ok(Self { bases: listing.bases, parts, needs, data, log, known, tails, marks })
+        let reached = last_restorable_revisions(&listing.bases, &inventory);
+        let known = RetentionContext {
+            anchors: standing,
+            current,
+            last_restorable: reached,
+            newest_complete: whole,
+            verified: [proven, read],
+        };
+        Ok(Self { bases: listing.bases, parts, needs, data, log, retention: known, tails, marks })
     }
 
     /// The objects needed by the `wanted` base backups and by the retained log.
@@ -554,27 +587,30 @@ impl Look {
 
     /// The revisions that are restorable now, but not once only the `needed` objects and the kept
     /// base backups remain. `brought_back` defines which revisions count as restorable.
-    fn log_without(
+    fn lost_revisions(
         &self,
         needed: &BTreeSet<String>,
         stays: &dyn Fn(&String) -> bool,
-        brought_back: BroughtBack,
+        restorable_fn: RestorableFn,
     ) -> Vec<LogRange> {
         let going: BTreeSet<_> = self.marks.iter().flat_map(|mark| &mark.objects).collect();
-        let there = self.data.iter().filter(|it| !going.contains(&it.name));
-        let there = Stock::of(there.cloned());
-        let left = Stock::of(self.data.iter().filter(|it| needed.contains(&it.name)).cloned());
+        let existing = self.data.iter().filter(|it| !going.contains(&it.name));
+        let existing = Inventory::from_listing(existing.cloned());
+        let left = Inventory::from_listing(
+            self.data.iter().filter(|it| needed.contains(&it.name)).cloned(),
+        );
         let of_timeline = |timeline| {
-            let can = |stock: &Stock, stays: &dyn Fn(&BaseEntry) -> bool| {
+            let can = |inventory: &Inventory, stays: &dyn Fn(&BaseEntry) -> bool| {
                 let own = |base: &&BaseEntry| base.header.facts.timeline == timeline && stays(base);
                 let bases = self.bases.iter().filter(own).map(|base| &base.header.facts);
                 let bases: Vec<_> = bases.map(|facts| (facts.compact, facts.last)).collect();
-                brought_back(stock.log(timeline), &bases)
+                restorable_fn(inventory.log(timeline), &bases)
             };
-            let gone = only_in(&can(&there, &|_| true), &can(&left, &|base| stays(&base.name)));
+            let gone =
+                subtract_ranges(&can(&existing, &|_| true), &can(&left, &|base| stays(&base.name)));
             gone.into_iter().map(move |(first, last)| LogRange { timeline, first, last })
         };
-        there.timelines().flat_map(of_timeline).collect()
+        existing.timelines().flat_map(of_timeline).collect()
     }
 
     /// The marked objects whose grace period has ended, and those whose has not. A mark that lists
@@ -582,26 +618,26 @@ impl Look {
     fn marked(
         &self,
         needed: &BTreeSet<String>,
-        is_ripe: impl Fn(&Mark) -> bool,
+        is_expired: impl Fn(&DeletionMark) -> bool,
     ) -> (BTreeSet<String>, BTreeSet<String>) {
         let (mut ripe, mut unripe) = (BTreeSet::new(), BTreeSet::new());
         for mark in self.marks.iter().filter(|mark| mark.objects.is_disjoint(needed)) {
-            let names = if is_ripe(mark) { &mut ripe } else { &mut unripe };
+            let names = if is_expired(mark) { &mut ripe } else { &mut unripe };
             names.extend(mark.objects.iter().cloned());
         }
         (ripe, unripe)
     }
 
     /// Deletes the objects whose grace period has ended by both this host's clock and the store's.
-    fn remove_ripe(
+    fn remove_expired(
         &self,
         archive: &Archive,
         needed: &BTreeSet<String>,
         (now, store_now, grace): (Moment, Moment, i64),
-        done: &mut Pruned,
+        done: &mut PruneSummary,
     ) -> Result<(), Error> {
         let (ripe, _) = self.marked(needed, |mark| {
-            let (own, stores) = mark.marked;
+            let (own, stores) = mark.marked_at;
             age(now, own).min(age(store_now, stores)).max(0) >= grace
         });
         for found in self.data.iter().filter(|it| ripe.contains(&it.name)) {
@@ -610,7 +646,7 @@ impl Look {
                     done.collected += 1;
                     done.collected_bytes += found.bytes;
                 }
-                Some(reason) => done.held.push((found.name.clone(), reason)),
+                Some(reason) => done.undeletable.push((found.name.clone(), reason)),
             }
         }
         Ok(())
@@ -618,10 +654,10 @@ impl Look {
 
     /// Removes the marks that are void or whose objects are all deleted.
     fn remove_marks(&self, archive: &Archive, needed: &BTreeSet<String>) -> Result<(), Error> {
-        let there = archive.store().list(names::TIMELINES)?;
-        let there: BTreeSet<_> = there.into_iter().map(|it| it.name).collect();
+        let existing = archive.store().list(names::TIMELINES)?;
+        let existing: BTreeSet<_> = existing.into_iter().map(|it| it.name).collect();
         for mark in &self.marks {
-            if !mark.objects.is_disjoint(needed) || mark.objects.is_disjoint(&there) {
+            if !mark.objects.is_disjoint(needed) || mark.objects.is_disjoint(&existing) {
                 remove(archive, &mark.name)?;
             }
         }
@@ -631,24 +667,24 @@ impl Look {
 
 /// Computes the restorable revisions from a log and from base backups, each given as compact
 /// revision and revision.
-type BroughtBack = fn(&[SegmentEntry], &[(Option<Revision>, Revision)]) -> Vec<Range>;
+type RestorableFn = fn(&[SegmentEntry], &[(Option<Revision>, Revision)]) -> Vec<Range>;
 
 /// The names of the objects that these parts need, including every segment that overlaps a range of
 /// the log.
-pub(crate) fn needs_of(parts: &[Part], stock: &Stock) -> BTreeSet<String> {
+pub(crate) fn required_objects(parts: &[Part], inventory: &Inventory) -> BTreeSet<String> {
     let mut needs = BTreeSet::new();
     for part in parts {
-        if let PartKind::Pack { id, .. } = part.what {
+        if let PartKind::Pack { id, .. } = part.kind {
             needs.insert(names::pack(part.timeline, id));
             continue;
         }
-        needs.extend(stock.touching(part).map(|segment| segment.name.clone()));
+        needs.extend(inventory.overlapping(part).map(|segment| segment.name.clone()));
     }
     needs
 }
 
 /// The current timeline of each cluster.
-fn current(archive: &Archive, listing: &Listing) -> Result<BTreeSet<TimelineId>, Error> {
+fn current_timelines(archive: &Archive, listing: &Listing) -> Result<BTreeSet<TimelineId>, Error> {
     let clusters = listing.bases.iter().map(|base| base.header.facts.cluster);
     let clusters: BTreeMap<_, _> = clusters.map(|cluster| (cluster.0, cluster)).collect();
     let current = clusters.into_values().map(|it| archive.current_timeline(listing, it));
@@ -658,16 +694,16 @@ fn current(archive: &Archive, listing: &Listing) -> Result<BTreeSet<TimelineId>,
 /// The name of each cluster's newest base backup that passes `is_good` and whose objects all exist
 /// with the expected size. Contents are not read here, so `is_good` supplies the result of the last
 /// verification.
-fn newest_whole(
+fn newest_complete_bases(
     archive: &Archive,
     bases: &[BaseEntry],
     current: &BTreeSet<TimelineId>,
-    (stock, is_good): (&Stock, impl Fn(&&BaseEntry) -> bool),
+    (inventory, is_good): (&Inventory, impl Fn(&&BaseEntry) -> bool),
 ) -> Result<BTreeSet<String>, Error> {
     let mut whole = BTreeSet::new();
     for places in newest_first(bases, current).into_values() {
         for base in places.into_iter().filter_map(|place| bases.get(place)).filter(&is_good) {
-            if missing_of(archive, stock, &read_base(archive, base)?.parts)?.is_none() {
+            if find_missing_in(archive, inventory, &read_base(archive, base)?.parts)?.is_none() {
                 whole.insert(base.name.clone());
                 break;
             }
@@ -677,15 +713,15 @@ fn newest_whole(
 }
 
 /// Whether a segment matches its digests. Needs no private key.
-fn is_whole(archive: &Archive, segment: &SegmentEntry) -> Result<bool, Error> {
+fn is_intact(archive: &Archive, segment: &SegmentEntry) -> Result<bool, Error> {
     let name = archive.store().full_name(&segment.name);
     let bytes = match archive.store().read(&segment.name, segment.bytes) {
-        Err(fault) if matches!(fault.kind, StoreFaultKind::NotFound | StoreFaultKind::TooLarge) => {
+        Err(error) if matches!(error.kind, StoreErrorKind::NotFound | StoreErrorKind::TooLarge) => {
             return Ok(false);
         }
         read => read?,
     };
-    let header = object::parse(archive, &name, Kind::Segment, &bytes);
+    let header = object::parse(archive, &name, ObjectKind::Segment, &bytes);
     Ok(header.is_ok_and(|header| header.body(&bytes).is_ok()))
 }
 
@@ -713,12 +749,12 @@ fn revisions_of<'a>(
 }
 
 /// Returns the base backups that the retained log needs, and adds the connecting segments to `log`.
-fn stand(bases: &[BaseEntry], living: &Stock, log: &mut BTreeSet<String>) -> Standing {
-    let mut all = Standing::new();
+fn anchor_log(bases: &[BaseEntry], living: &Inventory, log: &mut BTreeSet<String>) -> LogAnchors {
+    let mut all = LogAnchors::new();
     for (timeline, revisions) in revisions_of(bases) {
-        let there = living.log(timeline);
-        let kept: Vec<_> = there.iter().filter(|it| log.contains(&it.name)).cloned().collect();
-        let found = standing(there, &kept, &revisions);
+        let existing = living.log(timeline);
+        let kept: Vec<_> = existing.iter().filter(|it| log.contains(&it.name)).cloned().collect();
+        let found = log_dependencies(existing, &kept, &revisions);
         all.extend(found.bases.into_iter().map(|base| (timeline, base)));
         log.extend(found.segments);
     }
@@ -732,18 +768,18 @@ fn tails(
     bases: &[BaseEntry],
     whole: &BTreeSet<String>,
     current: &BTreeSet<TimelineId>,
-    stock: &Stock,
+    inventory: &Inventory,
 ) -> BTreeMap<String, BTreeSet<String>> {
     let tail = |base: &BaseEntry| {
-        let Facts { timeline, last, .. } = base.header.facts;
-        let log = stock.log(timeline);
+        let ObjectFacts { timeline, last, .. } = base.header.facts;
+        let log = inventory.log(timeline);
         let until = match current.contains(&timeline) {
             true => Revision::MAX,
-            false => reached_from(base, stock),
+            false => last_restorable_from(base, inventory),
         };
         let log = log.iter().filter(|it| !it.is_empty());
-        let behind = log.filter(|it| it.last > last && it.first <= until);
-        (base.name.clone(), behind.map(|segment| segment.name.clone()).collect())
+        let after = log.filter(|it| it.last > last && it.first <= until);
+        (base.name.clone(), after.map(|segment| segment.name.clone()).collect())
     };
     let whole = bases.iter().filter(|base| whole.contains(&base.name));
     newest_of_timelines(bases).into_values().chain(whole).map(tail).collect()
@@ -757,29 +793,33 @@ fn newest_of_timelines(bases: &[BaseEntry]) -> BTreeMap<TimelineId, &BaseEntry> 
 }
 
 /// The last revision that the log reaches from a base backup without a gap.
-fn reached_from(base: &BaseEntry, stock: &Stock) -> Revision {
-    let Facts { timeline, last, .. } = base.header.facts;
-    let reached = || reach(stock.log(timeline), last.later(1)?).last().map(|piece| piece.to);
+fn last_restorable_from(base: &BaseEntry, inventory: &Inventory) -> Revision {
+    let ObjectFacts { timeline, last, .. } = base.header.facts;
+    let reached =
+        || cover_from(inventory.log(timeline), last.later(1)?).last().map(|piece| piece.to);
     reached().unwrap_or(last)
 }
 
 /// The last restorable revision of each timeline.
-fn reached(bases: &[BaseEntry], stock: &Stock) -> BTreeMap<TimelineId, Revision> {
+fn last_restorable_revisions(
+    bases: &[BaseEntry],
+    inventory: &Inventory,
+) -> BTreeMap<TimelineId, Revision> {
     let newest = newest_of_timelines(bases).into_iter();
-    newest.map(|(timeline, base)| (timeline, reached_from(base, stock))).collect()
+    newest.map(|(timeline, base)| (timeline, last_restorable_from(base, inventory))).collect()
 }
 
 /// The names of the segments within the point-in-time recovery window.
-fn kept_log(
+fn retained_log(
     archive: &Archive,
     request: &PruneRequest,
-    (stock, bases): (&Stock, &[BaseEntry]),
+    (inventory, bases): (&Inventory, &[BaseEntry]),
 ) -> Result<BTreeSet<String>, Error> {
-    let Some(kept) = request.policy.log else { return Ok(BTreeSet::new()) };
-    let listed = |it: &SegmentEntry| Listed { name: it.name.clone(), bytes: it.bytes };
-    let segments: Vec<_> = stock.segments().map(listed).collect();
-    let starts = archive.store().read_starts(segments.clone(), HEADER_MAX as u64);
-    let dated = |facts: &Facts| (facts.timeline, Reverse(facts.last), facts.state);
+    let Some(kept) = request.policy.pitr_window else { return Ok(BTreeSet::new()) };
+    let listed = |it: &SegmentEntry| ListedObject { name: it.name.clone(), bytes: it.bytes };
+    let segments: Vec<_> = inventory.segments().map(listed).collect();
+    let starts = archive.store().read_starts(segments.clone(), MAX_HEADER_LEN as u64);
+    let dated = |facts: &ObjectFacts| (facts.timeline, Reverse(facts.last), facts.state_at);
     let mut seen: Vec<_> = bases.iter().map(|it| (dated(&it.header.facts), None)).collect();
     // A segment with a corrupt header has an unknown age. It is kept, and does not fail the prune.
     let mut log = BTreeSet::new();
@@ -788,25 +828,25 @@ fn kept_log(
         let is_empty = names::parse_segment(&found.name).is_some_and(|it| it.first > it.last);
         let start = match start {
             // The writer deletes superseded heartbeats at any time.
-            Err(fault) if fault.kind == StoreFaultKind::NotFound && is_empty => continue,
+            Err(fault) if fault.kind == StoreErrorKind::NotFound && is_empty => continue,
             start => start?,
         };
-        match object::parse(archive, &name, Kind::Segment, &start) {
+        match object::parse(archive, &name, ObjectKind::Segment, &start) {
             Ok(header) => seen.push((dated(&header.facts), Some(found.name))),
-            Err(error) if error.is_damage() => _ = log.insert(found.name),
+            Err(error) if error.is_corrupt_or_missing() => _ = log.insert(found.name),
             Err(error) => return Err(error),
         }
     }
     seen.sort();
-    let mut behind = None;
+    let mut after = None;
     for ((timeline, _, state), name) in seen {
         // For a timestamp in the future, use the time of the next object. Otherwise the segment
         // would be kept until that date.
-        let is_to_come = age(request.now, state) < -AHEAD_MAX;
-        let next = behind.filter(|(it, _)| *it == timeline).map(|(_, next)| next);
+        let is_to_come = age(request.now, state) < -MAX_CLOCK_SKEW_MS;
+        let next = after.filter(|(it, _)| *it == timeline).map(|(_, next)| next);
         let state = next.filter(|_| is_to_come).unwrap_or(state);
         if !is_to_come {
-            behind = Some((timeline, state));
+            after = Some((timeline, state));
         }
         log.extend(name.filter(|_| age(request.now, state) <= kept));
     }
@@ -814,14 +854,14 @@ fn kept_log(
 }
 
 /// Reads all deletion marks.
-fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
+fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
     let store = archive.store();
     let mut marks = Vec::new();
     for found in store.list(names::PRUNE)? {
         let object = store.full_name(&found.name);
-        let bytes = match store.read(&found.name, MARK_MAX) {
+        let bytes = match store.read(&found.name, MAX_MARK_BYTES) {
             // Another prune removed the mark, so it no longer permits any deletion.
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => continue,
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
             read => read?,
         };
         let file: MarkFile = from_json(&object, &bytes)?;
@@ -838,12 +878,17 @@ fn marks(archive: &Archive) -> Result<Vec<Mark>, Error> {
             .parse::<jiff::Timestamp>()
             .map_err(|error| Error::Json { object: object.clone(), fault: error.to_string() })?;
         let created = match store.modified(&found.name) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => continue,
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
             created => created?,
         };
         let marked = (Moment(marked.as_millisecond()), created);
         let objects = file.objects.into_iter().filter(|name| is_data_name(name)).collect();
-        marks.push(Mark { name: found.name, marked, objects, erased: file.erased });
+        marks.push(DeletionMark {
+            name: found.name,
+            marked_at: marked,
+            objects,
+            erased: file.erased,
+        });
     }
     Ok(marks)
 }

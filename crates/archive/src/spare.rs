@@ -4,21 +4,21 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The maximum number of idle buffers in the pool.
-const KEPT: usize = 2;
+const MAX_IDLE_BUFFERS: usize = 2;
 /// Capacities are rounded up to a multiple of this many bytes, so that a buffer also fits a
 /// slightly larger request.
-const STEP: usize = 256 << 10;
+const CAPACITY_STEP: usize = 256 << 10;
 /// The maximum capacity of a pooled buffer, in bytes. Larger buffers are needed too rarely to keep.
-const KEPT_MAX: usize = 32 << 20;
+const MAX_BUFFER_BYTES: usize = 32 << 20;
 
 /// A shared pool of idle buffers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Spare(Arc<Mutex<Vec<Vec<u8>>>>);
+pub(crate) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 
-impl Spare {
+impl BufferPool {
     /// Returns an empty buffer with a capacity of at least `bytes`.
     pub(crate) fn take(&self, bytes: usize) -> Vec<u8> {
-        if bytes < STEP {
+        if bytes < CAPACITY_STEP {
             return Vec::with_capacity(bytes);
         }
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -29,14 +29,16 @@ impl Spare {
         // Evict a buffer that is too small, because it would not fit the next request either.
         drop(kept.pop());
         drop(kept);
-        Vec::with_capacity(bytes.next_multiple_of(STEP))
+        Vec::with_capacity(bytes.next_multiple_of(CAPACITY_STEP))
     }
 
     /// Returns a buffer to the pool.
-    pub(crate) fn give(&self, mut buffer: Vec<u8>) {
+    pub(crate) fn recycle(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() < KEPT && (STEP..=KEPT_MAX).contains(&buffer.capacity()) {
+        if kept.len() < MAX_IDLE_BUFFERS
+            && (CAPACITY_STEP..=MAX_BUFFER_BYTES).contains(&buffer.capacity())
+        {
             kept.push(buffer);
         }
     }
@@ -47,20 +49,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_given_back_is_taken_again() {
-        let spare = Spare::default();
-        let mut buffer = spare.take(STEP + 1);
+    fn reuses_recycled_buffers() {
+        let spare = BufferPool::default();
+        let mut buffer = spare.take(CAPACITY_STEP + 1);
         buffer.extend_from_slice(b"before");
         let place = buffer.as_ptr();
-        spare.give(buffer);
-        let buffer = spare.take(STEP + 2);
+        spare.recycle(buffer);
+        let buffer = spare.take(CAPACITY_STEP + 2);
         assert!(buffer.is_empty() && buffer.as_ptr() == place);
         // Small buffers are not pooled, and the pool's size is limited.
-        spare.give(vec![0; 10]);
+        spare.recycle(vec![0; 10]);
         assert_eq!(spare.0.lock().unwrap().len(), 0);
-        (0..9).for_each(|_| spare.give(Vec::with_capacity(STEP)));
-        assert_eq!(spare.0.lock().unwrap().len(), KEPT);
-        assert!(spare.take(4 * STEP).capacity() >= 4 * STEP);
-        assert_eq!(spare.0.lock().unwrap().len(), KEPT - 1);
+        (0..9).for_each(|_| spare.recycle(Vec::with_capacity(CAPACITY_STEP)));
+        assert_eq!(spare.0.lock().unwrap().len(), MAX_IDLE_BUFFERS);
+        assert!(spare.take(4 * CAPACITY_STEP).capacity() >= 4 * CAPACITY_STEP);
+        assert_eq!(spare.0.lock().unwrap().len(), MAX_IDLE_BUFFERS - 1);
     }
 }

@@ -5,35 +5,35 @@ use crate::archive::Archive;
 use crate::error::Error;
 use crate::names;
 use crate::object::{self, OpenedRun};
-use crate::plan::cover::{Piece, SegmentEntry, cover, cover_earliest};
-use crate::tail::{Erased, TailPiece};
+use crate::plan::cover::{SegmentEntry, SegmentSlice, cover, cover_earliest};
+use crate::tail::{ErasedObjects, TailSlice};
 use rekindle_etcd::Revision;
 
 /// The epochs whose segments may substitute for a corrupt segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whose {
+pub(crate) enum EpochScope {
     /// Only the same epoch, because another writer may have captured a different history.
-    SameTurn,
+    SameEpoch,
     /// Any epoch, preferring the same one. This is safe if a base backup's digest verifies the
     /// result.
-    Anybody,
+    AnyEpoch,
 }
 
 /// The fewest segments that cover these revisions without the corrupt one. Segments rewritten by an
 /// erasure and original segments never substitute for each other.
-pub(crate) fn others<'a>(
+pub(crate) fn find_substitutes<'a>(
     log: impl IntoIterator<Item = &'a SegmentEntry>,
     damaged: &str,
     (from, to): (Revision, Revision),
-    whose: Whose,
-) -> Option<Vec<Piece<'a>>> {
-    let it = SegmentEntry::named(damaged, 0)?;
+    scope: EpochScope,
+) -> Option<Vec<SegmentSlice<'a>>> {
+    let it = SegmentEntry::from_name(damaged, 0)?;
     let is_other =
         |other: &&SegmentEntry| other.name != damaged && other.is_redacted() == it.is_redacted();
     let others: Vec<_> = log.into_iter().filter(is_other).collect();
     let own = others.iter().copied().filter(|other| other.epoch == it.epoch);
-    match (cover(own, from, to), whose) {
-        (Err(_), Whose::Anybody) => cover_earliest(others, from, to).ok(),
+    match (cover(own, from, to), scope) {
+        (Err(_), EpochScope::AnyEpoch) => cover_earliest(others, from, to).ok(),
         (own, _) => own.ok(),
     }
 }
@@ -44,15 +44,15 @@ pub(crate) fn others<'a>(
 /// Fails if the segment is corrupt and has no substitute; [`Error::Store`].
 pub(crate) fn open_piece(
     archive: &Archive,
-    piece: &TailPiece,
-) -> Result<Vec<(TailPiece, OpenedRun)>, Error> {
-    let open = |piece: &TailPiece| {
+    piece: &TailSlice,
+) -> Result<Vec<(TailSlice, OpenedRun)>, Error> {
+    let open = |piece: &TailSlice| {
         let opened = object::read_segment(archive, &piece.name, piece.bytes)?;
         Ok((piece.clone(), opened))
     };
     match open(piece) {
         Ok(opened) => Ok(vec![opened]),
-        Err(fault) => open_others(archive, piece, (fault, Whose::SameTurn), open),
+        Err(error) => open_substitutes(archive, piece, (error, EpochScope::SameEpoch), open),
     }
 }
 
@@ -60,22 +60,22 @@ pub(crate) fn open_piece(
 ///
 /// # Errors
 /// `fault` if it is not corruption or there is no intact substitute; [`Error::Store`].
-pub(crate) fn open_others<T>(
+pub(crate) fn open_substitutes<T>(
     archive: &Archive,
-    piece: &TailPiece,
-    (fault, whose): (Error, Whose),
-    open: impl Fn(&TailPiece) -> Result<T, Error>,
+    piece: &TailSlice,
+    (fault, scope): (Error, EpochScope),
+    open: impl Fn(&TailSlice) -> Result<T, Error>,
 ) -> Result<Vec<T>, Error> {
-    let timeline = names::timeline_of(&piece.name).filter(|_| fault.is_damage());
+    let timeline = names::timeline_of(&piece.name).filter(|_| fault.is_corrupt_or_missing());
     let Some(timeline) = timeline else { return Err(fault) };
-    let erased = Erased::read(archive)?;
-    let mut log = erased.living_log(&archive.stock(std::iter::once(timeline))?, timeline);
-    while let Some(others) = others(&log, &piece.name, (piece.from, piece.to), whose) {
+    let erased = ErasedObjects::read(archive)?;
+    let mut log = erased.live_segments(&archive.inventory(std::iter::once(timeline))?, timeline);
+    while let Some(others) = find_substitutes(&log, &piece.name, (piece.from, piece.to), scope) {
         let (mut opened, mut damaged) = (Vec::new(), None);
         for other in &others {
-            match open(&TailPiece::from(other)) {
+            match open(&TailSlice::from(other)) {
                 Ok(it) => opened.push(it),
-                Err(error) if error.is_damage() => {
+                Err(error) if error.is_corrupt_or_missing() => {
                     damaged = Some(other.segment.name.clone());
                     break;
                 }

@@ -3,11 +3,11 @@
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::base::PartKind;
-use crate::format::header::{HEADER_MAX, Moment};
-use crate::format::{Header, Kind, ObjectId, TimelineId};
+use crate::format::header::{MAX_HEADER_LEN, Moment};
+use crate::format::{Header, ObjectId, ObjectKind, TimelineId};
 use crate::names;
 use crate::read::read_base;
-use crate::store::{Listed, StoreFaultKind};
+use crate::store::{ListedObject, StoreErrorKind};
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Usage for each kind of object.
-    pub kinds: Vec<KindUse>,
+    pub kinds: Vec<KindUsage>,
     /// Usage for each age group, newest first.
-    pub ages: Vec<AgeUse>,
+    pub ages: Vec<AgeUsage>,
     /// The total uncompressed record bytes of all base backups, which separate snapshots would
     /// need.
     pub bases_bytes: u64,
@@ -28,9 +28,9 @@ pub struct Stats {
 
 /// The storage used by one kind of object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KindUse {
+pub struct KindUsage {
     /// The kind of object.
-    pub kind: Kind,
+    pub kind: ObjectKind,
     /// The number of objects.
     pub objects: u64,
     /// The stored size in bytes.
@@ -44,9 +44,9 @@ pub struct KindUse {
 
 /// The storage used by the objects in one age group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AgeUse {
+pub struct AgeUsage {
     /// The group's upper age limit in days, or `None` for the oldest group.
-    pub days_max: Option<u32>,
+    pub max_days: Option<u32>,
     /// The number of base backups.
     pub bases: u64,
     /// The uncompressed record bytes of those base backups.
@@ -76,21 +76,27 @@ impl Stats {
 }
 
 /// The upper limits of the age groups, in days. A final group holds all older objects.
-const AGES: [u32; 3] = [1, 7, 30];
-const DAY: i64 = 24 * 60 * 60 * 1000;
+const AGE_GROUP_DAYS: [u32; 3] = [1, 7, 30];
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// Computes statistics by reading every object's header and every base backup.
 ///
 /// # Errors
 /// [`Error::Store`] if the archive cannot be listed.
 pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
-    let kind = |kind| KindUse { kind, objects: 0, stored: 0, logical: 0, dead: 0 };
-    let age = |days_max| AgeUse { days_max, bases: 0, bases_bytes: 0, stored: 0 };
+    let kind = |kind| KindUsage { kind, objects: 0, stored: 0, logical: 0, dead: 0 };
+    let age = |days_max| AgeUsage { max_days: days_max, bases: 0, bases_bytes: 0, stored: 0 };
     let mut stats = Stats {
-        kinds: [Kind::Pack, Kind::Segment, Kind::Base, Kind::Witness, Kind::Files]
-            .map(kind)
-            .to_vec(),
-        ages: AGES.map(Some).into_iter().chain([None]).map(age).collect(),
+        kinds: [
+            ObjectKind::Pack,
+            ObjectKind::Segment,
+            ObjectKind::Base,
+            ObjectKind::Witness,
+            ObjectKind::Files,
+        ]
+        .map(kind)
+        .to_vec(),
+        ages: AGE_GROUP_DAYS.map(Some).into_iter().chain([None]).map(age).collect(),
         ..Stats::default()
     };
     let mut listed = archive.store().list(names::TIMELINES)?;
@@ -99,12 +105,12 @@ pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
         .into_iter()
         .filter(|it| ![".json", ".alive"].iter().any(|end| it.name.ends_with(end)))
         .collect();
-    let starts = archive.store().read_starts(listed.clone(), HEADER_MAX as u64);
+    let starts = archive.store().read_starts(listed.clone(), MAX_HEADER_LEN as u64);
     for (found, start) in listed.iter().zip(starts) {
         match start.map(|start| Header::parse(&start)) {
             Ok(Ok(header)) => stats.add(found, &header, now),
             // The object was deleted after the listing.
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => {}
+            Err(error) if error.kind == StoreErrorKind::NotFound => {}
             _ => stats.unreadable += 1,
         }
     }
@@ -122,7 +128,7 @@ pub fn stats(archive: &Archive, now: Moment) -> Result<Stats, Error> {
 /// # Errors
 /// [`Error::Store`] if the archive cannot be listed.
 pub fn dead(archive: &Archive, stop: &dyn Fn() -> bool) -> Result<Option<u64>, Error> {
-    if !archive.can_open() {
+    if !archive.can_decrypt() {
         return Ok(None);
     }
     let mut unreadable = 0;
@@ -131,17 +137,17 @@ pub fn dead(archive: &Archive, stop: &dyn Fn() -> bool) -> Result<Option<u64>, E
 }
 
 impl Stats {
-    fn add(&mut self, found: &Listed, header: &Header, now: Moment) {
+    fn add(&mut self, found: &ListedObject, header: &Header, now: Moment) {
         let facts = &header.facts;
-        let is_base = facts.kind == Kind::Base;
+        let is_base = facts.kind == ObjectKind::Base;
         let logical = if is_base { 0 } else { facts.logical_bytes };
         if let Some(kind) = self.kinds.iter_mut().find(|kind| kind.kind == facts.kind) {
             kind.objects += 1;
             kind.stored += found.bytes;
             kind.logical = kind.logical.saturating_add(logical);
         }
-        let days = now.0.saturating_sub(facts.ended.0) / DAY;
-        let fits = |age: &&mut AgeUse| age.days_max.is_none_or(|max| days < i64::from(max));
+        let days = now.0.saturating_sub(facts.ended_at.0) / DAY_MS;
+        let fits = |age: &&mut AgeUsage| age.max_days.is_none_or(|max| days < i64::from(max));
         let Some(age) = self.ages.iter_mut().find(fits) else { return };
         age.stored += found.bytes;
         if is_base {
@@ -153,8 +159,8 @@ impl Stats {
 }
 
 /// A part that one or more base backups refer to.
-struct Shared {
-    kind: Kind,
+struct SharedPart {
+    kind: ObjectKind,
     records: u64,
     bytes: u64,
     /// The records that are dead in all of those base backups.
@@ -167,8 +173,8 @@ fn dead_bytes(
     archive: &Archive,
     stop: &dyn Fn() -> bool,
     unreadable: &mut u64,
-) -> Result<Vec<(Kind, u64)>, Error> {
-    let mut parts: BTreeMap<(TimelineId, RecordKey, RecordKey, Option<ObjectId>), Shared> =
+) -> Result<Vec<(ObjectKind, u64)>, Error> {
+    let mut parts: BTreeMap<(TimelineId, RecordKey, RecordKey, Option<ObjectId>), SharedPart> =
         BTreeMap::new();
     for entry in archive.list()?.bases {
         let base = if stop() { None } else { read_base(archive, &entry).ok() };
@@ -177,28 +183,28 @@ fn dead_bytes(
             continue;
         };
         for part in base.parts {
-            let (kind, id) = match part.what {
-                PartKind::Pack { id, .. } => (Kind::Pack, Some(id)),
-                PartKind::Log { .. } => (Kind::Segment, None),
+            let (kind, id) = match part.kind {
+                PartKind::Pack { id, .. } => (ObjectKind::Pack, Some(id)),
+                PartKind::Log { .. } => (ObjectKind::Segment, None),
             };
             let key = (part.timeline, part.first, part.last, id);
             match parts.get_mut(&key) {
                 Some(shared) => shared.dead &= &part.dead,
                 None => {
                     let (records, bytes, dead) = (part.records, part.bytes, part.dead);
-                    parts.insert(key, Shared { kind, records, bytes, dead });
+                    parts.insert(key, SharedPart { kind, records, bytes, dead });
                 }
             }
         }
     }
-    let dead = |kind: Kind| {
+    let dead = |kind: ObjectKind| {
         let of_kind = parts.values().filter(|shared| shared.kind == kind);
-        (kind, of_kind.map(Shared::dead_bytes).fold(0, u64::saturating_add))
+        (kind, of_kind.map(SharedPart::dead_bytes).fold(0, u64::saturating_add))
     };
-    Ok([Kind::Pack, Kind::Segment].map(dead).to_vec())
+    Ok([ObjectKind::Pack, ObjectKind::Segment].map(dead).to_vec())
 }
 
-impl Shared {
+impl SharedPart {
     fn dead_bytes(&self) -> u64 {
         let product = u128::from(self.bytes) * u128::from(self.dead.len());
         u64::try_from(product / u128::from(self.records.max(1))).unwrap_or(u64::MAX)

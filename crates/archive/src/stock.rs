@@ -4,37 +4,37 @@ use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::base::Part;
 use crate::names;
-use crate::plan::cover::{Piece, SegmentEntry, cover_earliest, superseded, superseding};
-use crate::store::Listed;
+use crate::plan::cover::{SegmentEntry, SegmentSlice, cover_earliest, superseded, superseding};
+use crate::store::ListedObject;
 use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A listing of packs and segments.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stock {
+pub(crate) struct Inventory {
     /// The size of each pack in bytes, by object name.
     pub packs: BTreeMap<String, u64>,
     logs: BTreeMap<TimelineId, Vec<SegmentEntry>>,
 }
 
-impl Stock {
+impl Inventory {
     /// Collects the packs and segments among listed objects.
-    pub(crate) fn of(listed: impl IntoIterator<Item = Listed>) -> Self {
-        let mut stock = Self::default();
-        for Listed { name, bytes } in listed {
-            if let Some(segment) = SegmentEntry::named(&name, bytes)
+    pub(crate) fn from_listing(listed: impl IntoIterator<Item = ListedObject>) -> Self {
+        let mut inventory = Self::default();
+        for ListedObject { name, bytes } in listed {
+            if let Some(segment) = SegmentEntry::from_name(&name, bytes)
                 && let Some(timeline) = names::timeline_of(&name)
             {
-                stock.logs.entry(timeline).or_default().push(segment);
+                inventory.logs.entry(timeline).or_default().push(segment);
             } else if name.ends_with(".pack") {
-                stock.packs.insert(name, bytes);
+                inventory.packs.insert(name, bytes);
             }
         }
-        stock
+        inventory
     }
 
     /// The segments that overlap the revisions of a base backup's part.
-    pub(crate) fn touching(&self, part: &Part) -> impl Iterator<Item = &SegmentEntry> {
+    pub(crate) fn overlapping(&self, part: &Part) -> impl Iterator<Item = &SegmentEntry> {
         let (first, last) = (part.first.revision, part.last.revision);
         let log = self.log(part.timeline).iter().filter(|it| !it.is_empty());
         log.filter(move |it| it.first <= last && it.last >= first)
@@ -59,12 +59,13 @@ impl Stock {
     /// is not being deleted.
     pub(crate) fn superseded(
         &self,
-        going: impl Fn(&str) -> bool,
-        is_whole: impl Fn(&SegmentEntry) -> Result<bool, Error>,
+        is_marked: impl Fn(&str) -> bool,
+        is_intact: impl Fn(&SegmentEntry) -> Result<bool, Error>,
     ) -> Result<BTreeSet<String>, Error> {
         let mut names = BTreeSet::new();
         for log in self.logs.values() {
-            let mut staying: Vec<_> = log.iter().filter(|it| !going(&it.name)).cloned().collect();
+            let mut staying: Vec<_> =
+                log.iter().filter(|it| !is_marked(&it.name)).cloned().collect();
             // A corrupt merged segment replaces nothing, so repeat without it: other merged
             // segments may contain its inputs.
             let (mut whole, mut damaged) = (BTreeSet::new(), BTreeSet::new());
@@ -72,7 +73,7 @@ impl Stock {
                 let before = damaged.len();
                 for merged in superseding(&staying) {
                     if !whole.contains(&merged.name) {
-                        let known = if is_whole(merged)? { &mut whole } else { &mut damaged };
+                        let known = if is_intact(merged)? { &mut whole } else { &mut damaged };
                         known.insert(merged.name.clone());
                     }
                 }
@@ -87,7 +88,7 @@ impl Stock {
     }
 
     /// The segments needed to read a base backup's part. Fails with the first missing revision.
-    pub(crate) fn cover(&self, part: &Part) -> Result<Vec<Piece<'_>>, Revision> {
+    pub(crate) fn cover(&self, part: &Part) -> Result<Vec<SegmentSlice<'_>>, Revision> {
         let whole = self.log(part.timeline).iter().filter(|segment| !segment.is_redacted());
         cover_earliest(whole, part.first.revision, part.last.revision)
     }

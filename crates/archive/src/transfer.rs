@@ -10,23 +10,23 @@ use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::names::{self, KeyName};
 use crate::plan::cover::{SegmentEntry, cover};
-use crate::plan::retain::{is_twin, stands_for};
-use crate::plan::standing::{Range, lost};
-use crate::plan::verdict::{Level, Seen, Sight, Verdict, Word};
+use crate::plan::retain::{is_duplicate, is_erasure_pair};
+use crate::plan::standing::{Range, lost_segments};
+use crate::plan::verdict::{FindingKind, ObjectState, PointState, Verdict, VerificationLevel};
 use crate::prune;
 use crate::read::read_base;
-use crate::stand_in::{Whose, others};
-use crate::stock::Stock;
-use crate::store::{Listed, Store, StoreFaultKind};
-use crate::tail::Erased;
-use crate::verify::reading::{Reading, What, read_all};
-use crate::verify::{Verification, VerifyProgress, VerifyRequest, sight_of};
+use crate::stand_in::{EpochScope, find_substitutes};
+use crate::stock::Inventory;
+use crate::store::{ListedObject, Store, StoreErrorKind};
+use crate::tail::ErasedObjects;
+use crate::verify::reading::{ExpectedKind, ObjectCheck, read_all};
+use crate::verify::{Verification, VerifyProgress, VerifyRequest, object_state};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An object to transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct TransferItem {
     /// The object name, relative to the archive.
     pub name: String,
     /// The size of the object in bytes, or 0 if unknown.
@@ -37,30 +37,30 @@ pub struct Item {
 
 /// An object that is not transferred.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct SkippedObject {
     /// The object name, relative to the archive.
     pub name: String,
     /// A human-readable reason.
     pub reason: String,
     /// Whether skipping the object is expected, because it was erased or pruned on purpose.
-    pub is_meant: bool,
+    pub is_expected: bool,
 }
 
 /// A planned transfer from an archive to another store.
 pub struct Transfer<'a> {
     from: &'a Archive,
     /// The source archive's packs and segments.
-    stock: Stock,
+    inventory: Inventory,
     to: Store,
     /// The objects to transfer. Data objects are transferred before base backups.
-    items: Vec<Item>,
-    readings: BTreeMap<Arc<str>, Reading>,
+    items: Vec<TransferItem>,
+    checks: BTreeMap<Arc<str>, ObjectCheck>,
     /// The objects that each transferred base backup needs.
     needs: BTreeMap<Arc<str>, Vec<Arc<str>>>,
     /// The objects known at planning time to be skipped.
-    left: Vec<Left>,
+    skipped: Vec<SkippedObject>,
     /// The segments skipped because they may contain records that were erased from the destination.
-    withheld: BTreeMap<Arc<str>, Reading>,
+    withheld: BTreeMap<Arc<str>, ObjectCheck>,
     /// Whether this is a copy rather than a repair. A copy may skip objects that are pruned from
     /// the source meanwhile.
     is_copy: bool,
@@ -68,13 +68,13 @@ pub struct Transfer<'a> {
 
 /// The result of a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Transferred {
+pub struct TransferSummary {
     /// The number of objects transferred.
     pub objects: u64,
     /// The total size of those objects in bytes, as far as known.
     pub bytes: u64,
     /// The objects that were not transferred.
-    pub left: Vec<Left>,
+    pub skipped: Vec<SkippedObject>,
 }
 
 impl<'a> Transfer<'a> {
@@ -85,29 +85,30 @@ impl<'a> Transfer<'a> {
     /// [`Error::Store`]; the errors of [`Verification::begin`].
     pub fn copy(from: &'a Archive, to: &Store, request: &VerifyRequest) -> Result<Self, Error> {
         let source = Verification::begin(from, request)?;
-        let there = sizes(to)?;
+        let there = list_sizes(to)?;
         let mut transfer = Self::new(from, to, &source);
         transfer.is_copy = true;
-        transfer.leave_bad(&source);
+        transfer.skip_unreadable(&source);
         let needs = source.observed.points.iter().flat_map(|point| &point.needs);
         let needs: BTreeSet<_> = needs.collect();
         let pruned = prune::marked_objects(from)?.into_iter().map(Arc::<str>::from);
         let pruned = pruned.filter(|name| !needs.contains(name)).collect();
-        let mut unwanted = transfer.leave_forgotten(&source, &pruned)?;
+        let mut unwanted = transfer.skip_erased(&source, &pruned)?;
         unwanted.extend(pruned);
-        let is_there = |point: &&Seen| there.contains_key(&point.entry.name);
-        let of_there = source.observed.points.iter().filter(is_there);
+        let exists = |point: &&PointState| there.contains_key(&point.entry.name);
+        let of_there = source.observed.points.iter().filter(exists);
         let of_there = of_there.flat_map(|point| &point.needs).map(ToString::to_string).collect();
-        let going = prune::about_to_go(&Archive::open(to.clone())?, &of_there, request.now)?;
-        for (name, reading) in &source.readings {
+        let going =
+            prune::soon_deleted_objects(&Archive::open(to.clone())?, &of_there, request.now)?;
+        for (name, reading) in &source.checks {
             if unwanted.contains(name) {
                 continue;
             }
             match there.get(&**name) {
                 None => transfer.add(name, reading, false),
                 Some(bytes) if *bytes == reading.bytes => {}
-                Some(_) if matches!(reading.what, What::Timeline) => {}
-                Some(bytes) => transfer.leave(
+                Some(_) if matches!(reading.kind, ExpectedKind::Timeline) => {}
+                Some(bytes) => transfer.skip(
                     name,
                     &format!(
                         "the destination already has this object with a different size ({bytes} \
@@ -132,17 +133,17 @@ impl<'a> Transfer<'a> {
         let points = &source.observed.points;
         for point in points {
             let name: Arc<str> = point.entry.name.as_str().into();
-            let is_good = source.observed.objects.get(&name) == Some(&Sight::Good);
+            let is_good = source.observed.objects.get(&name) == Some(&ObjectState::Intact);
             if !is_good || there.contains_key(&*name) || unwanted.contains(&name) {
                 continue;
             }
-            if let Some(trouble) = &point.trouble {
-                self.leave(&name, &trouble.reason);
+            if let Some(problem) = &point.problem {
+                self.skip(&name, &problem.reason);
                 continue;
             }
             let is_going = |need: &Arc<str>| going.contains(&**need) && there.contains_key(&**need);
             if point.needs.iter().any(is_going) {
-                self.left.push(Left {
+                self.skipped.push(SkippedObject {
                     name: name.to_string(),
                     reason: "this base backup requires objects that are about to be pruned from \
                              the destination. To copy it, wait for the 24-hour grace period to \
@@ -150,17 +151,17 @@ impl<'a> Transfer<'a> {
                         .to_owned(),
                     // Older backups were or would be pruned in the destination anyway. Only the
                     // newest is a real loss.
-                    is_meant: !is_newest(&point.entry, points),
+                    is_expected: !is_newest(&point.entry, points),
                 });
                 continue;
             }
-            let reading = Reading::new(What::Base, point.entry.bytes);
+            let reading = ObjectCheck::new(ExpectedKind::Base, point.entry.bytes);
             self.add(&name, &reading, false);
             let mut needs = point.needs.clone();
             // A corrupt timeline file does not block the backup, but one that is being transferred
             // must arrive first.
             let timeline: Arc<str> = names::timeline(point.entry.header.facts.timeline).into();
-            needs.extend(Some(timeline).filter(|it| self.readings.contains_key(it)));
+            needs.extend(Some(timeline).filter(|it| self.checks.contains_key(it)));
             self.needs.insert(name, needs);
         }
     }
@@ -170,7 +171,7 @@ impl<'a> Transfer<'a> {
     /// lost base backups are verified at the requested level.
     ///
     /// # Errors
-    /// [`Error::Stranger`] if the archive IDs differ; [`Error::Stopped`]; the errors of
+    /// [`Error::Misplaced`] if the archive IDs differ; [`Error::Stopped`]; the errors of
     /// [`Self::copy`].
     pub fn repair(
         archive: &Archive,
@@ -179,24 +180,24 @@ impl<'a> Transfer<'a> {
         request: &VerifyRequest,
         progress: VerifyProgress<'_>,
     ) -> Result<Self, Error> {
-        same_archive(from, archive)?;
-        let all = VerifyRequest { level: Level::Listed, only: None, now: request.now };
+        check_same_archive(from, archive)?;
+        let all = VerifyRequest { level: VerificationLevel::Listed, only: None, now: request.now };
         let source = Verification::begin(from, &all)?;
         let here = Verification::begin(archive, &all)?;
-        let there = sizes(archive.store())?;
+        let there = list_sizes(archive.store())?;
         let mut transfer = Self::new(from, archive.store(), &source);
         let mut wanted = transfer.lost_log(&here, &source)?;
         wanted.extend(lost_keys(&source, &there));
         let mut bases = Vec::new();
-        for found in verdict.findings.iter().filter(|found| found.word == Word::Lost) {
+        for found in verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost) {
             let name: Arc<str> = found.object.as_str().into();
-            match (source.reading_of(&name), found.revisions) {
+            match (source.check_for(&name), found.revisions) {
                 // The base backup is intact, but a range of the log that it needs is missing.
                 (_, Some((first, last))) if found.is_gap => {
-                    let segments = source.segments_of(first, last).into_iter();
+                    let segments = source.overlapping_segments(first, last).into_iter();
                     wanted.extend(segments.filter(|name| !there.contains_key(&**name)));
                     if !has_log(&[&here, &source], &name, (first, last)) {
-                        transfer.leave(
+                        transfer.skip(
                             &name,
                             "part of this change log range is also missing from the other archive",
                         );
@@ -214,21 +215,21 @@ impl<'a> Transfer<'a> {
                 // Gaps in the log were already handled above.
                 (None, _)
                     if names::timeline_of(&name).map(names::log).as_deref() == Some(&*name) => {}
-                (None, _) => transfer.leave(&name, "the object is missing from the other archive"),
+                (None, _) => transfer.skip(&name, "the object is missing from the other archive"),
             }
         }
         wanted.extend(source.lost_in(&here, &bases, request.level, progress)?);
         for name in wanted {
             // An object that a restore point needs is a real loss, whatever the reason for skipping
             // it.
-            let left = transfer.left.iter_mut().find(|left| *left.name == *name);
-            left.into_iter().for_each(|left| left.is_meant = false);
-            let Some(reading) = source.reading_of(&name) else { continue };
+            let left = transfer.skipped.iter_mut().find(|left| *left.name == *name);
+            left.into_iter().for_each(|left| left.is_expected = false);
+            let Some(reading) = source.check_for(&name) else { continue };
             match source.observed.objects.get(&name) {
-                Some(Sight::Good) => {
+                Some(ObjectState::Intact) => {
                     transfer.add(&name, &reading, there.contains_key(&*name));
                 }
-                _ => transfer.leave(&name, "the object is also corrupt in the other archive"),
+                _ => transfer.skip(&name, "the object is also corrupt in the other archive"),
             }
         }
         Ok(transfer)
@@ -242,36 +243,36 @@ impl<'a> Transfer<'a> {
         source: &Verification<'_>,
     ) -> Result<BTreeSet<Arc<str>>, Error> {
         let marked = prune::marked_objects(here.archive)?;
-        let erased = Erased::read(here.archive)?;
+        let erased = ErasedObjects::read(here.archive)?;
         let points = &here.observed.points;
         let needed: BTreeSet<&str> =
             points.iter().flat_map(|it| &it.needs).map(|it| &**it).collect();
         let mut wanted = BTreeSet::new();
-        for timeline in source.stock.timelines() {
+        for timeline in source.inventory.timelines() {
             let bases = points.iter().map(|point| &point.entry.header.facts);
             let bases = bases.filter(|facts| facts.timeline == timeline);
             let Some(newest) = bases.clone().map(|facts| facts.last).max() else { continue };
-            let ours = erased.living_log(&here.stock, timeline);
+            let ours = erased.live_segments(&here.inventory, timeline);
             let is_good = |it: &&SegmentEntry| {
-                source.observed.objects.get(it.name.as_str()) == Some(&Sight::Good)
+                source.observed.objects.get(it.name.as_str()) == Some(&ObjectState::Intact)
             };
             let theirs: Vec<_> =
-                source.stock.log(timeline).iter().filter(is_good).cloned().collect();
+                source.inventory.log(timeline).iter().filter(is_good).cloned().collect();
             let is_free = |it: &SegmentEntry| {
                 !needed.contains(it.name.as_str()) && !marked.contains(&it.name)
             };
-            let lost = lost(&ours, is_free, newest, &theirs);
-            let was_erased = bases.clone().any(|facts| facts.erased)
+            let lost = lost_segments(&ours, is_free, newest, &theirs);
+            let was_erased = bases.clone().any(|facts| facts.has_erased)
                 || here
-                    .stock
+                    .inventory
                     .log(timeline)
                     .iter()
-                    .any(|it| it.is_redacted() || erased.has(&it.name));
+                    .any(|it| it.is_redacted() || erased.contains(&it.name));
             for segment in lost {
                 let reason = match (was_erased, segment.is_redacted()) {
                     (true, false) => {
                         let name: Arc<str> = segment.name.as_str().into();
-                        let reading = source.reading_of(&name);
+                        let reading = source.check_for(&name);
                         self.withheld.extend(reading.map(|reading| (name, reading)));
                         "this segment may contain keys that were erased from the archive being \
                          repaired. Erase them from the other archive too, then repeat the repair \
@@ -289,7 +290,7 @@ impl<'a> Transfer<'a> {
                     }
                 };
                 let (name, reason) = (segment.name.clone(), reason.to_owned());
-                self.left.push(Left { name, reason, is_meant: true });
+                self.skipped.push(SkippedObject { name, reason, is_expected: true });
             }
         }
         Ok(wanted)
@@ -298,12 +299,12 @@ impl<'a> Transfer<'a> {
     fn new(from: &'a Archive, to: &Store, source: &Verification<'_>) -> Self {
         Self {
             from,
-            stock: source.stock.clone(),
+            inventory: source.inventory.clone(),
             to: to.clone(),
             items: Vec::new(),
-            readings: BTreeMap::new(),
+            checks: BTreeMap::new(),
             needs: BTreeMap::new(),
-            left: Vec::new(),
+            skipped: Vec::new(),
             withheld: BTreeMap::new(),
             is_copy: false,
         }
@@ -312,9 +313,9 @@ impl<'a> Transfer<'a> {
     /// Includes the withheld segments, on the caller's assurance that the same records were erased
     /// from the source.
     #[must_use]
-    pub fn erased_there(mut self) -> Self {
+    pub fn assume_source_erased(mut self) -> Self {
         for (name, reading) in std::mem::take(&mut self.withheld) {
-            self.left.retain(|left| *left.name != *name);
+            self.skipped.retain(|left| *left.name != *name);
             self.add(&name, &reading, false);
         }
         self
@@ -322,20 +323,20 @@ impl<'a> Transfer<'a> {
 
     /// The objects that will be transferred.
     #[must_use]
-    pub fn items(&self) -> &[Item] {
+    pub fn items(&self) -> &[TransferItem] {
         &self.items
     }
 
     /// The objects that will be skipped, with the reasons.
     #[must_use]
-    pub fn left(&self) -> &[Left] {
-        &self.left
+    pub fn skipped(&self) -> &[SkippedObject] {
+        &self.skipped
     }
 
     /// The path or URL that objects are written to.
     #[must_use]
     pub fn destination(&self) -> &str {
-        self.to.place()
+        self.to.location()
     }
 
     /// The approximate number of bytes to transfer.
@@ -349,26 +350,28 @@ impl<'a> Transfer<'a> {
     /// # Errors
     /// [`Error::Stopped`]; any failure of this host or of the destination. Objects already
     /// transferred are kept.
-    pub fn run(self, progress: VerifyProgress<'_>) -> Result<Transferred, Error> {
-        let mut done = Transferred { left: self.left.clone(), ..Transferred::default() };
+    pub fn run(self, progress: VerifyProgress<'_>) -> Result<TransferSummary, Error> {
+        let mut done =
+            TransferSummary { skipped: self.skipped.clone(), ..TransferSummary::default() };
         let mut lost: BTreeSet<Arc<str>> =
-            self.left.iter().map(|it| it.name.as_str().into()).collect();
+            self.skipped.iter().map(|it| it.name.as_str().into()).collect();
         let replaced = self.items.iter().filter(|item| item.replaces);
         let replaced: BTreeSet<_> = replaced.map(|item| item.name.as_str()).collect();
         for bases in [false, true] {
-            let mut now: Vec<(&Arc<str>, &Reading)> = Vec::new();
-            let of_sort = |it: &(&Arc<str>, &Reading)| matches!(it.1.what, What::Base) == bases;
-            for (name, reading) in self.readings.iter().filter(of_sort) {
+            let mut now: Vec<(&Arc<str>, &ObjectCheck)> = Vec::new();
+            let of_sort =
+                |it: &(&Arc<str>, &ObjectCheck)| matches!(it.1.kind, ExpectedKind::Base) == bases;
+            for (name, reading) in self.checks.iter().filter(of_sort) {
                 let needs = self.needs.get(name).map_or(&[][..], Vec::as_slice);
                 let is_lost = |name: &&Arc<str>| {
-                    lost.contains(*name) && !self.has_others(name, |it| !lost.contains(it))
+                    lost.contains(*name) && !self.has_substitutes(name, |it| !lost.contains(it))
                 };
                 match needs.iter().find(is_lost) {
                     None => now.push((name, reading)),
-                    Some(need) => done.left.push(Left {
+                    Some(need) => done.skipped.push(SkippedObject {
                         name: name.to_string(),
                         reason: format!("the required object {need} was not copied"),
-                        is_meant: false,
+                        is_expected: false,
                     }),
                 }
             }
@@ -376,64 +379,68 @@ impl<'a> Transfer<'a> {
                 true => Ok(self.to.replace(name, bytes)?),
                 false => match self.to.create(name, bytes.into()) {
                     // A concurrent copy has created the object.
-                    Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(()),
+                    Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(()),
                     created => Ok(created?),
                 },
             };
-            if bases && self.to.locks() {
-                self.lock_what_was_there(now.iter().map(|(base, _)| *base))?;
+            if bases && self.to.has_object_lock() {
+                self.extend_existing_locks(now.iter().map(|(base, _)| *base))?;
             }
             for (name, outcome) in read_all(self.from, &now, progress, &create)? {
                 match outcome {
                     Ok(()) => {
                         done.objects += 1;
-                        done.bytes += self.readings.get(&name).map_or(0, |reading| reading.bytes);
+                        done.bytes += self.checks.get(&name).map_or(0, |reading| reading.bytes);
                     }
                     Err(error) => {
                         let reason = error.to_string();
-                        sight_of(Err(error))?;
-                        done.left.push(Left { name: name.to_string(), reason, is_meant: false });
+                        object_state(Err(error))?;
+                        done.skipped.push(SkippedObject {
+                            name: name.to_string(),
+                            reason,
+                            is_expected: false,
+                        });
                         lost.insert(name);
                     }
                 }
             }
         }
-        self.withdraw(&mut done)?;
-        self.leave_out_pruned(&mut done)?;
+        self.withdraw_incomplete_bases(&mut done)?;
+        self.mark_pruned_as_expected(&mut done)?;
         Ok(done)
     }
 
     /// Marks skipped objects as expected if they have left the source and no remaining restore
     /// point needs them, which means that they were pruned.
-    fn leave_out_pruned(&self, done: &mut Transferred) -> Result<(), Error> {
-        if !self.is_copy || done.left.iter().all(|left| left.is_meant) {
+    fn mark_pruned_as_expected(&self, done: &mut TransferSummary) -> Result<(), Error> {
+        if !self.is_copy || done.skipped.iter().all(|left| left.is_expected) {
             return Ok(());
         }
-        let there = sizes(self.from.store())?;
+        let there = list_sizes(self.from.store())?;
         let left = self.needs.iter().filter(|(base, _)| there.contains_key(&***base));
         let needed: BTreeSet<&str> = left.flat_map(|(_, needs)| needs).map(|it| &**it).collect();
-        let is_pruned = |left: &&mut Left| {
+        let is_pruned = |left: &&mut SkippedObject| {
             let name = left.name.as_str();
             !there.contains_key(name) && !needed.contains(name)
         };
-        for left in done.left.iter_mut().filter(|left| !left.is_meant).filter(is_pruned) {
-            (left.is_meant, left.reason) =
+        for left in done.skipped.iter_mut().filter(|left| !left.is_expected).filter(is_pruned) {
+            (left.is_expected, left.reason) =
                 (true, "the object was pruned from the source during the copy".to_owned());
         }
         Ok(())
     }
 
     /// Whether other segments, such as the inputs of a merge, can substitute for this segment.
-    fn has_others(&self, name: &str, is_there: impl Fn(&str) -> bool) -> bool {
+    fn has_substitutes(&self, name: &str, exists: impl Fn(&str) -> bool) -> bool {
         let timeline = names::timeline_of(name);
         let Some((timeline, it)) = timeline.zip(names::parse_segment(name)) else { return false };
-        let log = self.stock.log(timeline).iter().filter(|it| is_there(&it.name));
-        others(log, name, (it.first, it.last), Whose::SameTurn).is_some()
+        let log = self.inventory.log(timeline).iter().filter(|it| exists(&it.name));
+        find_substitutes(log, name, (it.first, it.last), EpochScope::SameEpoch).is_some()
     }
 
     /// Extends the object lock of existing objects that the new base backups need, to match the
     /// lock of those backups.
-    fn lock_what_was_there<'b>(
+    fn extend_existing_locks<'b>(
         &self,
         bases: impl Iterator<Item = &'b Arc<str>>,
     ) -> Result<(), Error> {
@@ -445,57 +452,57 @@ impl<'a> Transfer<'a> {
         if names.is_empty() {
             return Ok(());
         }
-        names.retain(|name| !self.readings.contains_key(name.as_str()));
+        names.retain(|name| !self.checks.contains_key(name.as_str()));
         names.insert(names::ARCHIVE.to_owned());
         names.extend(self.to.list(names::KEYS)?.into_iter().map(|key| key.name));
-        Ok(self.to.lock_for_longer(&names.into_iter().collect::<Vec<_>>())?)
+        Ok(self.to.extend_locks(&names.into_iter().collect::<Vec<_>>())?)
     }
 
     /// Removes transferred base backups whose objects were pruned from the destination before the
     /// backup arrived. Such a backup is not restorable.
-    fn withdraw(&self, done: &mut Transferred) -> Result<(), Error> {
-        let there = if self.needs.is_empty() { BTreeMap::new() } else { sizes(&self.to)? };
+    fn withdraw_incomplete_bases(&self, done: &mut TransferSummary) -> Result<(), Error> {
+        let there = if self.needs.is_empty() { BTreeMap::new() } else { list_sizes(&self.to)? };
         for (base, needs) in self.needs.iter().filter(|(base, _)| there.contains_key(&***base)) {
-            let is_there = |name: &str| there.contains_key(name);
-            let is_gone = |name: &&Arc<str>| !is_there(name) && !self.has_others(name, is_there);
+            let exists = |name: &str| there.contains_key(name);
+            let is_gone = |name: &&Arc<str>| !exists(name) && !self.has_substitutes(name, exists);
             let Some(gone) = needs.iter().find(is_gone) else { continue };
             self.to.remove(base)?;
             done.objects -= 1;
-            done.bytes -= self.readings.get(base).map_or(0, |reading| reading.bytes);
+            done.bytes -= self.checks.get(base).map_or(0, |reading| reading.bytes);
             let reason = format!(
                 "the required object {gone} was pruned from the destination during the copy"
             );
-            done.left.push(Left { name: base.to_string(), reason, is_meant: false });
+            done.skipped.push(SkippedObject { name: base.to_string(), reason, is_expected: false });
         }
         Ok(())
     }
 
-    fn add(&mut self, name: &Arc<str>, reading: &Reading, replaces: bool) {
-        if self.left.iter().any(|left| *left.name == **name) {
+    fn add(&mut self, name: &Arc<str>, reading: &ObjectCheck, replaces: bool) {
+        if self.skipped.iter().any(|left| *left.name == **name) {
             return;
         }
-        self.items.push(Item { name: name.to_string(), bytes: reading.bytes, replaces });
-        self.readings.insert(Arc::clone(name), reading.clone());
+        self.items.push(TransferItem { name: name.to_string(), bytes: reading.bytes, replaces });
+        self.checks.insert(Arc::clone(name), reading.clone());
     }
 
-    fn leave(&mut self, name: &str, reason: &str) {
+    fn skip(&mut self, name: &str, reason: &str) {
         let (name, reason) = (name.to_owned(), reason.to_owned());
-        self.left.push(Left { name, reason, is_meant: false });
+        self.skipped.push(SkippedObject { name, reason, is_expected: false });
     }
 
     /// Keeps records that were erased from the destination from being copied again. Returns the
     /// names of the objects to skip. Objects in `pruned` are not reported.
-    fn leave_forgotten(
+    fn skip_erased(
         &mut self,
         source: &Verification<'_>,
         pruned: &BTreeSet<Arc<str>>,
     ) -> Result<BTreeSet<Arc<str>>, Error> {
         let archive = Archive::open(self.to.clone())?;
         let there = archive.list()?.bases;
-        let erased: Vec<_> = there.iter().filter(|base| base.header.facts.erased).collect();
-        let instead = |point: &Seen| {
+        let erased: Vec<_> = there.iter().filter(|base| base.header.facts.has_erased).collect();
+        let instead = |point: &PointState| {
             let facts = &point.entry.header.facts;
-            erased.iter().copied().find(|base| stands_for(&base.header.facts, facts))
+            erased.iter().copied().find(|base| is_erasure_pair(&base.header.facts, facts))
         };
         let points = source.observed.points.iter().map(|point| (point, instead(point)));
         let (forgotten, others): (Vec<_>, Vec<_>) = points.partition(|(_, base)| base.is_some());
@@ -505,7 +512,10 @@ impl<'a> Transfer<'a> {
             unwanted.remove(need);
         }
         let needed: BTreeSet<_> = others.iter().flat_map(|(point, _)| &point.needs).collect();
-        for segment in whole_again(&source.stock, &archive.stock(source.stock.timelines())?) {
+        for segment in unredacted_segments(
+            &source.inventory,
+            &archive.inventory(source.inventory.timelines())?,
+        ) {
             let name = Arc::from(&*segment.name);
             if needed.contains(&name) || pruned.contains(&name) {
                 continue;
@@ -514,17 +524,17 @@ impl<'a> Transfer<'a> {
                  from the source too";
             unwanted.insert(name);
             let (name, reason) = (segment.name.clone(), reason.to_owned());
-            self.left.push(Left { name, reason, is_meant: true });
+            self.skipped.push(SkippedObject { name, reason, is_expected: true });
         }
         for (point, instead) in forgotten {
             let name = point.entry.name.clone();
             unwanted.insert(name.as_str().into());
-            if !instead.is_some_and(|base| self.has_lost_the_same(&point.entry, base)) {
+            if !instead.is_some_and(|base| self.has_same_erasure(&point.entry, base)) {
                 let reason =
                     "keys were erased from this base backup in the destination: erase them from \
                      the source too"
                         .to_owned();
-                self.left.push(Left { name, reason, is_meant: true });
+                self.skipped.push(SkippedObject { name, reason, is_expected: true });
             }
         }
         Ok(unwanted)
@@ -532,22 +542,22 @@ impl<'a> Transfer<'a> {
 
     /// Whether the same records were erased from the source's and the destination's version of a
     /// base backup.
-    fn has_lost_the_same(&self, here: &BaseEntry, there: &BaseEntry) -> bool {
-        if !is_twin(&here.header.facts, &there.header.facts) {
+    fn has_same_erasure(&self, here: &BaseEntry, there: &BaseEntry) -> bool {
+        if !is_duplicate(&here.header.facts, &there.header.facts) {
             return false;
         }
-        let copy = self.from.elsewhere(self.to.clone());
+        let copy = self.from.with_store(self.to.clone());
         let read = read_base(self.from, here).and_then(|one| Ok((one, read_base(&copy, there)?)));
         read.is_ok_and(|(one, other)| (one.hash, one.erased) == (other.hash, other.erased))
     }
 
     /// Skips the objects that are corrupt or unavailable in the source.
-    fn leave_bad(&mut self, source: &Verification<'_>) {
-        for (name, sight) in &source.observed.objects {
-            if let Sight::Bad(reason) | Sight::Withheld(reason) = sight
-                && !source.observed.is_left_over(name)
+    fn skip_unreadable(&mut self, source: &Verification<'_>) {
+        for (name, state) in &source.observed.objects {
+            if let ObjectState::Lost(reason) | ObjectState::Unavailable(reason) = state
+                && !source.observed.is_awaiting_deletion(name)
             {
-                self.leave(name, reason);
+                self.skip(name, reason);
             }
         }
     }
@@ -555,30 +565,33 @@ impl<'a> Transfer<'a> {
 
 /// The original segments in `here` that `there` lacks and that overlap a segment rewritten by an
 /// erasure in `there`.
-fn whole_again<'a>(here: &'a Stock, there: &'a Stock) -> impl Iterator<Item = &'a SegmentEntry> {
+fn unredacted_segments<'a>(
+    here: &'a Inventory,
+    there: &'a Inventory,
+) -> impl Iterator<Item = &'a SegmentEntry> {
     here.timelines().flat_map(|timeline| {
         let log = there.log(timeline);
         let redacted: Vec<_> = log.iter().filter(|it| it.is_redacted()).collect();
         let was_erased = move |it: &SegmentEntry| {
             redacted.iter().any(|other| other.first <= it.last && it.first <= other.last)
         };
-        let is_there = move |it: &SegmentEntry| log.iter().any(|other| other.name == it.name);
+        let exists = move |it: &SegmentEntry| log.iter().any(|other| other.name == it.name);
         let whole = here.log(timeline).iter().filter(|it| !it.is_redacted() && !it.is_empty());
-        whole.filter(move |it| was_erased(it) && !is_there(it))
+        whole.filter(move |it| was_erased(it) && !exists(it))
     })
 }
 
 /// Whether the archives together cover a range of the log that a base backup needs.
 fn has_log(archives: &[&Verification<'_>], base: &str, (first, last): Range) -> bool {
     let Some(timeline) = names::timeline_of(base) else { return false };
-    cover(archives.iter().flat_map(|it| it.stock.log(timeline)), first, last).is_ok()
+    cover(archives.iter().flat_map(|it| it.inventory.log(timeline)), first, last).is_ok()
 }
 
 /// Whether `base` is the newest restore point of its cluster.
-fn is_newest(base: &BaseEntry, points: &[Seen]) -> bool {
+fn is_newest(base: &BaseEntry, points: &[PointState]) -> bool {
     let facts = &base.header.facts;
     let mut others = points.iter().map(|point| &point.entry.header.facts);
-    !others.any(|other| other.cluster == facts.cluster && other.state > facts.state)
+    !others.any(|other| other.cluster == facts.cluster && other.state_at > facts.state_at)
 }
 
 /// The names of the key files of generations that have no key file left in the destination. If one
@@ -586,25 +599,25 @@ fn is_newest(base: &BaseEntry, points: &[Seen]) -> bool {
 /// copy only.
 fn lost_keys(source: &Verification<'_>, there: &BTreeMap<String, u64>) -> Vec<Arc<str>> {
     let generation = |name: &str| match names::parse_key(name) {
-        Some(KeyName::Object(generation, _)) => Some(generation),
+        Some(KeyName::Secret(generation, _)) => Some(generation),
         _ => None,
     };
     let left: BTreeSet<_> = there.keys().filter_map(|name| generation(name)).collect();
     let is_lost = |name: &&Arc<str>| generation(name).is_some_and(|it| !left.contains(&it));
-    source.readings.keys().filter(is_lost).cloned().collect()
+    source.checks.keys().filter(is_lost).cloned().collect()
 }
 
-fn sizes(store: &Store) -> Result<BTreeMap<String, u64>, Error> {
+fn list_sizes(store: &Store) -> Result<BTreeMap<String, u64>, Error> {
     let mut listed = store.list(names::TIMELINES)?;
     listed.extend(store.list(names::KEYS)?);
     listed.extend(store.list(names::HOSTS)?);
-    Ok(listed.into_iter().map(|Listed { name, bytes }| (name, bytes)).collect())
+    Ok(listed.into_iter().map(|ListedObject { name, bytes }| (name, bytes)).collect())
 }
 
-fn same_archive(one: &Archive, other: &Archive) -> Result<(), Error> {
+fn check_same_archive(one: &Archive, other: &Archive) -> Result<(), Error> {
     match one.id() == other.id() {
         true => Ok(()),
-        false => Err(Error::Stranger {
+        false => Err(Error::Misplaced {
             object: one.store().full_name(names::ARCHIVE),
             got: format!("archive {}", one.id()),
             want: format!("archive {}", other.id()),

@@ -4,9 +4,9 @@
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::Base;
-use crate::format::segment::Auth;
+use crate::format::segment::AuthState;
 use crate::frame::Frame;
-use crate::index::Indexed;
+use crate::index::IndexedObject;
 use crate::read::read_base;
 use crate::tail::headers;
 use rekindle_etcd::schema;
@@ -17,7 +17,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsersDrift {
     /// Whether the restore would disable authentication, which was enabled later.
-    pub opens: bool,
+    pub disables_auth: bool,
     /// The users and roles whose later removal or change would be undone, such as `user eve` or
     /// `role ops`. The change may have replaced a leaked password or revoked a permission.
     pub reverted: Vec<String>,
@@ -25,7 +25,7 @@ pub struct UsersDrift {
 
 /// The source of the users, roles and passwords in a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UsersFrom {
+pub enum UsersSource {
     /// Use those of the restore point.
     Point,
     /// Use those of the newest base backup.
@@ -43,7 +43,7 @@ impl Archive {
             let Some(auth) = self.auth_after(last)?.filter(|auth| auth.enabled) else {
                 return Ok(false);
             };
-            let saved = Users::of(&read_base(self, last)?)?;
+            let saved = Users::from_base(&read_base(self, last)?)?;
             Ok::<_, Error>(!saved.enabled || Some(auth.revision) > saved.revision)
         };
         // Retry once, because `capture` may replace its heartbeat during the read.
@@ -52,15 +52,18 @@ impl Archive {
 
     /// The authentication status in the last segment, if that segment is newer than the base
     /// backup.
-    fn auth_after(&self, base: &BaseEntry) -> Result<Option<Auth>, Error> {
+    fn auth_after(&self, base: &BaseEntry) -> Result<Option<AuthState>, Error> {
         let facts = &base.header.facts;
-        let mut log = self.stock(std::iter::once(facts.timeline))?.log(facts.timeline).to_vec();
+        let mut log = self.inventory(std::iter::once(facts.timeline))?.log(facts.timeline).to_vec();
         let end = log.iter().map(|segment| segment.last).fold(facts.last, Ord::max);
         log.retain(|segment| segment.last == end);
-        let times = headers(self, &log).into_iter().map(|header| Ok(header?.facts.state));
+        let times = headers(self, &log).into_iter().map(|header| Ok(header?.facts.state_at));
         let times = times.collect::<Result<Vec<_>, Error>>()?;
-        match log.iter().zip(times).filter(|(_, at)| *at > facts.state).max_by_key(|(_, at)| *at) {
-            Some((last, _)) => Ok(Indexed::open(self, &last.name, last.bytes)?.notes()?.auth),
+        match log.iter().zip(times).filter(|(_, at)| *at > facts.state_at).max_by_key(|(_, at)| *at)
+        {
+            Some((last, _)) => {
+                Ok(IndexedObject::open(self, &last.name, last.bytes)?.segment_meta()?.auth)
+            }
             None => Ok(None),
         }
     }
@@ -73,13 +76,13 @@ impl Base {
     /// # Errors
     /// Fails if either frame is corrupt.
     pub fn users_drift(&self, later: &Self) -> Result<Option<UsersDrift>, Error> {
-        let (then, now) = (Users::of(self)?, Users::of(later)?);
+        let (then, now) = (Users::from_base(self)?, Users::from_base(later)?);
         let drift = UsersDrift {
-            opens: now.enabled && !then.enabled,
-            reverted: then.records.difference(&now.records).map(Record::to_string).collect(),
+            disables_auth: now.enabled && !then.enabled,
+            reverted: then.records.difference(&now.records).map(AuthRecord::to_string).collect(),
         };
         // Users and roles have no effect while authentication is disabled.
-        let is_worse = drift.opens || (now.enabled && !drift.reverted.is_empty());
+        let is_worse = drift.disables_auth || (now.enabled && !drift.reverted.is_empty());
         Ok(is_worse.then_some(drift))
     }
 
@@ -87,8 +90,8 @@ impl Base {
     ///
     /// # Errors
     /// Fails if the frame is corrupt.
-    pub fn asks_for_passwords(&self) -> Result<bool, Error> {
-        Ok(Users::of(self)?.enabled)
+    pub fn is_auth_enabled(&self) -> Result<bool, Error> {
+        Ok(Users::from_base(self)?.enabled)
     }
 
     /// Whether this base backup contains any user.
@@ -105,11 +108,11 @@ impl Base {
     ///
     /// # Errors
     /// Fails if either frame is corrupt.
-    pub fn with_users(self, from: UsersFrom, later: &Self) -> Result<Self, Error> {
+    pub fn with_users(self, from: UsersSource, later: &Self) -> Result<Self, Error> {
         let (mut frame, page_size) = Frame::parse(&self.frame)?;
         let (theirs, _) = Frame::parse(&later.frame)?;
-        let (then, now) = (Users::in_frame(&frame).revision, Users::in_frame(&theirs).revision);
-        if from == UsersFrom::Latest {
+        let (then, now) = (Users::from_frame(&frame).revision, Users::from_frame(&theirs).revision);
+        if from == UsersSource::Latest {
             for bucket in [schema::AUTH, schema::AUTH_USERS, schema::AUTH_ROLES] {
                 frame.replace(bucket, theirs.pairs(bucket).to_vec());
             }
@@ -130,18 +133,18 @@ impl Base {
 struct Users {
     enabled: bool,
     revision: Option<u64>,
-    records: BTreeSet<Record>,
+    records: BTreeSet<AuthRecord>,
 }
 
 /// A user with password and roles, or a role with its permissions.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Record {
+struct AuthRecord {
     is_role: bool,
     name: Vec<u8>,
     content: Vec<u8>,
 }
 
-impl fmt::Display for Record {
+impl fmt::Display for AuthRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = if self.is_role { "role" } else { "user" };
         write!(f, "{what} {}", String::from_utf8_lossy(&self.name).escape_debug())
@@ -149,17 +152,17 @@ impl fmt::Display for Record {
 }
 
 impl Users {
-    fn of(base: &Base) -> Result<Self, Error> {
-        Ok(Self::in_frame(&Frame::parse(&base.frame)?.0))
+    fn from_base(base: &Base) -> Result<Self, Error> {
+        Ok(Self::from_frame(&Frame::parse(&base.frame)?.0))
     }
 
-    fn in_frame(frame: &Frame) -> Self {
+    fn from_frame(frame: &Frame) -> Self {
         let auth = frame.pairs(schema::AUTH);
         let value = |key: &[u8]| auth.iter().find(|(it, _)| it == key).map(|(_, value)| &value[..]);
         let revision = value(schema::auth::REVISION).and_then(|it| it.try_into().ok());
         let records = |bucket, is_role| {
             let pairs = frame.pairs(bucket).iter().cloned();
-            pairs.map(move |(name, content)| Record { is_role, name, content })
+            pairs.map(move |(name, content)| AuthRecord { is_role, name, content })
         };
         let users = records(schema::AUTH_USERS, false);
         Self {
@@ -193,14 +196,14 @@ mod tests {
             }
         }
         let frame = frame.to_file(4096).unwrap();
-        Base { hash: 0, kubernetes: false, erased: 0, parts: Vec::new(), frame }
+        Base { hash: 0, is_kubernetes: false, erased: 0, parts: Vec::new(), frame }
     }
 
     #[test]
-    fn more_rights_than_now_are_told() {
+    fn reports_revoked_access_that_a_restore_grants() {
         let check = |then: &Base, now: &Base, opens: bool, reverted: Option<&[&str]>| {
             let reverted = reverted.map(|names| names.iter().map(|&it| it.to_owned()).collect());
-            let want = reverted.map(|reverted| UsersDrift { opens, reverted });
+            let want = reverted.map(|reverted| UsersDrift { disables_auth: opens, reverted });
             assert_eq!(then.users_drift(now).unwrap(), want);
         };
         let (open, closed) = (base(false, 1, &[]), base(true, 7, &["root"]));
@@ -214,19 +217,19 @@ mod tests {
     }
 
     #[test]
-    fn users_that_are_the_same_stay_as_they_are() {
+    fn identical_users_are_unchanged() {
         let base = base(true, 3, &["root"]);
-        let users = base.clone().with_users(UsersFrom::Point, &base).unwrap();
-        assert_eq!(Users::of(&users).unwrap().revision, Some(3));
+        let users = base.clone().with_users(UsersSource::Point, &base).unwrap();
+        assert_eq!(Users::from_base(&users).unwrap().revision, Some(3));
     }
 
     #[test]
-    fn users_of_either_get_a_revision_above_both() {
+    fn auth_revision_is_bumped_above_both() {
         let (then, now) = (base(true, 3, &["eve", "root"]), base(true, 7, &["root"]));
         for (from, want) in
-            [(UsersFrom::Point, &["eve", "root"][..]), (UsersFrom::Latest, &["root"])]
+            [(UsersSource::Point, &["eve", "root"][..]), (UsersSource::Latest, &["root"])]
         {
-            let users = Users::of(&then.clone().with_users(from, &now).unwrap()).unwrap();
+            let users = Users::from_base(&then.clone().with_users(from, &now).unwrap()).unwrap();
             let records = users.records.iter().filter(|record| !record.is_role);
             let names: Vec<_> = records.map(|it| str::from_utf8(&it.name).unwrap()).collect();
             assert_eq!((users.enabled, users.revision, &names[..]), (true, Some(8), want));

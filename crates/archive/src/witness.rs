@@ -3,12 +3,12 @@
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::header::{Facts, HEADER_MAX, Moment};
-use crate::format::witness::Testimony;
-use crate::format::{Kind, TimelineId};
+use crate::format::header::{MAX_HEADER_LEN, Moment, ObjectFacts};
+use crate::format::witness::WitnessBody;
+use crate::format::{ObjectKind, TimelineId};
 use crate::names;
 use crate::object;
-use crate::store::Listed;
+use crate::store::ListedObject;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
 
 /// A HashKV result reported by a member.
@@ -21,7 +21,7 @@ pub struct MemberHash {
     /// The member's raft term.
     pub term: RaftTerm,
     /// The member's etcd version.
-    pub etcd: String,
+    pub etcd_version: String,
     /// The revision up to which the member hashed.
     pub revision: Revision,
     /// The member's compact revision.
@@ -29,7 +29,7 @@ pub struct MemberHash {
     /// The time of the request.
     pub at: Moment,
     /// The reported hash and the duration of the request.
-    pub said: Testimony,
+    pub response: WitnessBody,
 }
 
 /// A member hash as listed in the archive, without its body.
@@ -40,7 +40,7 @@ pub struct WitnessEntry {
     /// The size of the object in bytes.
     pub bytes: u64,
     /// The fields of the object's header.
-    pub facts: Facts,
+    pub facts: ObjectFacts,
 }
 
 impl Archive {
@@ -54,8 +54,8 @@ impl Archive {
         hash: &MemberHash,
         now: Moment,
     ) -> Result<String, Error> {
-        let facts = Facts {
-            kind: Kind::Witness,
+        let facts = ObjectFacts {
+            kind: ObjectKind::Witness,
             archive: self.id(),
             timeline,
             id: object::random_id()?,
@@ -64,18 +64,18 @@ impl Archive {
             compact: hash.compact,
             term: hash.term,
             index: RaftIndex::default(),
-            state: hash.at,
-            ended: now,
+            state_at: hash.at,
+            ended_at: now,
             records: 0,
             keys: 0,
             logical_bytes: 0,
             new_bytes: 0,
             cluster: hash.cluster,
             member: hash.member,
-            etcd: hash.etcd.clone(),
-            erased: false,
+            etcd_version: hash.etcd_version.clone(),
+            has_erased: false,
         };
-        let built = object::build(self, &facts, &[&hash.said.encode()])?;
+        let built = object::build(self, &facts, &[&hash.response.encode()])?;
         let name = names::witness(timeline, facts.last, facts.id);
         self.store().create(&name, built.bytes)?;
         Ok(name)
@@ -89,14 +89,14 @@ impl Archive {
     pub fn witnesses(&self) -> Result<Vec<WitnessEntry>, Error> {
         let mut listed = self.store().list(names::TIMELINES)?;
         listed.retain(|found| names::parse_witness(&found.name).is_some());
-        let starts = self.store().read_starts(listed.clone(), HEADER_MAX as u64);
-        let entry = |(Listed { name, bytes }, start): (_, Result<bytes::Bytes, _>)| {
+        let starts = self.store().read_starts(listed.clone(), MAX_HEADER_LEN as u64);
+        let entry = |(ListedObject { name, bytes }, start): (_, Result<bytes::Bytes, _>)| {
             let full_name = self.store().full_name(&name);
-            let header = object::parse(self, &full_name, Kind::Witness, &start.ok()?).ok()?;
+            let header = object::parse(self, &full_name, ObjectKind::Witness, &start.ok()?).ok()?;
             Some(WitnessEntry { name, bytes, facts: header.facts })
         };
         let mut found: Vec<_> = listed.into_iter().zip(starts).filter_map(entry).collect();
-        found.sort_by_key(|entry| (entry.facts.last, entry.facts.state));
+        found.sort_by_key(|entry| (entry.facts.last, entry.facts.state_at));
         Ok(found)
     }
 
@@ -105,13 +105,13 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`]; [`Error::Damaged`] or a signature or key error if the object cannot be
     /// trusted.
-    pub fn testimony(&self, entry: &WitnessEntry) -> Result<Testimony, Error> {
+    pub fn read_witness(&self, entry: &WitnessEntry) -> Result<WitnessBody, Error> {
         read(self, entry)
     }
 }
 
 /// Fetches and verifies the body of a member hash.
-pub(crate) fn read(archive: &Archive, entry: &WitnessEntry) -> Result<Testimony, Error> {
+pub(crate) fn read(archive: &Archive, entry: &WitnessEntry) -> Result<WitnessBody, Error> {
     let bytes = archive.store().read(&entry.name, entry.bytes)?;
     check(archive, &entry.name, bytes)
 }
@@ -121,14 +121,14 @@ pub(crate) fn check(
     archive: &Archive,
     name: &str,
     bytes: bytes::Bytes,
-) -> Result<Testimony, Error> {
+) -> Result<WitnessBody, Error> {
     let full_name = archive.store().full_name(name);
-    let opened = object::open(archive, &full_name, Kind::Witness, bytes)?;
-    let damaged = |fault| Error::damaged(&full_name, fault);
+    let opened = object::open(archive, &full_name, ObjectKind::Witness, bytes)?;
+    let damaged = |error| Error::corrupt(&full_name, error);
     let facts = &opened.header.facts;
     let own = names::witness(facts.timeline, facts.last, facts.id);
     match own == name {
-        true => Testimony::parse(&opened.content).map_err(damaged),
-        false => Err(damaged(crate::format::FormatFault::Senseless { what: "the object name" })),
+        true => WitnessBody::parse(&opened.content).map_err(damaged),
+        false => Err(damaged(crate::format::FormatError::Invalid { what: "the object name" })),
     }
 }

@@ -13,11 +13,11 @@ use keyspaces::{
 };
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
-use rekindle_archive::format::header::{Facts, Moment};
+use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::{
-    Archive, BaseRecords, Error, Identity, Level, Policy, Protection, PruneRequest, Pruned,
-    RekeyRequest, Sealing, Store, Transfer, VerifyProgress, VerifyRequest, Word, plan_prune,
-    read_base,
+    Archive, BaseRecords, EncryptionMode, Error, FindingKind, Identity, Protection, PruneRequest,
+    PruneSummary, RekeyRequest, RetentionPolicy, Store, Transfer, VerificationLevel,
+    VerifyProgress, VerifyRequest, plan_prune, read_base,
 };
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::Records;
@@ -61,7 +61,7 @@ struct World {
 }
 
 fn store_of(objects: &Arc<InMemory>) -> Store {
-    Store::from_objects(objects.clone(), "place").unwrap()
+    Store::from_backend(objects.clone(), "place").unwrap()
 }
 
 impl World {
@@ -99,7 +99,7 @@ impl World {
 
     fn protection(&self) -> Protection {
         let owners = self.owners.iter().map(Identity::public).collect();
-        Protection { sealing: Sealing::To(owners), signers: Vec::new() }
+        Protection { encryption: EncryptionMode::Recipients(owners), signers: Vec::new() }
     }
 
     /// So many bases are saved, with compactions, and the keyspace goes on behind the last.
@@ -121,7 +121,7 @@ impl World {
     fn followed(mut self) -> Self {
         let archive = self.archive();
         let newest = archive.list().unwrap().bases.pop().unwrap();
-        let Facts { timeline, last, .. } = newest.header.facts;
+        let ObjectFacts { timeline, last, .. } = newest.header.facts;
         let mut writer = archive.claim(timeline, HOST, "here", now()).unwrap();
         let (first, end) = (last.get() + 1, self.keyspace.revision);
         for from in (first..=end).step_by(5) {
@@ -139,14 +139,14 @@ impl World {
         let Some(whole) = &self.tail else { return };
         let archive = self.archive();
         let newest = archive.list().unwrap().bases.into_iter();
-        let newest = newest.max_by_key(|it| (it.header.facts.last, it.header.facts.erased));
+        let newest = newest.max_by_key(|it| (it.header.facts.last, it.header.facts.has_erased));
         let (entry, end) = (newest.unwrap(), Revision::new(self.keyspace.revision).unwrap());
         if entry.header.facts.last == end {
             // A base was made of it since, and a prune may have come by.
             return;
         }
         let base = read_base(&archive, &entry).unwrap();
-        let (base, tail) = archive.following(&entry).unwrap().up_to(base, end).unwrap();
+        let (base, tail) = archive.log_after(&entry).unwrap().plan_restore(base, end).unwrap();
         let mut records = BaseRecords::with_tail(&archive, &entry, &base, Some(&tail)).unwrap();
         let mut pairs = Pairs::new();
         while let Some(pair) = records.next_record().unwrap() {
@@ -256,15 +256,17 @@ impl World {
             let new = || self.keyspace.pairs();
             let mut same = self.points.iter().filter(|it| of_point(it.0) == of_point(&entry.name));
             let mut want = same.next().map_or_else(new, |it| it.1.clone());
-            if entry.header.facts.erased {
+            if entry.header.facts.has_erased {
                 forget_in(&mut want, self.forgotten.unwrap());
             }
             assert!(pairs == want, "{} brings back something else", entry.name);
         }
         let verdict = verdict(&archive, now_is()).unwrap();
-        let harmless = |word: &Word| matches!(word, Word::Uploading | Word::Orphan);
-        assert!(verdict.findings.iter().all(|it| harmless(&it.word)), "{:?}", verdict.findings);
-        let proven = |level: &Option<Level>| *level == Some(Level::Proven);
+        let harmless =
+            |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
+        assert!(verdict.findings.iter().all(|it| harmless(&it.kind)), "{:?}", verdict.findings);
+        let proven =
+            |level: &Option<VerificationLevel>| *level == Some(VerificationLevel::HashVerified);
         assert!(verdict.points.iter().all(|point| proven(&point.level)), "{:?}", verdict.points);
         self.check_tail();
     }
@@ -275,7 +277,7 @@ impl World {
         self.save(&archive).unwrap();
         self.check_sound();
         for _ in 0..2 {
-            let held = prune(&archive, 1000).unwrap().held;
+            let held = prune(&archive, 1000).unwrap().undeletable;
             assert_eq!(held, []);
         }
         self.check_sound();
@@ -340,19 +342,19 @@ fn interrupted(
     let inner = if scenario.fails_elsewhere { &world.other } else { &world.objects };
     let faulty = FaultStore::new(inner.clone() as Arc<dyn ObjectStore>);
     faulty.fail(fault, when);
-    let store = Store::from_objects(faulty.clone(), "place").unwrap();
+    let store = Store::from_backend(faulty.clone(), "place").unwrap();
     let outcome = (scenario.act)(world, &store);
     (faulty.log(), outcome)
 }
 
-fn prune(archive: &Archive, last: usize) -> Result<Pruned, Error> {
-    let policy = Policy { last, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 1000, grace: 0, now: now_is() };
-    plan_prune(archive, &request)?.carry_out(archive)
+fn prune(archive: &Archive, last: usize) -> Result<PruneSummary, Error> {
+    let policy = RetentionPolicy { last, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 1000, grace_ms: 0, now: now_is() };
+    plan_prune(archive, &request)?.execute(archive)
 }
 
 fn everything() -> VerifyRequest {
-    VerifyRequest { level: Level::Proven, only: None, now: now_is() }
+    VerifyRequest { level: VerificationLevel::HashVerified, only: None, now: now_is() }
 }
 
 fn run(transfer: Transfer<'_>) -> Result<(), Error> {
@@ -362,7 +364,7 @@ fn run(transfer: Transfer<'_>) -> Result<(), Error> {
 
 fn copy(world: &World, from: &Store, to: &Store) -> Result<(), Error> {
     let from = world.open(from)?;
-    let to = from.begin_copy(to.clone())?;
+    let to = from.open_or_init_copy(to.clone())?;
     run(Transfer::copy(&from, to.store(), &everything())?)
 }
 
@@ -393,23 +395,23 @@ fn check_save(name: &'static str, given: World) {
 }
 
 #[test]
-fn a_first_base() {
+fn faults_during_first_base() {
     check_save("first base", World::unencrypted());
 }
 
 #[test]
-fn a_later_base() {
+fn faults_during_incremental_base() {
     check_save("later base", World::unencrypted().with_bases(2));
 }
 
 #[test]
-fn a_sealed_base() {
+fn faults_during_encrypted_base() {
     check_save("sealed base", World::sealed().with_bases(1));
 }
 
 /// A base that shares nothing, for the host's table is gone.
 #[test]
-fn a_base_in_full() {
+fn faults_during_full_base() {
     let world = World::unencrypted().with_bases(1);
     std::fs::remove_dir_all(world.spool.path()).unwrap();
     std::fs::create_dir(world.spool.path()).unwrap();
@@ -418,7 +420,7 @@ fn a_base_in_full() {
 
 /// A base that contradicts the last one begins a timeline.
 #[test]
-fn a_base_that_contradicts() {
+fn faults_during_contradicting_base() {
     let mut world = World::unencrypted().with_bases(2);
     let ((_, value), compact) = (world.keyspace.records.values_mut().next().unwrap(), 1);
     value.push(compact);
@@ -426,7 +428,7 @@ fn a_base_that_contradicts() {
 }
 
 #[test]
-fn a_prune() {
+fn faults_during_prune() {
     let mut given = World::unencrypted().with_bases(5);
     given.kept = 2;
     let act = |world: &World, store: &Store| prune(&world.open(store)?, 2).map(drop);
@@ -436,7 +438,7 @@ fn a_prune() {
 /// There is a mark of an earlier one. What a killed one leaves of it names nothing that a base needed
 /// when it began: that has still to wait for its whole grace.
 #[test]
-fn a_prune_that_collects() {
+fn faults_during_garbage_collection() {
     let mut given = World::unencrypted().with_bases(5);
     prune(&given.archive(), 3).unwrap();
     given.kept = 2;
@@ -447,7 +449,7 @@ fn a_prune_that_collects() {
 
 /// A base needs again what a mark names; it goes, and the mark does not outlive it.
 #[test]
-fn a_prune_of_what_was_needed_again() {
+fn faults_during_prune_of_reused_objects() {
     let mut given = World::unencrypted().with_bases(3);
     let archive = given.archive();
     let old = std::fs::read(table(&given)).unwrap();
@@ -484,7 +486,7 @@ fn a_prune_of_what_was_needed_again() {
 
 /// Each restore point stays as it is, or loses the records; the next run erases the rest.
 #[test]
-fn a_forgetting() {
+fn faults_during_erasure() {
     let mut given = World::unencrypted().with_bases(2).followed();
     given.forgotten = Some("/key/3");
     fn act(world: &World, store: &Store) -> Result<(), Error> {
@@ -493,7 +495,7 @@ fn a_forgetting() {
     let then = |world: &World| {
         world.check_sound();
         act(world, &store_of(&world.objects)).unwrap();
-        assert!(world.archive().list().unwrap().bases.iter().all(|it| it.header.facts.erased));
+        assert!(world.archive().list().unwrap().bases.iter().all(|it| it.header.facts.has_erased));
         // Of what was made twice one goes.
         prune(&world.archive(), 1000).unwrap();
         assert_eq!(world.archive().list().unwrap().bases.len(), 2);
@@ -518,7 +520,7 @@ fn copy_goes_on(world: &World) {
 }
 
 #[test]
-fn a_copy_into_a_place_that_fails() {
+fn faults_in_copy_destination() {
     for given in [World::unencrypted(), World::sealed()] {
         let given = given.with_bases(2);
         let act = |world: &World, to: &Store| copy(world, &store_of(&world.objects), to);
@@ -528,7 +530,7 @@ fn a_copy_into_a_place_that_fails() {
 }
 
 #[test]
-fn a_copy_from_a_place_that_fails() {
+fn faults_in_copy_source() {
     let given = World::sealed().with_bases(2);
     let act = |world: &World, from: &Store| copy(world, from, &store_of(&world.other));
     let name = "copy from";
@@ -547,7 +549,7 @@ fn repair_goes_on(world: &World) {
 }
 
 #[test]
-fn a_repair() {
+fn faults_during_repair() {
     let given = World::unencrypted().with_bases(3).with_copy();
     let store = store_of(&given.objects);
     let name_of = |end: &str| {
@@ -587,7 +589,7 @@ fn rekey(world: &World, store: &Store, who: Identity) -> Result<(), Error> {
 }
 
 #[test]
-fn a_rekey() {
+fn faults_during_rekey() {
     let given = World::sealed().with_bases(2);
     let act = |world: &World, store: &Store| rekey(world, store, Identity::generate());
     let then = rekey_goes_on;
@@ -610,7 +612,7 @@ fn init_goes_on(world: &World) {
 }
 
 #[test]
-fn an_init() {
+fn faults_during_init() {
     let mut given = World::empty();
     given.owners = vec![Identity::generate()];
     let init = |world: &World, store: &Store| {

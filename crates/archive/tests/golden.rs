@@ -8,7 +8,9 @@ mod keyspaces;
 use keyspaces::{told, told_followed, verdict};
 use rekindle_archive::format::base::PartKind;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Identity, Level, Store, Verdict, Word, read_base};
+use rekindle_archive::{
+    Archive, FindingKind, Identity, Store, Verdict, VerificationLevel, read_base,
+};
 use std::path::{Path, PathBuf};
 
 fn golden(kind: &str) -> PathBuf {
@@ -32,10 +34,10 @@ fn check(kind: &str, identities: &[Identity]) {
         bases.iter().flat_map(|entry| read_base(&archive, entry).unwrap().parts).collect();
     assert!(bases.len() >= 2);
     assert!(
-        parts.iter().any(|part| matches!(part.what, PartKind::Log { .. })),
+        parts.iter().any(|part| matches!(part.kind, PartKind::Log { .. })),
         "a range of the log"
     );
-    assert!(parts.iter().any(|part| matches!(part.what, PartKind::Pack { .. })), "a pack");
+    assert!(parts.iter().any(|part| matches!(part.kind, PartKind::Pack { .. })), "a pack");
     assert!(parts.iter().any(|part| !part.dead.is_empty()), "a dead set");
     let timelines: std::collections::BTreeSet<_> =
         bases.iter().map(|base| base.header.facts.timeline).collect();
@@ -48,7 +50,9 @@ fn check_told(archive: &Archive, records: &str) {
 }
 
 fn check_proven(verdict: &Verdict) {
-    assert!(verdict.points.iter().all(|point| point.level == Some(Level::Proven)));
+    assert!(
+        verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified))
+    );
 }
 
 /// Some keys were forgotten; what they lay in before is there still.
@@ -58,30 +62,36 @@ fn version_1_erased() {
     check_told(&archive, "erased.txt");
     let verdict = verdict(&archive, Moment(1_790_001_000_000)).unwrap();
     assert!(
-        verdict.findings.iter().all(|it| it.word == Word::Orphan || it.word == Word::Uploading)
+        verdict
+            .findings
+            .iter()
+            .all(|it| it.kind == FindingKind::Orphan || it.kind == FindingKind::Uploading)
     );
     check_proven(&verdict);
     let bases = archive.list().unwrap().bases;
-    assert!(bases.iter().all(|base| base.header.facts.erased));
+    assert!(bases.iter().all(|base| base.header.facts.has_erased));
     let erased = bases.iter().map(|entry| read_base(&archive, entry).unwrap().erased);
     assert!(erased.min() > Some(0));
 }
 
 /// A cluster that was followed, whose log was written anew without what was erased; and files of a host.
 #[test]
-fn version_1_followed() {
+fn version_1_captured() {
     let archive = open("followed", &owner());
     let want = std::fs::read_to_string(golden("followed.txt")).unwrap();
     assert!(told_followed(&archive).unwrap() == want, "not followed.txt");
     let verdict = verdict(&archive, Moment(1_790_001_000_000)).unwrap();
     assert!(
-        verdict.findings.iter().all(|it| it.word == Word::Orphan || it.word == Word::Uploading)
+        verdict
+            .findings
+            .iter()
+            .all(|it| it.kind == FindingKind::Orphan || it.kind == FindingKind::Uploading)
     );
     check_proven(&verdict);
     let listed = archive.store().list("timelines").unwrap();
     let of_level = |level: &str| listed.iter().filter(|it| it.name.contains(level)).count();
     assert!(of_level("/log/255/") > 0 && of_level("/writers/") > 0);
-    assert_eq!(archive.files().unwrap().0.len(), 1);
+    assert_eq!(archive.list_host_files().unwrap().0.len(), 1);
 }
 
 fn owner() -> Vec<Identity> {
@@ -95,7 +105,7 @@ fn version_1() {
 }
 
 #[test]
-fn version_1_sealed() {
+fn version_1_encrypted() {
     check("sealed", &owner());
     let nobody = Archive::open(Store::directory(&golden("sealed")).unwrap()).unwrap();
     let closed = read_base(&nobody, &nobody.list().unwrap().bases[0]).unwrap_err();

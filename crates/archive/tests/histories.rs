@@ -5,7 +5,7 @@
 mod keyspaces;
 
 use keyspaces::{Keyspace, Saving, now_is, seeds, verdict};
-use rekindle_archive::{Comparison, Level};
+use rekindle_archive::{BaseComparison, VerificationLevel};
 use rekindle_testkit::content::noise;
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ impl History {
 }
 
 #[test]
-fn clean_histories_are_called_good() {
+fn clean_histories_pass_verification() {
     seeds(200).for_each(check_history);
 }
 
@@ -105,13 +105,14 @@ fn check_history(seed: u64) {
         }
         let member = history.member();
         let written = saving.save(&member);
-        let agreed = matches!(written.comparison, Comparison::Agreed { .. });
+        let agreed = matches!(written.comparison, BaseComparison::Agreed { .. });
         assert!(agreed || step == 0, "step {step}: {:?}", written.comparison);
         check_brings_back(&saving.read(&written), &member, step);
     }
     let verdict = verdict(&saving.archive, now_is()).unwrap();
     assert_eq!(verdict.findings, []);
-    let proven = verdict.points.iter().filter(|point| point.level == Some(Level::Proven));
+    let proven =
+        verdict.points.iter().filter(|point| point.level == Some(VerificationLevel::HashVerified));
     assert_eq!(proven.count(), 4);
 }
 

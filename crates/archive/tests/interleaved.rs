@@ -12,8 +12,9 @@ use object_store::memory::InMemory;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseWritten, Error, GRACE, Journal, Level, Merging, Policy, PruneRequest, Pruned,
-    Store, Transfer, Transferred, VerifyProgress, VerifyRequest, Word, plan_prune,
+    Archive, Error, FindingKind, GRACE_PERIOD_MS, Journal, MergeScheduler, PruneRequest,
+    PruneSummary, PublishedBase, RetentionPolicy, Store, Transfer, TransferSummary,
+    VerificationLevel, VerifyProgress, VerifyRequest, plan_prune,
 };
 use rekindle_etcd::KeyValue;
 use rekindle_testkit::fault_store::Op;
@@ -42,7 +43,7 @@ struct Given {
 impl Given {
     fn new(bases: usize) -> Self {
         let objects = Arc::new(InMemory::new());
-        let store = Store::from_objects(objects.clone(), "given").unwrap();
+        let store = Store::from_backend(objects.clone(), "given").unwrap();
         let archive = Archive::init_unencrypted(store, Moment(0)).unwrap();
         let spool = a_spool();
         let mut keyspace = Keyspace::new();
@@ -80,12 +81,12 @@ impl Round {
     /// The archive as an actor sees it.
     fn archive(&self, actor: usize) -> Result<Archive, Error> {
         let objects = self.turns.store(actor, self.objects.clone());
-        Archive::open(Store::from_objects(objects, "turns").unwrap())
+        Archive::open(Store::from_backend(objects, "turns").unwrap())
     }
 
     /// The archive as it is when everybody has finished.
     fn after(&self) -> Archive {
-        Archive::open(Store::from_objects(self.objects.clone(), "after").unwrap()).unwrap()
+        Archive::open(Store::from_backend(self.objects.clone(), "after").unwrap()).unwrap()
     }
 
     fn now(&self) -> Moment {
@@ -104,16 +105,22 @@ impl Round {
         work()
     }
 
-    fn save(&self, actor: usize, spool: &Path, keyspace: &Keyspace) -> Result<BaseWritten, Error> {
+    fn save(
+        &self,
+        actor: usize,
+        spool: &Path,
+        keyspace: &Keyspace,
+    ) -> Result<PublishedBase, Error> {
         let archive = self.archive(actor)?;
         let now = || self.now();
         prepare(&archive, keyspace, Some(spool), &now, |prepared| prepared.publish(now()))
     }
 
-    fn prune(&self, archive: &Archive, last: usize, grace: i64) -> Result<Pruned, Error> {
-        let policy = Policy { last, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 1000, grace, now: self.now() };
-        plan_prune(archive, &request)?.carry_out(archive)
+    fn prune(&self, archive: &Archive, last: usize, grace: i64) -> Result<PruneSummary, Error> {
+        let policy = RetentionPolicy { last, ..RetentionPolicy::default() };
+        let request =
+            PruneRequest { policy, max_deletions: 1000, grace_ms: grace, now: self.now() };
+        plan_prune(archive, &request)?.execute(archive)
     }
 
     /// Prunes some times, as one that is called again and again.
@@ -129,9 +136,12 @@ impl Round {
     fn check_sound(&self) -> Vec<(String, Pairs)> {
         let archive = self.after();
         let verdict = verdict(&archive, self.now()).unwrap();
-        let harmless = |word: &Word| matches!(word, Word::Uploading | Word::Orphan);
-        assert!(verdict.findings.iter().all(|it| harmless(&it.word)), "{:?}", verdict.findings);
-        assert!(verdict.points.iter().all(|point| point.level == Some(Level::Proven)));
+        let harmless =
+            |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
+        assert!(verdict.findings.iter().all(|it| harmless(&it.kind)), "{:?}", verdict.findings);
+        assert!(
+            verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified))
+        );
         let bases = archive.list().unwrap().bases.into_iter();
         bases.map(|it| (it.name.clone(), read_back(&archive, &it).unwrap())).collect()
     }
@@ -149,7 +159,7 @@ impl Round {
 /// It says which object is not there.
 fn was_gone(error: &Error) -> bool {
     match error {
-        Error::Store(fault) => fault.kind == rekindle_archive::StoreFaultKind::NotFound,
+        Error::Store(fault) => fault.kind == rekindle_archive::StoreErrorKind::NotFound,
         Error::Missing { .. } | Error::LogMissing { .. } => true,
         _ => false,
     }
@@ -204,18 +214,18 @@ fn two_writers() {
 
 /// With the real grace, and with a store that may take hours for an answer.
 #[test]
-fn a_writer_with_a_pruner() {
+fn write_during_prune() {
     let given = Given::new(4);
     every_order("a writer with a pruner", 250, |seed| {
         let round = Round::new(&given, seed, 2, SLOW);
         let spool = spool(&given, seed.is_multiple_of(2));
         let written = std::thread::scope(|scope| {
-            scope.spawn(|| round.act(1, || round.prune_often(1, GRACE)));
+            scope.spawn(|| round.act(1, || round.prune_often(1, GRACE_PERIOD_MS)));
             round.act(0, || {
                 let mut keyspace = given.keyspace.clone();
                 for _ in 0..3 {
                     match round.save(0, spool.path(), &keyspace) {
-                        Ok(_) | Err(Error::TooLate) => {}
+                        Ok(_) | Err(Error::TimeLimitExceeded) => {}
                         Err(error) => panic!("{error}"),
                     }
                     go_on(&mut keyspace);
@@ -235,7 +245,7 @@ fn a_writer_with_a_pruner() {
 /// Without a grace a prune may take what a base is being made of: then there is no such base. What
 /// else is listed is whole.
 #[test]
-fn a_writer_with_a_pruner_that_does_not_wait() {
+fn write_during_prune_without_grace() {
     let given = Given::new(3);
     every_order("a writer with a hasty pruner", 250, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -264,17 +274,17 @@ fn a_writer_with_a_pruner_that_does_not_wait() {
 }
 
 /// Whatever a base lacks went after its writer had looked for the last time.
-fn check_lost_later(round: &Round, written: &BaseWritten) {
+fn check_lost_later(round: &Round, written: &PublishedBase) {
     let log = round.turns.log();
     let looked = log.iter().rposition(|(actor, ..)| *actor == 0).unwrap();
     let archive = round.after();
     let verdict = verdict(&archive, round.now()).unwrap();
-    for found in verdict.findings.iter().filter(|found| found.word == Word::Lost) {
+    for found in verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost) {
         let removed = |it: &(usize, Op, String)| it.1 == Op::Remove && it.2 == found.object;
         let removed = |it: &_| removed(it) || found.is_gap;
         assert!(log[looked..].iter().any(removed), "{found:?}");
     }
-    let lost = |level: Option<Level>| level.is_none();
+    let lost = |level: Option<VerificationLevel>| level.is_none();
     let others = verdict.points.iter().filter(|point| point.entry.name != written.name);
     assert!(others.into_iter().all(|point| !lost(point.level)), "{verdict:?}");
 }
@@ -282,7 +292,7 @@ fn check_lost_later(round: &Round, written: &BaseWritten) {
 /// Who saves while something is forgotten may bring it along; forgotten once more it is gone, and
 /// every base is whole at any time.
 #[test]
-fn a_writer_with_one_who_forgets_and_a_pruner() {
+fn write_during_erasure_and_prune() {
     let given = Given::new(3);
     let what = all_of("/key/2");
     every_order("a writer, one who forgets, a pruner", 150, |seed| {
@@ -293,17 +303,17 @@ fn a_writer_with_one_who_forgets_and_a_pruner() {
                 round.act(1, || {
                     let archive = round.archive(1).unwrap();
                     match forget(&archive, &what, &|| round.now()) {
-                        Ok(_) | Err(Error::TooLate | Error::Vanished { .. }) => {}
+                        Ok(_) | Err(Error::TimeLimitExceeded | Error::Vanished { .. }) => {}
                         Err(error) => assert!(was_gone(&error), "{error}"),
                     }
                 });
             });
-            scope.spawn(|| round.act(2, || round.prune_often(2, GRACE)));
+            scope.spawn(|| round.act(2, || round.prune_often(2, GRACE_PERIOD_MS)));
             round.act(0, || {
                 let mut keyspace = given.keyspace.clone();
                 for _ in 0..2 {
                     match round.save(0, spool.path(), &keyspace) {
-                        Ok(_) | Err(Error::TooLate | Error::Vanished { .. }) => {}
+                        Ok(_) | Err(Error::TimeLimitExceeded | Error::Vanished { .. }) => {}
                         Err(error) => assert!(was_gone(&error), "{error}"),
                     }
                     go_on(&mut keyspace);
@@ -322,7 +332,7 @@ fn a_writer_with_one_who_forgets_and_a_pruner() {
 
 /// Two at once, of the same key or of two, and a prune beside them: once restore points were lost.
 #[test]
-fn two_who_forget_and_a_pruner() {
+fn two_erasures_during_prune() {
     let given = Given::new(2);
     let before = Round::new(&given, 0, 0, Pace::default()).check_sound();
     let (one, other) = (all_of("/key/2"), all_of("/key/4"));
@@ -333,23 +343,27 @@ fn two_who_forget_and_a_pruner() {
             round.act(actor, || {
                 let archive = round.archive(actor).unwrap();
                 match forget(&archive, whats[actor], &|| round.now()) {
-                    Ok(_) | Err(Error::TooLate | Error::Vanished { .. }) => {}
+                    Ok(_) | Err(Error::TimeLimitExceeded | Error::Vanished { .. }) => {}
                     Err(error) => assert!(was_gone(&error), "{error}"),
                 }
             });
         };
-        let policy = Policy { last: 1000, ..Policy::default() };
+        let policy = RetentionPolicy { last: 1000, ..RetentionPolicy::default() };
         let prune = |archive: &Archive, grace| {
-            let request =
-                PruneRequest { policy: policy.clone(), bases_max: 1000, grace, now: round.now() };
-            plan_prune(archive, &request)?.carry_out(archive)
+            let request = PruneRequest {
+                policy: policy.clone(),
+                max_deletions: 1000,
+                grace_ms: grace,
+                now: round.now(),
+            };
+            plan_prune(archive, &request)?.execute(archive)
         };
         std::thread::scope(|scope| {
             scope.spawn(|| erase(1));
             scope.spawn(|| {
                 round.act(2, || {
                     for _ in 0..4 {
-                        let done = prune(&round.archive(2).unwrap(), GRACE);
+                        let done = prune(&round.archive(2).unwrap(), GRACE_PERIOD_MS);
                         assert!(done.as_ref().err().is_none_or(was_gone), "{done:?}");
                     }
                 });
@@ -375,7 +389,7 @@ fn two_who_forget_and_a_pruner() {
 
 /// A restore gives everything, or says what is gone.
 #[test]
-fn a_restore_with_a_pruner() {
+fn restore_during_prune() {
     let given = Given::new(4);
     let want = Round::new(&given, 0, 0, Pace::default()).check_sound();
     every_order("a restore with a pruner", 50, |seed| {
@@ -400,7 +414,7 @@ fn a_restore_with_a_pruner() {
 
 /// What a prune takes meanwhile was called lost.
 #[test]
-fn a_verification_with_a_pruner() {
+fn verification_during_prune() {
     let given = Given::new(4);
     every_order("a verification with a pruner", 100, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -408,8 +422,13 @@ fn a_verification_with_a_pruner() {
             scope.spawn(|| round.act(1, || round.prune_often(1, 0)));
             round.act(0, || {
                 let found = verdict(&round.archive(0).unwrap(), round.now()).unwrap();
-                assert!(!found.has(Word::Lost), "{:?}", found.findings);
-                assert!(found.points.iter().all(|point| point.level == Some(Level::Proven)));
+                assert!(!found.has(FindingKind::Lost), "{:?}", found.findings);
+                assert!(
+                    found
+                        .points
+                        .iter()
+                        .all(|point| point.level == Some(VerificationLevel::HashVerified))
+                );
                 assert!(!found.points.is_empty());
             });
         });
@@ -418,7 +437,7 @@ fn a_verification_with_a_pruner() {
 
 /// What comes over is whole; what does not is told.
 #[test]
-fn a_copy_with_a_pruner() {
+fn copy_during_source_prune() {
     let given = Given::new(4);
     every_order("a copy with a pruner", 50, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -427,14 +446,14 @@ fn a_copy_with_a_pruner() {
             scope.spawn(|| round.act(1, || round.prune_often(1, 0)));
             round.act(0, || -> Result<_, Error> {
                 let from = round.archive(0)?;
-                let to = from.begin_copy(Store::from_objects(to.clone(), "to").unwrap())?;
+                let to = from.open_or_init_copy(Store::from_backend(to.clone(), "to").unwrap())?;
                 copy(&from, to.store(), round.now())
             })
         });
         assert!(done.as_ref().err().is_none_or(was_gone), "{done:?}");
         // Once a copy was called damaged where a prune had taken something while it was made.
-        let left = done.iter().flat_map(|done| &done.left);
-        assert!(left.clone().all(|left| left.is_meant), "{:?}", left.collect::<Vec<_>>());
+        let left = done.iter().flat_map(|done| &done.skipped);
+        assert!(left.clone().all(|left| left.is_expected), "{:?}", left.collect::<Vec<_>>());
         round.check_sound();
         let copied = Round { turns: round.turns.clone(), objects: to };
         let points = copied.check_sound();
@@ -445,12 +464,12 @@ fn a_copy_with_a_pruner() {
 
 /// What has come over may be pruned there before the bases that need it come: then these do not stay.
 #[test]
-fn a_copy_with_a_pruner_where_it_goes() {
+fn copy_during_destination_prune() {
     let given = Given::new(3);
     let from = Round::new(&given, 0, 0, Pace::default()).after();
     every_order("a copy to a pruner", 50, |seed| {
         let to = Arc::new(InMemory::new());
-        from.begin_copy(Store::from_objects(to.clone(), "to").unwrap()).unwrap();
+        from.open_or_init_copy(Store::from_backend(to.clone(), "to").unwrap()).unwrap();
         let round = Round { turns: Turns::new(seed, 2, Pace::default()), objects: to };
         let done = std::thread::scope(|scope| {
             scope.spawn(|| round.act(1, || round.prune_often(1, 0)));
@@ -465,8 +484,8 @@ fn a_copy_with_a_pruner_where_it_goes() {
     });
 }
 
-fn copy(from: &Archive, to: &Store, now: Moment) -> Result<Transferred, Error> {
-    let request = VerifyRequest { level: Level::Read, only: None, now };
+fn copy(from: &Archive, to: &Store, now: Moment) -> Result<TransferSummary, Error> {
+    let request = VerifyRequest { level: VerificationLevel::Read, only: None, now };
     let transfer = Transfer::copy(from, to, &request)?;
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     transfer.run(progress)
@@ -489,7 +508,7 @@ impl Round {
         for _ in 0..2 {
             match self.follow_once(&archive, (actor, keyspace), &mut journal, turns) {
                 Ok(()) => return,
-                Err(Error::Overtaken { .. }) => {}
+                Err(Error::WriterSuperseded { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
         }
@@ -512,18 +531,18 @@ impl Round {
         };
         let found = archive.log_end(CLUSTER)?.unwrap().last.get();
         turns.lock().unwrap()[number].found = Some(found);
-        let mut merging = Merging::default();
-        merging.find_left(&writer.merger(), &journal.view(timeline, revision(found)))?;
+        let mut merging = MergeScheduler::default();
+        merging.load_unmerged(&writer.merger(), &journal.view(timeline, revision(found)))?;
         for first in (found + 1..=keyspace.revision).step_by(2) {
             let last = keyspace.revision.min(first + 1);
             journal.add(&cut_at(keyspace, first, last, |_| self.now()))?;
             let kept = journal.newest().unwrap().clone();
             let written = writer.append(&kept.read()?, self.now())?;
             turns.lock().unwrap()[number].told.push((first, last));
-            merging.wrote(kept, written);
-            while let Some(merge) = merging.due(self.now()) {
+            merging.record_segment(kept, written);
+            while let Some(merge) = merging.next_due(self.now()) {
                 let merged = writer.merger().merge(&merge, || self.now());
-                merging.done(&merge, merged, self.now());
+                merging.record_result(&merge, merged, self.now());
             }
         }
         Ok(())
@@ -534,7 +553,7 @@ impl Round {
 /// beside them. The second one may have seen another history from some revision on: then that is said, and neither of them
 /// is taken for the other.
 #[test]
-fn two_who_follow_a_cluster_and_a_pruner() {
+fn two_captures_during_prune() {
     let given = Given::new(2);
     let mut common = given.keyspace.clone();
     (0..8).for_each(|_| common.write(&[("/key/1", false), ("/lease", false)], 40));
@@ -551,7 +570,7 @@ fn two_who_follow_a_cluster_and_a_pruner() {
         let turns = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             scope.spawn(|| round.act(1, || round.follow(1, seen[1], &turns)));
-            scope.spawn(|| round.act(2, || round.prune_often(2, GRACE)));
+            scope.spawn(|| round.act(2, || round.prune_often(2, GRACE_PERIOD_MS)));
             round.act(0, || round.follow(0, seen[0], &turns));
         });
         let turns = turns.into_inner().unwrap();
@@ -592,12 +611,12 @@ fn check_told_before(turns: &[LogTurn]) {
 /// A host that has not saved for some days goes on from its last base, and the log behind that waits for a prune, for another
 /// host saved in full: a base came to need what went at that moment.
 #[test]
-fn a_writer_that_was_away_with_a_pruner() {
+fn stalled_writer_during_prune() {
     let mut given = Given::new(1);
     {
         let objects = Arc::new(given.objects.fork());
         let archive =
-            Archive::open(Store::from_objects(objects.clone(), "given").unwrap()).unwrap();
+            Archive::open(Store::from_backend(objects.clone(), "given").unwrap()).unwrap();
         let at = AtomicU64::new(1_780_000_100_000);
         let now = || Moment(at.fetch_add(1000, std::sync::atomic::Ordering::Relaxed).cast_signed());
         let facts = archive.list().unwrap().bases.remove(0).header.facts;
@@ -616,7 +635,7 @@ fn a_writer_that_was_away_with_a_pruner() {
             scope.spawn(|| {
                 round.act(1, || {
                     for _ in 0..6 {
-                        let done = round.prune(&round.archive(1).unwrap(), 1000, GRACE);
+                        let done = round.prune(&round.archive(1).unwrap(), 1000, GRACE_PERIOD_MS);
                         assert!(done.as_ref().err().is_none_or(was_gone), "{done:?}");
                     }
                 });
@@ -626,7 +645,7 @@ fn a_writer_that_was_away_with_a_pruner() {
                 (0..seed % 60).for_each(|_| drop(round.archive(0).unwrap()));
                 let saved = round.save(0, spool.path(), &given.keyspace);
                 match saved {
-                    Ok(_) | Err(Error::TooLate) => {}
+                    Ok(_) | Err(Error::TimeLimitExceeded) => {}
                     Err(error) => assert!(was_gone(&error), "{error}"),
                 }
             });

@@ -7,7 +7,7 @@ mod keyspaces;
 
 use following::Following;
 use keyspaces::{now, now_is, revision};
-use rekindle_archive::{Change, Cutter, Witness};
+use rekindle_archive::{Change, SegmentBuilder, SourceMember};
 use rekindle_etcd::KeyValue;
 
 /// The most memory that this process has had since it was asked last, in MiB.
@@ -24,12 +24,15 @@ fn a_log_that_compresses_well_is_compared_block_by_block() {
     const REVISIONS: i64 = 400;
     let mut following = Following::new();
     let (first, value) = (following.end + 1, vec![b'x'; 1 << 20]);
-    let mut cutter = Cutter::new(revision(first));
+    let mut cutter = SegmentBuilder::new(revision(first));
     for mod_revision in first..first + REVISIONS {
         let kv = KeyValue { key: b"/big", value: &value, mod_revision, ..KeyValue::default() };
         cutter.add(&[Change { kv, is_delete: false }], now_is()).unwrap();
     }
-    following.writer.append(&cutter.cut(Witness::default(), now_is()).unwrap(), now()).unwrap();
+    following
+        .writer
+        .append(&cutter.take_segment(SourceMember::default(), now_is()).unwrap(), now())
+        .unwrap();
     following.keyspace.revision = first + REVISIONS - 2;
     following.keyspace.write(&[("/big", false)], 1);
     following.keyspace.compact(first + REVISIONS - 1);

@@ -5,28 +5,29 @@ mod keyspaces;
 use keyspaces::{Keyspace, Saving, advance, now_is, read_back, unwatched};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseEntry, Finding, Left, Point, Reason, Store, StoreFaultKind, Transfer, Verdict,
-    Verification, VerifyRequest, Word,
+    Archive, BaseEntry, Finding, FindingKind, PointResult, RetentionReason, SkippedObject, Store,
+    StoreErrorKind, Transfer, Verdict, Verification, VerifyRequest,
 };
 use rekindle_archive::{
-    Error, GRACE, Level, Policy, PruneRequest, Pruned, VerifyProgress, plan_prune,
+    Error, GRACE_PERIOD_MS, PruneRequest, PruneSummary, RetentionPolicy, VerificationLevel,
+    VerifyProgress, plan_prune,
 };
 use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const HOUR: i64 = 3_600_000;
 
-fn request(policy: Policy) -> PruneRequest {
+fn request(policy: RetentionPolicy) -> PruneRequest {
     // The store's clock is the machine's, so the grace is none where time is to pass.
-    PruneRequest { policy, bases_max: 1000, grace: 0, now: now_is() }
+    PruneRequest { policy, max_deletions: 1000, grace_ms: 0, now: now_is() }
 }
 
-fn last(last: usize) -> Policy {
-    Policy { last, ..Policy::default() }
+fn last(last: usize) -> RetentionPolicy {
+    RetentionPolicy { last, ..RetentionPolicy::default() }
 }
 
-fn prune(saving: &Saving, request: &PruneRequest) -> Pruned {
-    plan_prune(&saving.archive, request).unwrap().carry_out(&saving.archive).unwrap()
+fn prune(saving: &Saving, request: &PruneRequest) -> PruneSummary {
+    plan_prune(&saving.archive, request).unwrap().execute(&saving.archive).unwrap()
 }
 
 /// How many objects of that kind there are.
@@ -37,13 +38,17 @@ fn count(saving: &Saving, kind: &str) -> usize {
 
 /// Every base is proven. Tells how many packs no base names.
 fn check_sound(saving: &Saving) -> usize {
-    let request = VerifyRequest { level: Level::Proven, only: None, now: now_is() };
+    let request =
+        VerifyRequest { level: VerificationLevel::HashVerified, only: None, now: now_is() };
     let verification = Verification::begin(&saving.archive, &request).unwrap();
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let verdict = verification.run(progress).unwrap();
-    assert!(verdict.points.iter().all(|point| point.level == Some(Level::Proven)), "{verdict:?}");
-    let left = |word: &Word| matches!(word, Word::Uploading | Word::Orphan);
-    assert!(verdict.findings.iter().all(|found| left(&found.word)), "{:?}", verdict.findings);
+    assert!(
+        verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified)),
+        "{verdict:?}"
+    );
+    let left = |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
+    assert!(verdict.findings.iter().all(|found| left(&found.kind)), "{:?}", verdict.findings);
     verdict.findings.len()
 }
 
@@ -63,13 +68,13 @@ fn some_history(saving: &Saving, rounds: i64) -> Keyspace {
 }
 
 #[test]
-fn what_nobody_needs_goes_in_two_steps() {
+fn unneeded_objects_are_marked_then_deleted() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 12);
     let before = (count(&saving, ".pack"), count(&saving, ".seg"));
     let request = request(last(2));
     let plan = plan_prune(&saving.archive, &request).unwrap();
-    assert_eq!((plan.going().count(), plan.collected.len()), (10, 0));
+    assert_eq!((plan.bases_to_delete().count(), plan.collected.len()), (10, 0));
     assert!(!plan.marked.is_empty());
     let marked = plan.marked.len();
     let packs = plan.marked.iter().filter(|found| found.name.ends_with(".pack")).count();
@@ -77,19 +82,19 @@ fn what_nobody_needs_goes_in_two_steps() {
     assert_eq!(count(&saving, ".base"), 12, "a plan touches nothing");
 
     // Time has not passed: the grace is a day.
-    let done = prune(&saving, &PruneRequest { grace: GRACE, ..request.clone() });
-    let want = Pruned { bases: 10, marked, ..Pruned::default() };
+    let done = prune(&saving, &PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request.clone() });
+    let want = PruneSummary { bases: 10, marked, ..PruneSummary::default() };
     assert_eq!(done, want);
     assert_eq!((count(&saving, ".pack"), count(&saving, ".seg")), before);
     assert_eq!(check_sound(&saving), packs);
-    let done = prune(&saving, &PruneRequest { grace: GRACE, ..request.clone() });
-    assert_eq!(done, Pruned::default(), "nothing more to do");
+    let done = prune(&saving, &PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request.clone() });
+    assert_eq!(done, PruneSummary::default(), "nothing more to do");
 
     let done = prune(&saving, &request);
     assert_eq!((done.bases, done.marked, done.collected), (0, 0, marked));
     assert_eq!(check_sound(&saving), 0);
     assert!(saving.archive.store().list("prune").unwrap().is_empty(), "marks are gone, too");
-    assert_eq!(prune(&saving, &request), Pruned::default());
+    assert_eq!(prune(&saving, &request), PruneSummary::default());
 
     // And the next base goes on from what is left.
     keyspace.write(&[("/key/1", true)], 0);
@@ -101,21 +106,21 @@ fn what_nobody_needs_goes_in_two_steps() {
 #[test]
 fn a_store_that_is_full_is_pruned() {
     let faulty = FaultStore::in_memory();
-    let store = Store::from_objects(faulty.clone(), "place").unwrap();
+    let store = Store::from_backend(faulty.clone(), "place").unwrap();
     let archive = Archive::init_unencrypted(store, now_is()).unwrap();
     let saving = Saving { archive, ..Saving::new() };
     some_history(&saving, 6);
-    prune(&saving, &PruneRequest { grace: GRACE, ..request(last(3)) });
+    prune(&saving, &PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request(last(3)) });
     let packs = count(&saving, ".pack");
     faulty.fail(Fault::Full, When::From(0));
     let carry_out = || {
         let plan = plan_prune(&saving.archive, &request(last(1))).unwrap();
         assert!(!plan.collected.is_empty());
-        plan.carry_out(&saving.archive)
+        plan.execute(&saving.archive)
     };
     // It has still no room for the list of what nobody needs now.
     let Err(Error::Store(fault)) = carry_out() else { panic!("all was done") };
-    assert_eq!(fault.kind, StoreFaultKind::Full);
+    assert_eq!(fault.kind, StoreErrorKind::Full);
     assert!(count(&saving, ".pack") < packs);
     faulty.heal();
     prune(&saving, &request(last(1)));
@@ -125,25 +130,25 @@ fn a_store_that_is_full_is_pruned() {
 /// A writer that was asleep for days publishes its base while a prune is about to take what that needs: the prune looks
 /// again before it takes anything.
 #[test]
-fn what_a_base_needs_that_comes_at_the_last_moment_stays() {
+fn objects_of_last_moment_base_are_kept() {
     let saving = Saving::new();
     some_history(&saving, 6);
     let request = request(last(1));
     let store = saving.archive.store();
     let bases = saving.archive.list().unwrap().bases;
     let late = (bases[0].name.clone(), store.read(&bases[0].name, 1 << 20).unwrap());
-    prune(&saving, &PruneRequest { grace: GRACE, ..request.clone() });
+    prune(&saving, &PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request.clone() });
     let plan = plan_prune(&saving.archive, &request).unwrap();
     assert!(!plan.collected.is_empty());
     store.create(&late.0, late.1.to_vec()).unwrap();
-    plan.carry_out(&saving.archive).unwrap();
+    plan.execute(&saving.archive).unwrap();
     assert!(saving.archive.list().unwrap().bases.iter().any(|base| base.name == late.0));
     check_sound(&saving);
 }
 
 /// What was kept of a host stays as long as a restore point may want it, and the newest always.
 #[test]
-fn files_of_hosts_go_with_the_restore_points() {
+fn host_files_are_pruned_with_restore_points() {
     let saving = Saving::new();
     let begun = now_is().0;
     some_history(&saving, 6);
@@ -164,43 +169,44 @@ fn files_of_hosts_go_with_the_restore_points() {
     assert_eq!(there().len(), 4, "a plan touches nothing");
     prune(&saving, &request(last(2)));
     assert_eq!(there(), kept[1..]);
-    assert!(prune(&saving, &request(last(2))).held.is_empty());
+    assert!(prune(&saving, &request(last(2))).undeletable.is_empty());
     assert_eq!(there(), kept[1..]);
 }
 
-fn copy(saving: &Saving, to: &Archive) -> Vec<Left> {
-    let request = VerifyRequest { level: Level::Listed, only: None, now: now_is() };
+fn copy(saving: &Saving, to: &Archive) -> Vec<SkippedObject> {
+    let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() };
     let transfer = Transfer::copy(&saving.archive, to.store(), &request).unwrap();
-    transfer.run(unwatched()).unwrap().left
+    transfer.run(unwatched()).unwrap().skipped
 }
 
 /// Where a copy is pruned more strictly, night by night, the next copies failed, and said that they would not a day later.
 #[test]
-fn a_copy_leaves_out_what_a_prune_there_is_about_to_take() {
+fn copy_skips_objects_about_to_be_pruned() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 6);
     let table = saving.table();
     let old = std::fs::read(&table).unwrap();
     std::fs::remove_file(&table).unwrap();
     saving.save(&keyspace);
-    let to = saving.archive.begin_copy(Store::memory().unwrap()).unwrap();
+    let to = saving.archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
     assert_eq!(copy(&saving, &to), []);
     let prune_there = |grace| {
-        let request = PruneRequest { grace, ..request(last(1)) };
-        plan_prune(&to, &request).unwrap().carry_out(&to).unwrap()
+        let request = PruneRequest { grace_ms: grace, ..request(last(1)) };
+        plan_prune(&to, &request).unwrap().execute(&to).unwrap()
     };
-    assert_eq!(prune_there(GRACE).bases, 6);
-    advance(GRACE);
+    assert_eq!(prune_there(GRACE_PERIOD_MS).bases, 6);
+    advance(GRACE_PERIOD_MS);
     let left = copy(&saving, &to);
     assert_eq!(left.len(), 6);
-    let is_told = |left: &Left| left.is_meant && left.reason.contains("rekindle archive prune");
+    let is_told =
+        |left: &SkippedObject| left.is_expected && left.reason.contains("rekindle archive prune");
     assert!(left.iter().all(is_told), "{left:?}");
 
     // The newest one, which another host has made of an old one, is missed.
     std::fs::write(&table, old).unwrap();
     keyspace.write(&[("/late", false)], 10);
     let newest = saving.save(&keyspace).name;
-    let missed: Vec<_> = copy(&saving, &to).into_iter().filter(|left| !left.is_meant).collect();
+    let missed: Vec<_> = copy(&saving, &to).into_iter().filter(|left| !left.is_expected).collect();
     assert!(matches!(&missed[..], [left] if left.name == newest), "{missed:?}");
     // What the reason says to do.
     prune_there(0);
@@ -209,36 +215,40 @@ fn a_copy_leaves_out_what_a_prune_there_is_about_to_take() {
 
 /// A segment that was marked to go was called lost when it was damaged, and no repair could end that.
 #[test]
-fn what_waits_to_go_is_not_lost_when_it_is_damaged() {
+fn corrupt_marked_object_is_not_reported_lost() {
     let saving = Saving::new();
     some_history(&saving, 6);
     let store = saving.archive.store();
     let plan = plan_prune(&saving.archive, &request(last(1))).unwrap();
     let marked: Vec<_> =
         plan.marked.iter().map(|it| &it.name).filter(|it| it.ends_with(".seg")).cloned().collect();
-    plan.carry_out(&saving.archive).unwrap();
+    plan.execute(&saving.archive).unwrap();
     let whole = store.read(&marked[0], 1 << 20).unwrap().to_vec();
     let mut flipped = whole.clone();
     flipped[whole.len() - 1] ^= 1;
-    for (damaged, seen_from) in [(&flipped[..], Level::Read), (&whole[..9], Level::Listed)] {
+    for (damaged, seen_from) in
+        [(&flipped[..], VerificationLevel::Read), (&whole[..9], VerificationLevel::Listed)]
+    {
         store.remove(&marked[0]).unwrap();
         store.create(&marked[0], damaged.to_vec()).unwrap();
-        for level in [Level::Listed, Level::Read, Level::Proven] {
+        for level in
+            [VerificationLevel::Listed, VerificationLevel::Read, VerificationLevel::HashVerified]
+        {
             let request = VerifyRequest { level, only: None, now: now_is() };
             let verification = Verification::begin(&saving.archive, &request).unwrap();
             let verdict = verification.run(unwatched()).unwrap();
-            assert!(!verdict.has(Word::Lost), "{level:?}: {verdict:?}");
+            assert!(!verdict.has(FindingKind::Lost), "{level:?}: {verdict:?}");
             let is_told = verdict.findings.iter().any(|found| found.object == marked[0]);
             assert_eq!(is_told, level >= seen_from);
         }
-        let to = saving.archive.begin_copy(Store::memory().unwrap()).unwrap();
+        let to = saving.archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
         assert_eq!(copy(&saving, &to), []);
     }
 }
 
 /// A small cluster was lost twice on one day. A later history got further than the first, of which the nightly prune left nothing.
 #[test]
-fn the_last_of_a_history_that_was_left_stays_for_a_week() {
+fn last_base_of_abandoned_timeline_is_kept_for_a_week() {
     let saving = Saving::new();
     let first = some_history(&saving, 3);
     advance(HOUR);
@@ -251,7 +261,7 @@ fn the_last_of_a_history_that_was_left_stays_for_a_week() {
         let bases = saving.archive.list().unwrap().bases;
         bases.iter().any(|base| base.header.facts.last.get() == first.revision)
     };
-    let policy = Policy { daily: 7, ..Policy::default() };
+    let policy = RetentionPolicy { daily: 7, ..RetentionPolicy::default() };
     prune(&saving, &request(policy.clone()));
     assert!(is_there());
     advance(8 * 24 * HOUR);
@@ -261,7 +271,7 @@ fn the_last_of_a_history_that_was_left_stays_for_a_week() {
 
 /// An etcd was started on an emptied directory, and the nightly prune took away all that there had been.
 #[test]
-fn a_history_that_got_further_stays() {
+fn timeline_with_higher_revision_is_kept() {
     let saving = Saving::new();
     let before = some_history(&saving, 3);
     let mut anew = Keyspace::new();
@@ -271,10 +281,14 @@ fn a_history_that_got_further_stays() {
         bases.iter().any(|base| base.header.facts.last.get() == keyspace.revision)
     };
     advance(40 * 24 * HOUR);
-    let policy = Policy { ttl: Some(24 * HOUR), ..last(1) };
+    let policy = RetentionPolicy { max_age: Some(24 * HOUR), ..last(1) };
     let plan = plan_prune(&saving.archive, &request(policy.clone())).unwrap();
     let reasons: Vec<_> = plan.bases.iter().map(|(_, reason)| reason.clone()).collect();
-    assert_eq!(reasons.iter().filter(|it| **it == Reason::Further).count(), 1, "{reasons:?}");
+    assert_eq!(
+        reasons.iter().filter(|it| **it == RetentionReason::HigherRevision).count(),
+        1,
+        "{reasons:?}"
+    );
     prune(&saving, &request(policy.clone()));
     assert!(is_there(&before) && is_there(&anew));
     // Until the new one has got further.
@@ -287,7 +301,7 @@ fn a_history_that_got_further_stays() {
 }
 
 #[test]
-fn what_is_needed_again_stays() {
+fn reused_marked_objects_are_kept() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 4);
     let table = saving.table();
@@ -297,7 +311,7 @@ fn what_is_needed_again_stays() {
         std::fs::remove_file(&table).unwrap();
         saving.save(&keyspace);
     }
-    let with_grace = PruneRequest { grace: GRACE, ..request(last(1)) };
+    let with_grace = PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request(last(1)) };
     // A writer that has listed before everything went, and publishes afterwards.
     std::fs::write(&table, old).unwrap();
     keyspace.write(&[("/late", false)], 10);
@@ -310,10 +324,11 @@ fn what_is_needed_again_stays() {
 }
 
 #[test]
-fn the_newest_base_and_what_cannot_be_read_are_left_alone() {
+fn newest_and_unreadable_bases_are_kept() {
     let saving = Saving::new();
     some_history(&saving, 3);
-    let none = Policy { max_bases: Some(0), ttl: Some(0), ..Policy::default() };
+    let none =
+        RetentionPolicy { max_bases: Some(0), max_age: Some(0), ..RetentionPolicy::default() };
     prune(&saving, &request(none));
     assert_eq!(count(&saving, ".base"), 1);
     check_sound(&saving);
@@ -345,23 +360,24 @@ fn save_broken(saving: &Saving, keyspace: &Keyspace, is_cut: bool) {
 
 /// Nothing was left that could be restored: of the newest base a pack was gone, and the older ones went by the rules.
 #[test]
-fn the_last_whole_base_went_because_a_broken_one_was_newer() {
+fn last_complete_base_is_kept_despite_newer_broken_one() {
     for is_cut in [false, true] {
         let saving = Saving::new();
         let keyspace = some_history(&saving, 3);
         save_broken(&saving, &keyspace, is_cut);
-        let none = Policy { max_bases: Some(0), ttl: Some(0), ..Policy::default() };
+        let none =
+            RetentionPolicy { max_bases: Some(0), max_age: Some(0), ..RetentionPolicy::default() };
         (0..2).for_each(|_| _ = prune(&saving, &request(none.clone())));
         let left = plan_prune(&saving.archive, &request(none)).unwrap().bases;
         let reasons: Vec<_> = left.iter().map(|(_, reason)| reason.clone()).collect();
-        assert_eq!(reasons, [Reason::Whole, Reason::Newest]);
+        assert_eq!(reasons, [RetentionReason::NewestComplete, RetentionReason::Newest]);
         assert!(read_back(&saving.archive, &left[0].0).unwrap() == keyspace.pairs());
     }
 }
 
 /// It led from the last whole base to what the cluster had since, and no base that could be restored needed it.
 #[test]
-fn the_log_behind_the_last_whole_base_went() {
+fn log_after_last_complete_base_is_kept() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 1);
     keyspace.write(&[("/late", false)], 10);
@@ -370,7 +386,7 @@ fn the_log_behind_the_last_whole_base_went() {
     saving.archive.store().remove(&between.name).unwrap();
     (0..2).for_each(|_| _ = prune(&saving, &request(last(1))));
     let bases = saving.archive.list().unwrap().bases;
-    let last = saving.archive.following(&bases[0]).unwrap().last();
+    let last = saving.archive.log_after(&bases[0]).unwrap().last();
     assert_eq!((bases.len(), last.get()), (2, keyspace.revision));
 }
 
@@ -384,7 +400,7 @@ fn check_last_is(saving: &Saving, keyspace: &Keyspace) {
 
 /// Its base was newer, and its clock an hour behind that of the host that had saved before.
 #[test]
-fn the_newest_base_went_because_its_host_had_a_slow_clock() {
+fn newest_base_is_kept_despite_slow_clock() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 2);
     advance(-2 * HOUR);
@@ -396,7 +412,7 @@ fn the_newest_base_went_because_its_host_had_a_slow_clock() {
 
 /// A clock was wrong for one save, which stayed the newest for years; also after the cluster was restored.
 #[test]
-fn newer_bases_went_because_one_was_dated_years_ahead() {
+fn future_dated_base_does_not_displace_newer_bases() {
     for is_restored in [false, true] {
         let saving = Saving::new();
         let mut keyspace = some_history(&saving, 2);
@@ -416,52 +432,63 @@ fn newer_bases_went_because_one_was_dated_years_ahead() {
 }
 
 /// What a verification has found of these bases.
-fn verify(saving: &Saving, only: &[&BaseEntry], level: Level) {
+fn verify(saving: &Saving, only: &[&BaseEntry], level: VerificationLevel) {
     let names = only.iter().map(|base| base.name.clone()).collect();
     let request = VerifyRequest { level, only: Some(names), now: now_is() };
     let verification = Verification::begin(&saving.archive, &request).unwrap();
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let verdict = verification.run(progress).unwrap();
-    saving.archive.keep_verdict(&verdict, now_is()).unwrap();
+    saving.archive.save_verdict(&verdict, now_is()).unwrap();
 }
 
 /// Of the newest base nobody knows yet whether it can be brought back.
 #[test]
-fn the_last_base_that_was_proven_stays() {
+fn last_hash_verified_base_is_kept() {
     let saving = Saving::new();
     some_history(&saving, 8);
     let bases = saving.archive.list().unwrap().bases;
     let notes = || saving.archive.store().list("verified").unwrap();
     let kept = || {
-        let policy = Policy { ttl: Some(0), max_bases: Some(1), ..Policy::default() };
+        let policy =
+            RetentionPolicy { max_age: Some(0), max_bases: Some(1), ..RetentionPolicy::default() };
         let plan = plan_prune(&saving.archive, &request(policy)).unwrap();
-        let kept = plan.bases.into_iter().filter(|(_, reason)| *reason == Reason::Proven);
+        let kept = plan
+            .bases
+            .into_iter()
+            .filter(|(_, reason)| *reason == RetentionReason::NewestHashVerified);
         kept.map(|(base, _)| base.name).collect::<Vec<_>>()
     };
     let name = |place: usize| bases[place].name.clone();
-    verify(&saving, &[&bases[3]], Level::Listed);
+    verify(&saving, &[&bases[3]], VerificationLevel::Listed);
     assert!(notes().is_empty(), "that is what any listing says");
-    verify(&saving, &[&bases[1], &bases[3]], Level::Proven);
-    verify(&saving, &[&bases[5]], Level::Read);
+    verify(&saving, &[&bases[1], &bases[3]], VerificationLevel::HashVerified);
+    verify(&saving, &[&bases[5]], VerificationLevel::Read);
     assert_eq!((kept(), notes().len()), (vec![name(3)], 1));
     // That all of it can be read, or that the store does not answer, does not unsay it.
     advance(HOUR);
-    verify(&saving, &[&bases[3]], Level::Read);
+    verify(&saving, &[&bases[3]], VerificationLevel::Read);
     let mut verdict = Verdict::default();
-    verdict.points.push(Point { entry: bases[3].clone(), level: None });
-    saving.archive.keep_verdict(&verdict, now_is()).unwrap();
+    verdict.points.push(PointResult { entry: bases[3].clone(), level: None });
+    saving.archive.save_verdict(&verdict, now_is()).unwrap();
     assert_eq!(kept(), [name(3)]);
     // That it is lost does, and a file that is damaged keeps nobody from it.
     saving.archive.store().create("verified/x.json", b"{".to_vec()).unwrap();
-    let (word, object, takes) = (Word::Lost, name(3), vec![name(3)]);
+    let (word, object, takes) = (FindingKind::Lost, name(3), vec![name(3)]);
     let reason = "it is gone".to_owned();
-    verdict.findings.push(Finding { word, object, reason, revisions: None, takes, is_gap: false });
-    saving.archive.keep_verdict(&verdict, now_is()).unwrap();
+    verdict.findings.push(Finding {
+        kind: word,
+        object,
+        reason,
+        revisions: None,
+        affected_bases: takes,
+        is_gap: false,
+    });
+    saving.archive.save_verdict(&verdict, now_is()).unwrap();
     assert_eq!((kept(), notes().len()), (vec![name(1)], 1));
     prune(&saving, &request(last(1)));
     let left = saving.archive.list().unwrap().bases.into_iter().map(|base| base.name);
     assert_eq!(left.collect::<Vec<_>>(), [name(1), name(5), name(7)], "one was read");
-    verify(&saving, &[&bases[7]], Level::Proven);
+    verify(&saving, &[&bases[7]], VerificationLevel::HashVerified);
     assert!(kept().is_empty(), "it is the newest");
     prune(&saving, &request(last(1)));
     assert_eq!(saving.archive.verified().unwrap().into_keys().collect::<Vec<_>>(), [name(7)]);
@@ -469,16 +496,16 @@ fn the_last_base_that_was_proven_stays() {
 
 /// A base that somebody had removed was no restore point any more, and nobody missed it.
 #[test]
-fn a_base_that_is_gone_is_missed_unless_it_was_pruned() {
+fn missing_base_is_reported_unless_pruned() {
     let saving = Saving::new();
     some_history(&saving, 5);
     let bases = saving.archive.list().unwrap().bases;
-    verify(&saving, &bases.iter().collect::<Vec<_>>(), Level::Read);
+    verify(&saving, &bases.iter().collect::<Vec<_>>(), VerificationLevel::Read);
     let found = || {
-        let request = VerifyRequest { level: Level::Listed, only: None, now: now_is() };
+        let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() };
         let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
         let verdict = Verification::begin(&saving.archive, &request).unwrap().run(progress);
-        let lost = verdict.unwrap().findings.into_iter().filter(|it| it.word == Word::Lost);
+        let lost = verdict.unwrap().findings.into_iter().filter(|it| it.kind == FindingKind::Lost);
         lost.map(|found| found.object).collect::<Vec<_>>()
     };
     prune(&saving, &request(last(3)));
@@ -488,7 +515,7 @@ fn a_base_that_is_gone_is_missed_unless_it_was_pruned() {
     store.remove(name).unwrap();
     for _ in 0..2 {
         assert_eq!(found(), std::slice::from_ref(name));
-        verify(&saving, &[&bases[4]], Level::Read);
+        verify(&saving, &[&bases[4]], VerificationLevel::Read);
     }
     store.create(name, bytes.to_vec()).unwrap();
     assert!(found().is_empty());
@@ -496,19 +523,26 @@ fn a_base_that_is_gone_is_missed_unless_it_was_pruned() {
 
 /// A verification had found the newest one damaged, and the rules took all others.
 #[test]
-fn the_newest_base_that_is_not_known_to_be_damaged_stays() {
+fn newest_base_not_known_corrupt_is_kept() {
     let saving = Saving::new();
     some_history(&saving, 4);
     let bases = saving.archive.list().unwrap().bases;
     let mut verdict = Verdict::default();
     for base in &bases[2..] {
-        verdict.points.push(Point { entry: base.clone(), level: None });
+        verdict.points.push(PointResult { entry: base.clone(), level: None });
         let (object, takes) = ("a pack".to_owned(), vec![base.name.clone()]);
-        let (word, reason) = (Word::Lost, "it was changed".to_owned());
-        let found = Finding { word, object, reason, revisions: None, takes, is_gap: false };
+        let (word, reason) = (FindingKind::Lost, "it was changed".to_owned());
+        let found = Finding {
+            kind: word,
+            object,
+            reason,
+            revisions: None,
+            affected_bases: takes,
+            is_gap: false,
+        };
         verdict.findings.push(found);
     }
-    saving.archive.keep_verdict(&verdict, now_is()).unwrap();
+    saving.archive.save_verdict(&verdict, now_is()).unwrap();
     prune(&saving, &request(last(1)));
     let left = saving.archive.list().unwrap().bases;
     assert_eq!(left, [&bases[1..2], &bases[3..]].concat());
@@ -519,13 +553,13 @@ fn the_newest_base_that_is_not_known_to_be_damaged_stays() {
 fn a_prune_whose_clock_is_ahead_removes_nothing() {
     let saving = Saving::new();
     some_history(&saving, 6);
-    let ttl = Policy { ttl: Some(24 * HOUR), ..Policy::default() };
+    let ttl = RetentionPolicy { max_age: Some(24 * HOUR), ..RetentionPolicy::default() };
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let now = i64::try_from(now.as_millis()).unwrap();
     let at = |now| PruneRequest { now: Moment(now), ..request(ttl.clone()) };
     let refused = plan_prune(&saving.archive, &at(now + 2 * HOUR)).unwrap();
-    assert_eq!(refused.going().count(), 5);
-    let refused = refused.carry_out(&saving.archive).unwrap_err();
+    assert_eq!(refused.bases_to_delete().count(), 5);
+    let refused = refused.execute(&saving.archive).unwrap_err();
     assert!(matches!(refused, Error::ClockAhead { .. }), "{refused}");
     assert_eq!(
         (count(&saving, ".base"), saving.archive.store().list("prune").unwrap().len()),
@@ -536,7 +570,7 @@ fn a_prune_whose_clock_is_ahead_removes_nothing() {
 
 /// All of the log was once said to go that the bases that go had stood for.
 #[test]
-fn revisions_that_a_later_base_has_do_not_go() {
+fn revisions_in_later_base_stay_restorable() {
     let saving = Saving::new();
     let mut keyspace = some_history(&saving, 2);
     for _ in 0..20 {
@@ -556,25 +590,26 @@ fn revisions_that_a_later_base_has_do_not_go() {
 }
 
 #[test]
-fn no_more_go_at_once_than_may() {
+fn respects_deletion_limit() {
     let saving = Saving::new();
     some_history(&saving, 6);
-    let request = PruneRequest { bases_max: 2, ..request(last(1)) };
+    let request = PruneRequest { max_deletions: 2, ..request(last(1)) };
     let plan = plan_prune(&saving.archive, &request).unwrap();
-    assert_eq!((plan.going().count(), plan.postponed), (2, 3));
-    let oldest: Vec<_> = plan.going().map(|base| base.header.facts.last.get()).collect();
+    assert_eq!((plan.bases_to_delete().count(), plan.postponed), (2, 3));
+    let oldest: Vec<_> = plan.bases_to_delete().map(|base| base.header.facts.last.get()).collect();
     assert_eq!(oldest, [31, 61]);
-    plan.carry_out(&saving.archive).unwrap();
+    plan.execute(&saving.archive).unwrap();
     assert_eq!(count(&saving, ".base"), 4);
     check_sound(&saving);
 }
 
 #[test]
-fn the_kept_log_stays() {
+fn log_in_pitr_window_is_kept() {
     let saving = Saving::new();
     some_history(&saving, 12);
     let segments = count(&saving, ".seg");
-    let policy = Policy { log: Some(6 * HOUR), last: 1, ..Policy::default() };
+    let policy =
+        RetentionPolicy { pitr_window: Some(6 * HOUR), last: 1, ..RetentionPolicy::default() };
     for _ in 0..2 {
         prune(&saving, &request(policy.clone()));
     }
@@ -586,7 +621,7 @@ fn the_kept_log_stays() {
 
 /// Each base went before the log could stand on it: the first one stayed for ever, with all of the log behind it.
 #[test]
-fn a_log_that_is_kept_for_days_does_not_grow_for_ever() {
+fn retained_log_size_is_bounded() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     for _ in 0..12 {
@@ -595,10 +630,11 @@ fn a_log_that_is_kept_for_days_does_not_grow_for_ever() {
             saving.save(&keyspace);
             advance(6 * HOUR);
         }
-        let policy = Policy { log: Some(3 * 24 * HOUR), ..Policy::default() };
+        let policy =
+            RetentionPolicy { pitr_window: Some(3 * 24 * HOUR), ..RetentionPolicy::default() };
         prune(&saving, &request(policy));
     }
-    let oldest = saving.archive.list().unwrap().bases[0].header.facts.state.0;
+    let oldest = saving.archive.list().unwrap().bases[0].header.facts.state_at.0;
     let days = (now_is().0 - oldest) / (24 * HOUR);
     assert!((3..=5).contains(&days), "{days} days");
     check_sound(&saving);
@@ -606,7 +642,7 @@ fn a_log_that_is_kept_for_days_does_not_grow_for_ever() {
 
 /// A process that was killed leaves files that are no objects.
 #[test]
-fn what_was_begun_and_never_finished_goes_after_the_grace() {
+fn unfinished_files_are_deleted_after_grace() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::directory(directory.path()).unwrap();
     let archive = Archive::init_unencrypted(store, now_is()).unwrap();
@@ -620,11 +656,11 @@ fn what_was_begun_and_never_finished_goes_after_the_grace() {
         |hours: u64| std::time::SystemTime::now() - std::time::Duration::from_secs(hours * 3600);
     std::fs::File::open(&begun[0]).unwrap().set_modified(hours(25)).unwrap();
     std::fs::File::open(&begun[1]).unwrap().set_modified(hours(23)).unwrap();
-    let request = PruneRequest { grace: GRACE, ..request(last(1)) };
+    let request = PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request(last(1)) };
     let plan = plan_prune(&saving.archive, &request).unwrap();
     assert_eq!((plan.staged, plan.is_empty()), (1, false));
-    let done = plan.carry_out(&saving.archive).unwrap();
-    assert_eq!(done, Pruned { staged: 1, ..Pruned::default() });
+    let done = plan.execute(&saving.archive).unwrap();
+    assert_eq!(done, PruneSummary { staged: 1, ..PruneSummary::default() });
     assert_eq!(begun.map(|path| path.exists()), [false, true]);
     check_sound(&saving);
 }
@@ -632,20 +668,20 @@ fn what_was_begun_and_never_finished_goes_after_the_grace() {
 /// By the clock of whoever prunes the grace is over, and by the store's it has not begun; or the other
 /// way round: nothing goes.
 #[test]
-fn the_grace_is_over_by_both_clocks_or_not_at_all() {
+fn grace_must_expire_by_both_clocks() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::directory(directory.path()).unwrap();
     let archive = Archive::init_unencrypted(store, now_is()).unwrap();
     let saving = Saving { archive, ..Saving::new() };
     some_history(&saving, 12);
-    let with_grace = |now| PruneRequest { grace: GRACE, now, ..request(last(1)) };
+    let with_grace = |now| PruneRequest { grace_ms: GRACE_PERIOD_MS, now, ..request(last(1)) };
     let marked = prune(&saving, &with_grace(now_is())).marked;
     assert!(marked > 0);
-    let later = Moment(now_is().0 + 2 * GRACE);
+    let later = Moment(now_is().0 + 2 * GRACE_PERIOD_MS);
     // The file of the mark is a moment old.
     assert_eq!(prune(&saving, &with_grace(later)).collected, 0, "by the store's clock");
     let mark = directory.path().join("prune").read_dir().unwrap().next().unwrap().unwrap().path();
-    let days = std::time::Duration::from_millis(2 * GRACE.unsigned_abs());
+    let days = std::time::Duration::from_millis(2 * GRACE_PERIOD_MS.unsigned_abs());
     let old = std::time::SystemTime::now() - days;
     std::fs::File::open(&mark).unwrap().set_modified(old).unwrap();
     assert_eq!(prune(&saving, &with_grace(now_is())).collected, 0, "by our own clock");
@@ -655,7 +691,7 @@ fn the_grace_is_over_by_both_clocks_or_not_at_all() {
 
 /// A mark of somebody else takes nothing away but data of this archive.
 #[test]
-fn a_mark_names_data_or_nothing() {
+fn mark_may_list_only_data_objects() {
     let saving = Saving::new();
     some_history(&saving, 2);
     let store = saving.archive.store();

@@ -9,8 +9,9 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector, HttpRequestBody, ReqwestConnector};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Level, Place, Policy, Probe, PruneRequest, Retention, RetentionMode, Store,
-    StoreOptions, Transfer, VerifyProgress, VerifyRequest, Wanted, plan_prune,
+    Archive, Location, Probe, PruneRequest, Retention, RetentionMode, RetentionPolicy, Store,
+    StoreCapability, StoreOptions, Transfer, VerificationLevel, VerifyProgress, VerifyRequest,
+    plan_prune,
 };
 use rekindle_testkit::stores::{Bucket, Minio};
 use std::path::Path;
@@ -77,7 +78,7 @@ fn open(bucket: &Bucket, retention: Option<(RetentionMode, Duration)>) -> Store 
         retention: retention.map(|(mode, period)| Retention { mode, period }),
         ..StoreOptions::default()
     };
-    Store::open(&Place::parse(&bucket.url("backups")).unwrap(), &options).unwrap()
+    Store::open(&Location::parse(&bucket.url("backups")).unwrap(), &options).unwrap()
 }
 
 fn save(archive: &Archive, keyspace: &Keyspace, spool: &Path) {
@@ -98,8 +99,8 @@ fn locks(s3: &S3, archive: &Archive) -> Vec<(String, String, i64)> {
 /// The probe tests object lock, and its own object is locked for minutes only.
 fn check_probe(s3: &S3, store: &Store) {
     let probe = Probe::run_with_snapshots(store, "x").unwrap();
-    assert!(probe.is_good(), "{probe:?}");
-    assert!(probe.findings.iter().any(|finding| finding.wanted == Wanted::ObjectLock));
+    assert!(probe.is_ok(), "{probe:?}");
+    assert!(probe.findings.iter().any(|finding| finding.capability == StoreCapability::ObjectLock));
     store.create("probe/y.lock-probe", Vec::new()).unwrap();
     let (_, until) = s3.lock_of("locked/backups/probe/y.lock-probe").unwrap();
     assert_eq!(jiff::Timestamp::now().duration_until(until).as_hours(), 0);
@@ -107,7 +108,7 @@ fn check_probe(s3: &S3, store: &Store) {
 }
 
 #[test]
-fn what_is_saved_is_locked_with_all_that_it_shares() {
+fn save_locks_new_and_shared_objects() {
     let minio = Minio::start();
     let s3 = S3::new(minio.unmade_bucket("locked"));
     let made = s3.ask(Method::PUT, "locked", Some(("x-amz-bucket-object-lock-enabled", "true")));
@@ -139,10 +140,10 @@ fn what_is_saved_is_locked_with_all_that_it_shares() {
     let path = format!("locked/backups/{}", old.0);
     let (_, headers) = s3.ask(Method::HEAD, &path, None);
     let version = headers["x-amz-version-id"].to_str().unwrap();
-    let policy = Policy { last: 1, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now() };
-    let done = plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
-    assert_eq!((done.bases, done.held), (1, Vec::new()));
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now() };
+    let done = plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+    assert_eq!((done.bases, done.undeletable), (1, Vec::new()));
     assert_eq!(archive.list().unwrap().bases.len(), 1);
     let versioned = format!("{path}?versionId={version}");
     assert_eq!(s3.ask(Method::HEAD, &versioned, None).0, 200);
@@ -158,7 +159,7 @@ fn what_is_saved_is_locked_with_all_that_it_shares() {
 }
 
 #[test]
-fn what_is_copied_is_locked_with_all_that_was_there() {
+fn copy_locks_new_and_existing_objects() {
     let minio = Minio::start();
     let s3 = S3::new(minio.unmade_bucket("locked"));
     let made = s3.ask(Method::PUT, "locked", Some(("x-amz-bucket-object-lock-enabled", "true")));
@@ -171,11 +172,11 @@ fn what_is_copied_is_locked_with_all_that_was_there() {
         keyspace.write(&[(&format!("/key/{days}"), false)], 100);
         save(&from, &keyspace, spool.path());
         let to = open(&s3.bucket, Some((RetentionMode::Compliance, days * DAY)));
-        let to = from.begin_copy(to).unwrap();
-        let request = VerifyRequest { level: Level::Read, only: None, now: now() };
+        let to = from.open_or_init_copy(to).unwrap();
+        let request = VerifyRequest { level: VerificationLevel::Read, only: None, now: now() };
         let transfer = Transfer::copy(&from, to.store(), &request).unwrap();
         let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-        assert_eq!(transfer.run(progress).unwrap().left, []);
+        assert_eq!(transfer.run(progress).unwrap().skipped, []);
         let ends = locks(&s3, &to).into_iter();
         seen = ends
             .map(|(name, _, days)| (name.rsplit_once('.').unwrap().1.to_owned(), days))
@@ -190,15 +191,15 @@ fn what_is_copied_is_locked_with_all_that_was_there() {
 }
 
 #[test]
-fn a_bucket_without_locks_is_told() {
+fn bucket_without_object_lock_is_reported() {
     let minio = Minio::start();
     let bucket = minio.bucket("plain");
     let store = open(&bucket, Some((RetentionMode::Compliance, DAY)));
     let fault = store.create("a", b"object".to_vec()).unwrap_err();
     assert!(fault.to_string().contains("ObjectLockConfiguration"), "{fault}");
-    let azure = Place::parse("az://container/x").unwrap();
+    let azure = Location::parse("az://container/x").unwrap();
     let retention = Some(Retention { mode: RetentionMode::Compliance, period: DAY });
-    for place in [azure, Place::parse("/nowhere").unwrap()] {
+    for place in [azure, Location::parse("/nowhere").unwrap()] {
         let options = StoreOptions { retention, ..StoreOptions::default() };
         let fault = Store::open(&place, &options).unwrap_err();
         assert!(fault.to_string().contains("only for S3 buckets"), "{fault}");

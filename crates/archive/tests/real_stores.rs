@@ -2,7 +2,7 @@
 
 mod store_check;
 
-use rekindle_archive::{Place, Store, StoreFaultKind, StoreOptions};
+use rekindle_archive::{Location, Store, StoreErrorKind, StoreOptions};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::stores::{Azurite, Bucket, FakeGcs, Minio, S3Server};
 use std::time::Instant;
@@ -17,7 +17,7 @@ fn options(bucket: &Bucket) -> StoreOptions {
 }
 
 fn open(bucket: &Bucket, prefix: &str) -> Store {
-    Store::open(&Place::parse(&bucket.url(prefix)).unwrap(), &options(bucket)).unwrap()
+    Store::open(&Location::parse(&bucket.url(prefix)).unwrap(), &options(bucket)).unwrap()
 }
 
 /// The whole of a bucket, a part of it, and one that is not there.
@@ -31,11 +31,11 @@ fn check_all(bucket: &Bucket) {
         missing.list("a").unwrap_err(),
         missing.modified("a").unwrap_err(),
     ] {
-        assert_eq!(fault.kind, StoreFaultKind::NoBucket, "{fault}");
+        assert_eq!(fault.kind, StoreErrorKind::NoBucket, "{fault}");
     }
     // SeaweedFS tries to create the bucket, and reports that this user may not.
     let fault = missing.create("a", b"object".to_vec()).unwrap_err();
-    assert!(matches!(fault.kind, StoreFaultKind::NoBucket | StoreFaultKind::Denied), "{fault}");
+    assert!(matches!(fault.kind, StoreErrorKind::NoBucket | StoreErrorKind::Denied), "{fault}");
 }
 
 #[test]
@@ -46,11 +46,11 @@ fn minio() {
     assert_eq!(minio.unfinished_uploads(), 0);
     let fault = |bucket: &Bucket| open(bucket, "").modified("a").unwrap_err();
     let wrong = fault(&bucket.clone().with("AWS_SECRET_ACCESS_KEY", "canary-wrong"));
-    assert_eq!(wrong.kind, StoreFaultKind::Credentials, "{wrong}");
+    assert_eq!(wrong.kind, StoreErrorKind::InvalidCredentials, "{wrong}");
     let unknown = fault(&bucket.clone().with("AWS_ACCESS_KEY_ID", "canary-unknown"));
-    assert_eq!(unknown.kind, StoreFaultKind::Credentials, "{unknown}");
+    assert_eq!(unknown.kind, StoreErrorKind::InvalidCredentials, "{unknown}");
     let expired = fault(&bucket.clone().with("AWS_SESSION_TOKEN", "canary-token"));
-    assert_eq!(expired.kind, StoreFaultKind::Credentials, "{expired}");
+    assert_eq!(expired.kind, StoreErrorKind::InvalidCredentials, "{expired}");
 }
 
 /// `cargo xtask stores` runs this against SeaweedFS and Ceph.
@@ -62,7 +62,7 @@ fn standard_s3() {
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
         let store = open(&bucket.clone().with(variable, "canary-wrong"), "");
         for fault in [store.read("a", 100).unwrap_err(), store.modified("a").unwrap_err()] {
-            assert_eq!(fault.kind, StoreFaultKind::Credentials, "{fault}");
+            assert_eq!(fault.kind, StoreErrorKind::InvalidCredentials, "{fault}");
         }
     }
 }
@@ -72,13 +72,13 @@ fn a_failed_head_request_is_classified_like_a_get() {
     let server = S3Server::minio();
     let store = open(&server.bucket("bucket"), "");
     for (status, code, kind) in [
-        (400, "ExpiredToken", StoreFaultKind::Expired),
-        (400, "AuthorizationHeaderMalformed", StoreFaultKind::Region),
-        (403, "RequestTimeTooSkewed", StoreFaultKind::ClockSkew),
-        (403, "AccessDenied", StoreFaultKind::Denied),
-        (404, "NoSuchBucket", StoreFaultKind::NoBucket),
+        (400, "ExpiredToken", StoreErrorKind::ExpiredCredentials),
+        (400, "AuthorizationHeaderMalformed", StoreErrorKind::WrongRegion),
+        (403, "RequestTimeTooSkewed", StoreErrorKind::ClockSkew),
+        (403, "AccessDenied", StoreErrorKind::Denied),
+        (404, "NoSuchBucket", StoreErrorKind::NoBucket),
         // A 404 from a web server that is not a store must never mean "no such object".
-        (404, "", StoreFaultKind::NoStore),
+        (404, "", StoreErrorKind::NotStorageApi),
     ] {
         server.proxy().reject(move |_| Some((status, code)));
         assert_eq!(store.modified("a").unwrap_err().kind, kind, "{status} {code}");
@@ -97,7 +97,7 @@ fn azurite() {
     check_all(&container);
     let wrong = container.with("AZURE_STORAGE_KEY", "Y2FuYXJ5LXdyb25nLWtleQ==");
     let wrong = open(&wrong, "").read("a", 100).unwrap_err();
-    assert_eq!(wrong.kind, StoreFaultKind::Credentials, "{wrong}");
+    assert_eq!(wrong.kind, StoreErrorKind::InvalidCredentials, "{wrong}");
 }
 
 #[test]
@@ -105,47 +105,47 @@ fn certificates() {
     let ca = Ca::new("store-ca");
     let minio = Minio::start_tls(&ca.issue("minio", &Leaf::server()));
     let bucket = minio.bucket("bucket");
-    let place = Place::parse(&bucket.url("x")).unwrap();
+    let place = Location::parse(&bucket.url("x")).unwrap();
     let fault =
         |options: StoreOptions| Store::open(&place, &options).unwrap().read("a", 100).unwrap_err();
     let untrusted = fault(options(&bucket));
-    assert_eq!(untrusted.kind, StoreFaultKind::Certificate, "{untrusted}");
+    assert_eq!(untrusted.kind, StoreErrorKind::Certificate, "{untrusted}");
     assert!(untrusted.to_string().contains("unknown authority"), "{untrusted}");
     let pem = std::fs::read(ca.path()).unwrap();
     let trusted = fault(StoreOptions { ca: Some(pem), ..options(&bucket) });
-    assert_eq!(trusted.kind, StoreFaultKind::NotFound, "{trusted}");
+    assert_eq!(trusted.kind, StoreErrorKind::NotFound, "{trusted}");
     let anybody = fault(StoreOptions { skip_tls_verify: true, ..options(&bucket) });
-    assert_eq!(anybody.kind, StoreFaultKind::NotFound, "{anybody}");
+    assert_eq!(anybody.kind, StoreErrorKind::NotFound, "{anybody}");
     let plain = bucket.endpoint_url.replace("https:", "http:");
     let plain = fault(StoreOptions { endpoint_url: Some(plain), ..options(&bucket) });
-    assert_eq!(plain.kind, StoreFaultKind::Tls, "{plain}");
+    assert_eq!(plain.kind, StoreErrorKind::Tls, "{plain}");
 }
 
 /// Who has never answered is not asked for minutes.
 #[test]
-fn nobody_there() {
+fn unreachable_endpoint_is_reported() {
     let bucket = Minio::start().bucket("bucket");
     let began = Instant::now();
     let nobody = open(&bucket, "").read("a", 100).unwrap_err();
-    assert_eq!(nobody.kind, StoreFaultKind::Unreachable, "{nobody}");
+    assert_eq!(nobody.kind, StoreErrorKind::Unreachable, "{nobody}");
     assert!(nobody.to_string().contains("refused"), "{nobody}");
     assert!(began.elapsed().as_secs() < 30);
 }
 
 #[test]
-fn plain_http_is_no_tls() {
+fn tls_to_plain_http_server_fails() {
     let minio = Minio::start();
     let mut secure = minio.bucket("bucket");
     secure.endpoint_url = secure.endpoint_url.replace("http:", "https:");
     let fault = open(&secure, "").read("a", 100).unwrap_err();
-    assert_eq!(fault.kind, StoreFaultKind::Tls, "{fault}");
+    assert_eq!(fault.kind, StoreErrorKind::Tls, "{fault}");
 }
 
 #[test]
-fn bytes_a_second_are_limited() {
+fn bandwidth_is_limited() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
-    let place = Place::parse(&bucket.url("x")).unwrap();
+    let place = Location::parse(&bucket.url("x")).unwrap();
     let bandwidth = std::num::NonZeroU64::new(4 << 20);
     let store = Store::open(&place, &StoreOptions { bandwidth, ..options(&bucket) }).unwrap();
     let began = Instant::now();

@@ -2,8 +2,8 @@
 
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseEntry, BaseRecords, BaseRequest, Error, Origin, Progress, Store, prepare_base,
-    read_base,
+    Archive, BaseEntry, BaseRecords, BaseRequest, Error, SnapshotOrigin, Store, WriteProgress,
+    prepare_base, read_base,
 };
 use rekindle_bolt::{BulkWriter, Layout, Pair, Visit, check};
 use rekindle_etcd::restore::Records;
@@ -61,13 +61,13 @@ fn a_database(content: &Content) -> Vec<u8> {
     bytes
 }
 
-fn origin() -> Origin {
-    Origin {
+fn origin() -> SnapshotOrigin {
+    SnapshotOrigin {
         cluster: ClusterId(1),
         member: MemberId(2),
-        etcd: "3.6.16".to_owned(),
-        state: Moment(1000),
-        current: true,
+        etcd_version: "3.6.16".to_owned(),
+        state_at: Moment(1000),
+        is_linearizable: true,
     }
 }
 
@@ -75,9 +75,9 @@ fn save(archive: &Archive, content: &Content) -> Result<(), Error> {
     let backend = Backend::open(a_database(content)).unwrap();
     let going_on = AtomicBool::new(false);
     let now = || Moment(NOW.fetch_add(1000, Ordering::Relaxed));
-    let origin = Origin { state: now(), ..origin() };
+    let origin = SnapshotOrigin { state_at: now(), ..origin() };
     let walked = AtomicU64::new(0);
-    let progress = Progress { walked: &walked, stop: &going_on };
+    let progress = WriteProgress { bytes_done: &walked, stop: &going_on };
     let request = BaseRequest::new(archive, &origin, &now, progress);
     prepare_base(&request, &backend)?.publish(now()).map(drop)
 }
@@ -122,7 +122,7 @@ fn an_archive() -> Archive {
 }
 
 #[test]
-fn a_base_brings_everything_back() {
+fn base_restores_all_data() {
     // Nothing, one block, many blocks, many packs.
     for (records, len) in [(0, 0), (1, 10), (500, 100), (3000, 2000), (20_000, 2000)] {
         let (archive, content) = (an_archive(), content(records, len));
@@ -132,7 +132,7 @@ fn a_base_brings_everything_back() {
         let facts = &listing.bases[0].header.facts;
         assert_eq!(facts.records, records as u64);
         assert_eq!(facts.last.get(), 1.max(records + if records > 0 { 1 } else { 0 }));
-        assert_eq!((facts.term.0, facts.index.0, facts.etcd.as_str()), (5, 77, "3.6.16"));
+        assert_eq!((facts.term.0, facts.index.0, facts.etcd_version.as_str()), (5, 77, "3.6.16"));
         let packs = archive.store().list("timelines").unwrap();
         let packs: Vec<_> = packs.iter().filter(|found| found.name.ends_with(".pack")).collect();
         let raw = records as usize * len;
@@ -143,7 +143,7 @@ fn a_base_brings_everything_back() {
 }
 
 #[test]
-fn bases_of_one_cluster_share_a_timeline_until_it_goes_back() {
+fn bases_share_a_timeline_until_rollback() {
     let (archive, content) = (an_archive(), content(10, 10));
     save(&archive, &content).unwrap();
     save(&archive, &content).unwrap();
@@ -162,7 +162,7 @@ fn bases_of_one_cluster_share_a_timeline_until_it_goes_back() {
 /// Each byte of each object changed, each object cut at each byte: never is anything else read than
 /// what was written.
 #[test]
-fn no_damage_goes_unnoticed() {
+fn any_corruption_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let store = || Store::directory(root).unwrap();
@@ -205,7 +205,7 @@ fn no_damage_goes_unnoticed() {
 
 /// A pack under another's name, as a confused copy would leave it.
 #[test]
-fn objects_that_were_swapped_are_noticed() {
+fn swapped_objects_are_detected() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let archive = Archive::init_unencrypted(Store::directory(root).unwrap(), Moment(0)).unwrap();
@@ -227,7 +227,7 @@ fn objects_that_were_swapped_are_noticed() {
 
 /// A base that was copied is no second restore point.
 #[test]
-fn an_object_under_another_name_is_named() {
+fn renamed_object_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let archive = Archive::init_unencrypted(Store::directory(root).unwrap(), Moment(0)).unwrap();
@@ -248,11 +248,11 @@ fn objects(archive: &Archive) -> usize {
 }
 
 #[test]
-fn what_does_not_become_a_base_takes_its_packs_away() {
+fn unpublished_base_removes_its_packs() {
     let (archive, content) = (an_archive(), content(20_000, 2000));
     let backend = Backend::open(a_database(&content)).unwrap();
     let (walked, going_on) = (AtomicU64::new(0), AtomicBool::new(false));
-    let progress = Progress { walked: &walked, stop: &going_on };
+    let progress = WriteProgress { bytes_done: &walked, stop: &going_on };
     let (archive, origin, now) = (&archive, &origin(), &|| Moment(1));
     let request = BaseRequest::new(archive, origin, now, progress);
     let prepare = || prepare_base(&request, &backend);
@@ -273,14 +273,14 @@ fn what_does_not_become_a_base_takes_its_packs_away() {
 }
 
 #[test]
-fn a_base_that_was_stopped_is_none() {
+fn interrupted_base_is_not_published() {
     let (archive, content) = (an_archive(), content(500, 100));
     let backend = Backend::open(a_database(&content)).unwrap();
     let (walked, stop) = (AtomicU64::new(0), AtomicBool::new(true));
-    let progress = Progress { walked: &walked, stop: &stop };
+    let progress = WriteProgress { bytes_done: &walked, stop: &stop };
     let (archive, origin, now) = (&archive, &origin(), &|| Moment(1));
     let request = BaseRequest::new(archive, origin, now, progress);
     let stopped = prepare_base(&request, &backend).err().unwrap();
-    assert!(matches!(stopped, Error::Stopped), "{stopped}");
+    assert!(matches!(stopped, Error::Interrupted), "{stopped}");
     assert!(archive.list().unwrap().bases.is_empty());
 }

@@ -1,12 +1,12 @@
 //! What is sealed and signed is opened by its owners, and by nobody else; what is not the archive's own
 //! is refused.
 
-use rekindle_archive::format::header::{self, FLAG_SEALED, FLAG_SIGNED, Moment, at};
-use rekindle_archive::format::{Domain, Generation, Header, ObjectId};
+use rekindle_archive::format::header::{self, FLAG_ENCRYPTED, FLAG_SIGNED, Moment, at};
+use rekindle_archive::format::{DigestDomain, Generation, Header, ObjectId};
 use rekindle_archive::{
-    Archive, BaseRecords, BaseRequest, Change, Closed, Cutter, Error, Identity, Origin, Progress,
-    Protection, RekeyFault, RekeyRequest, Sealing, SigningKey, Store, Witness, prepare_base,
-    read_base,
+    Archive, BaseRecords, BaseRequest, Change, EncryptionMode, Error, Identity,
+    KeyUnavailableReason, Protection, RekeyError, RekeyRequest, SegmentBuilder, SigningKey,
+    SnapshotOrigin, SourceMember, Store, WriteProgress, prepare_base, read_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::restore::Records;
@@ -53,14 +53,14 @@ fn save_while(archive: &Archive, records: &Pairs, meanwhile: impl FnOnce()) -> R
     let finished = bucket.finish().unwrap().finish().unwrap();
     let mut database = finished.out;
     database[..finished.metas.len()].copy_from_slice(&finished.metas);
-    let origin = Origin {
+    let origin = SnapshotOrigin {
         cluster: ClusterId(1),
         member: MemberId(2),
-        etcd: "3.6.16".to_owned(),
-        state: now(),
-        current: true,
+        etcd_version: "3.6.16".to_owned(),
+        state_at: now(),
+        is_linearizable: true,
     };
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let backend = Backend::open(database).unwrap();
     let request = BaseRequest::new(archive, &origin, &now, progress);
     let prepared = prepare_base(&request, &backend)?;
@@ -103,10 +103,10 @@ impl Place {
     fn new(signer: Option<SigningKey>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let owners = [Identity::generate(), Identity::generate()];
-        let sealing = Sealing::To(owners.iter().map(Identity::public).collect());
+        let sealing = EncryptionMode::Recipients(owners.iter().map(Identity::public).collect());
         let signers = signer.iter().map(SigningKey::public).collect();
         let store = Store::directory(directory.path()).unwrap();
-        Archive::init(store, Moment(0), &Protection { sealing, signers }).unwrap();
+        Archive::init(store, Moment(0), &Protection { encryption: sealing, signers }).unwrap();
         Self { directory, owners, signer }
     }
 
@@ -156,7 +156,7 @@ fn check_told<T>(result: Result<T, Failed>, want: &str) {
 }
 
 #[test]
-fn writing_takes_public_keys_only_and_reading_an_identity() {
+fn only_reading_requires_a_private_key() {
     for place in [Place::sealed(), Place::sealed_and_signed()] {
         let records = records(50);
         save(&place.writer(), &records).unwrap();
@@ -168,7 +168,7 @@ fn writing_takes_public_keys_only_and_reading_an_identity() {
         assert_eq!(listing.unreadable.len(), 0, "listing needs no key");
         let header = &listing.bases[0].header;
         let signed = if place.signer.is_some() { FLAG_SIGNED } else { 0 };
-        assert_eq!((header.flags, header.generation), (FLAG_SEALED | signed, Generation(1)));
+        assert_eq!((header.flags, header.generation), (FLAG_ENCRYPTED | signed, Generation(1)));
         assert_eq!(header.facts.records, 50);
         check_told(read(&archive), "no private key");
         check_told(place.read_as(&[Identity::generate()]), "none of the private keys");
@@ -184,23 +184,25 @@ fn writing_takes_public_keys_only_and_reading_an_identity() {
 }
 
 #[test]
-fn what_is_signed_need_not_be_sealed() {
+fn signing_works_without_encryption() {
     let key = SigningKey::generate().unwrap();
     let store = Store::memory().unwrap();
-    let protection = Protection { sealing: Sealing::Unencrypted, signers: vec![key.public()] };
+    let protection =
+        Protection { encryption: EncryptionMode::Unencrypted, signers: vec![key.public()] };
     let archive = Archive::init(store.clone(), Moment(0), &protection).unwrap();
     let refused = save(&archive, &records(5)).unwrap_err();
     assert!(matches!(refused, Error::NoSigningKey { .. }), "{refused}");
     let other = SigningKey::generate().unwrap();
     let refused = archive.clone().with_signing_key(other).unwrap_err();
-    assert!(matches!(refused, Error::ForeignSigningKey { .. }), "{refused}");
+    assert!(matches!(refused, Error::UntrustedSigningKey { .. }), "{refused}");
     save(&archive.with_signing_key(key).unwrap(), &records(5)).unwrap();
     assert!(read(&Archive::open(store).unwrap()).unwrap() == records(5));
 }
 
 #[test]
-fn to_nobody_is_not_to_all() {
-    let protection = Protection { sealing: Sealing::To(Vec::new()), signers: Vec::new() };
+fn rejects_empty_recipient_list() {
+    let protection =
+        Protection { encryption: EncryptionMode::Recipients(Vec::new()), signers: Vec::new() };
     let store = Store::memory().unwrap();
     let refused = Archive::init(store.clone(), Moment(0), &protection).unwrap_err();
     assert!(matches!(refused, Error::NoRecipients), "{refused}");
@@ -210,7 +212,7 @@ fn to_nobody_is_not_to_all() {
 /// Each byte of each object and of each sealed key changed, each cut at each byte: never is anything
 /// else read than what was written.
 #[test]
-fn no_damage_goes_unnoticed() {
+fn any_corruption_is_detected() {
     let place = Place::sealed_and_signed();
     let records = records(10);
     save(&place.writer(), &records).unwrap();
@@ -274,14 +276,14 @@ fn parts(object: &[u8]) -> (Header, &[u8]) {
 
 /// A header that says that this is its body, without a signature.
 fn unsigned(header: &Header, body: &[u8]) -> Vec<u8> {
-    let digest = Domain::Body.digest(&[body]);
+    let digest = DigestDomain::Body.digest(&[body]);
     let (flags, generation) = (header.flags & !FLAG_SIGNED, header.generation);
     let head = header::encode(&header.facts, flags, generation, body.len() as u64, &digest);
     [&head, body].concat()
 }
 
 #[test]
-fn a_body_under_another_header_is_foreign() {
+fn rejects_body_of_another_header() {
     let place = Place::sealed();
     save(&place.writer(), &records(5)).unwrap();
     save(&place.writer(), &records(6)).unwrap();
@@ -296,7 +298,7 @@ fn a_body_under_another_header_is_foreign() {
 }
 
 #[test]
-fn what_is_not_protected_as_the_archive_is_is_refused_by_name() {
+fn rejects_and_names_unprotected_objects() {
     let place = Place::sealed_and_signed();
     save(&place.writer(), &records(5)).unwrap();
     let [path] = &place.files("base")[..] else { panic!() };
@@ -335,7 +337,7 @@ fn what_is_not_protected_as_the_archive_is_is_refused_by_name() {
 /// An object that somebody has sealed to the archive's public key, which everybody knows, is read as
 /// its own where no signature is demanded, and refused where one is.
 #[test]
-fn only_a_signature_tells_who_wrote() {
+fn only_signatures_authenticate_the_writer() {
     for place in [Place::sealed(), Place::sealed_and_signed()] {
         save(&place.writer(), &records(5)).unwrap();
         let anybody = save(&place.open().unwrap(), &records(6));
@@ -344,7 +346,7 @@ fn only_a_signature_tells_who_wrote() {
 }
 
 #[test]
-fn who_is_added_reads_everything_and_who_is_removed_reads_what_was() {
+fn added_recipient_reads_all_and_removed_only_old_data() {
     let place = Place::sealed_and_signed();
     let (third, [first, second]) = (Identity::generate(), &place.owners);
     save(&place.writer(), &records(5)).unwrap();
@@ -374,19 +376,19 @@ fn who_is_added_reads_everything_and_who_is_removed_reads_what_was() {
 
 /// A capture has the keys that it began with, and once went on sealing to whoever had been removed.
 #[test]
-fn what_is_followed_is_not_sealed_to_who_was_removed() {
+fn log_is_not_encrypted_to_removed_recipient() {
     let place = Place::sealed();
     let archive = place.writer();
     save(&archive, &records(5)).unwrap();
     let timeline = archive.list().unwrap().bases[0].header.facts.timeline;
     let mut writer = archive.claim(timeline, ObjectId([7; 16]), "here", now()).unwrap();
-    let mut cutter = Cutter::new(Revision::new(7).unwrap());
+    let mut cutter = SegmentBuilder::new(Revision::new(7).unwrap());
     let mut cut = || {
         let change =
             Change { kv: KeyValue { key: b"key", ..KeyValue::default() }, is_delete: false };
         cutter.add(&[change], now()).unwrap();
         let (cluster, member) = (ClusterId(1), MemberId(2));
-        cutter.cut(Witness { cluster, member, term: RaftTerm(5) }, now()).unwrap()
+        cutter.take_segment(SourceMember { cluster, member, term: RaftTerm(5) }, now()).unwrap()
     };
     writer.append(&cut(), now()).unwrap();
     place.remove_second_owner();
@@ -400,7 +402,7 @@ fn what_is_followed_is_not_sealed_to_who_was_removed() {
 
 /// Making a base takes minutes: one that had begun before a reader was removed was sealed to him, too.
 #[test]
-fn a_base_under_way_is_not_sealed_to_who_was_removed() {
+fn running_base_is_not_encrypted_to_removed_recipient() {
     let place = Place::sealed();
     let archive = place.writer();
     save(&archive, &records(5)).unwrap();
@@ -410,7 +412,7 @@ fn a_base_under_way_is_not_sealed_to_who_was_removed() {
 }
 
 #[test]
-fn a_plan_says_who_reads_what() {
+fn rekey_plan_lists_access() {
     let place = Place::sealed();
     let [first, second] = &place.owners;
     place.remove_second_owner();
@@ -418,26 +420,35 @@ fn a_plan_says_who_reads_what() {
     let archive = || place.open().unwrap().with_identities(std::slice::from_ref(first)).unwrap();
     let request = RekeyRequest { add: vec![third.public()], ..RekeyRequest::default() };
     let plan = archive().plan_rekey(&request).unwrap();
-    assert_eq!((plan.newest, plan.begins), (Generation(2), None));
+    assert_eq!((plan.newest, plan.new_generation), (Generation(2), None));
     assert_eq!(plan.shared, [Generation(1), Generation(2)]);
     let names = files(place.path());
-    let check = |request: RekeyRequest, want: &RekeyFault| match archive().plan_rekey(&request) {
+    let check = |request: RekeyRequest, want: &RekeyError| match archive().plan_rekey(&request) {
         Err(Error::Rekey(fault)) => assert_eq!(fault, *want),
         other => panic!("{other:?}"),
     };
     let none = RekeyRequest::default;
     let text = |identity: &Identity| identity.public().to_string();
-    check(none(), &RekeyFault::Nothing);
-    let there = RekeyFault::AlreadyThere { who: text(first) };
+    check(none(), &RekeyError::NoChange);
+    let there = RekeyError::AlreadyPresent { who: text(first) };
     check(RekeyRequest { add: vec![first.public()], ..none() }, &there);
-    let gone = RekeyFault::NotThere { who: text(second) };
+    let gone = RekeyError::NotPresent { who: text(second) };
     check(RekeyRequest { remove: vec![second.public()], ..none() }, &gone);
-    check(RekeyRequest { remove: vec![first.public()], ..none() }, &RekeyFault::Nobody);
+    check(RekeyRequest { remove: vec![first.public()], ..none() }, &RekeyError::LastRecipient);
     let closed = place.open().unwrap().plan_rekey(&request).unwrap_err();
-    assert!(matches!(closed, Error::Closed { why: Closed::NoIdentity, .. }), "{closed}");
+    assert!(
+        matches!(closed, Error::KeyUnavailable { why: KeyUnavailableReason::NoIdentity, .. }),
+        "{closed}"
+    );
     let removed = place.open().unwrap().with_identities(std::slice::from_ref(second)).unwrap();
     let closed = removed.plan_rekey(&request).unwrap_err();
-    assert!(matches!(closed, Error::Closed { why: Closed::Others { .. }, .. }), "{closed}");
+    assert!(
+        matches!(
+            closed,
+            Error::KeyUnavailable { why: KeyUnavailableReason::OtherRecipients { .. }, .. }
+        ),
+        "{closed}"
+    );
     assert_eq!(files(place.path()), names, "plans touch nothing");
 
     // Of two who plan at the same time, one is told.
@@ -446,7 +457,7 @@ fn a_plan_says_who_reads_what() {
     let plans = (one.plan_rekey(&begin).unwrap(), other.plan_rekey(&begin).unwrap());
     one.rekey(&plans.0, now()).unwrap();
     let overtaken = other.rekey(&plans.1, now()).unwrap_err();
-    assert!(matches!(overtaken, Error::Rekey(RekeyFault::Overtaken)), "{overtaken}");
+    assert!(matches!(overtaken, Error::Rekey(RekeyError::ConcurrentChange)), "{overtaken}");
     assert_eq!(place.open().unwrap().generation(), Generation(3));
     place.open().unwrap().with_identities(&[third]).unwrap();
 }
@@ -460,7 +471,7 @@ fn signers_change_with_a_generation() {
     let request = RekeyRequest { add_signers, remove_signers, ..RekeyRequest::default() };
     let archive = place.rekey(&request).unwrap();
     let refused = archive.clone().with_signing_key(old).unwrap_err();
-    assert!(matches!(refused, Error::ForeignSigningKey { .. }), "{refused}");
+    assert!(matches!(refused, Error::UntrustedSigningKey { .. }), "{refused}");
     save(&archive.with_signing_key(new).unwrap(), &records(6)).unwrap();
     assert!(place.read_as(&place.owners).unwrap() == records(6));
     assert_eq!(place.open().unwrap().list().unwrap().bases.len(), 2, "what was signed stays so");
@@ -519,7 +530,7 @@ fn an_attackers_own_keys_are_refused() {
 }
 
 #[test]
-fn keys_that_are_gone_are_told_from_keys_of_others() {
+fn distinguishes_missing_keys_from_wrong_identity() {
     let place = Place::sealed();
     save(&place.writer(), &records(5)).unwrap();
     let [key] = &place.files("age")[..] else { panic!() };

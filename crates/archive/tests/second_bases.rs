@@ -5,7 +5,8 @@ mod keyspaces;
 use keyspaces::{Keyspace, Saving, a_spool, now, verdict};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    BaseRequest, Comparison, ContradictionKind, Error, Origin, Progress, prepare_base, read_base,
+    BaseComparison, BaseRequest, ContradictionKind, Error, SnapshotOrigin, WriteProgress,
+    prepare_base, read_base,
 };
 use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_testkit::content::noise;
@@ -22,11 +23,11 @@ fn a_keyspace(records: usize) -> Keyspace {
 }
 
 #[test]
-fn a_second_base_writes_what_is_new() {
+fn second_base_writes_only_new_records() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(1000);
     let first = saving.save(&keyspace);
-    assert_eq!(first.comparison, Comparison::First);
+    assert_eq!(first.comparison, BaseComparison::First);
     let same = saving.check_agrees(&keyspace, "1000 known, 0 new, 0 garbage, 0 unverified");
     assert_eq!((same.objects, same.facts.new_bytes), (0, 0));
     assert_eq!(same.facts.timeline, first.facts.timeline);
@@ -43,7 +44,7 @@ fn a_second_base_writes_what_is_new() {
 
 /// A pack was damaged within, which its size did not show, and each later base went on needing it.
 #[test]
-fn what_was_lost_was_needed_by_every_later_base() {
+fn later_bases_do_not_depend_on_lost_objects() {
     let saving = Saving::new();
     let keyspace = a_keyspace(100);
     saving.save(&keyspace);
@@ -63,7 +64,8 @@ fn what_was_lost_was_needed_by_every_later_base() {
     assert_eq!(good(), [false, false]);
 
     let (made, hour) = (SystemTime::now(), Duration::from_secs(3600));
-    let share_nothing = |before| saving.archive.share_nothing(saving.spool.path(), before).unwrap();
+    let share_nothing =
+        |before| saving.archive.remove_digest_tables(saving.spool.path(), before).unwrap();
     assert!(!share_nothing(made - hour), "that base came after the loss was found");
     saving.save_agrees(&keyspace);
     assert!(share_nothing(made + hour));
@@ -72,7 +74,7 @@ fn what_was_lost_was_needed_by_every_later_base() {
 }
 
 #[test]
-fn what_compaction_removed_is_dead() {
+fn compacted_records_are_dead() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(1000);
     saving.save(&keyspace);
@@ -92,7 +94,7 @@ fn what_compaction_removed_is_dead() {
 }
 
 #[test]
-fn what_was_compacted_before_anybody_saw_it_is_counted() {
+fn uncaptured_compacted_records_are_counted() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(300);
     saving.save(&keyspace);
@@ -113,7 +115,7 @@ fn what_was_compacted_before_anybody_saw_it_is_counted() {
 
 /// Members compact at their own pace: what one has still to remove, another has not any more.
 #[test]
-fn compactions_that_are_half_done_are_no_alarm() {
+fn partial_compaction_is_not_a_contradiction() {
     for seed in 0..30 {
         let saving = Saving::new();
         let mut keyspace = a_keyspace(200);
@@ -131,7 +133,7 @@ fn compactions_that_are_half_done_are_no_alarm() {
                 member.remove(seed % 2 == 0, come(seed * 100 + step));
             }
             let written = saving.save(&member);
-            let agreed = matches!(written.comparison, Comparison::Agreed { .. });
+            let agreed = matches!(written.comparison, BaseComparison::Agreed { .. });
             assert!(agreed || step == 0, "seed {seed}, step {step}: {:?}", written.comparison);
             // Garbage may be left out, and nothing else.
             let (mut want, mut got) = (member.clone(), saving.read(&written));
@@ -152,7 +154,7 @@ fn compactions_that_are_half_done_are_no_alarm() {
 /// One record changed, dropped, added or moved, anywhere: an alarm, and everything is saved all the
 /// same, as a history of its own.
 #[test]
-fn one_record_that_differs_is_an_alarm() {
+fn one_differing_record_is_a_contradiction() {
     let mut keyspace = a_keyspace(60);
     keyspace.compact(30);
     let mut later = keyspace.clone();
@@ -177,7 +179,7 @@ fn one_record_that_differs_is_an_alarm() {
         let newest = place.0 == later.revision;
         let want = match place.0 > keyspace.revision {
             // The last one is not missed by anybody: the revision is one less.
-            true => (!newest).then_some(ContradictionKind::Hole),
+            true => (!newest).then_some(ContradictionKind::Gap),
             false => Some(ContradictionKind::Missing),
         };
         check_alarm(&keyspace, &dropped, place.0, want);
@@ -186,7 +188,7 @@ fn one_record_that_differs_is_an_alarm() {
         let record = moved.records.remove(place).unwrap();
         moved.records.insert((place.0, place.1 + 1, place.2), record);
         let want = match place.0 > keyspace.revision {
-            true => ContradictionKind::Hole,
+            true => ContradictionKind::Gap,
             false if place.0 > 50 => ContradictionKind::Missing,
             // For its key it is newer than the one that is gone.
             false => ContradictionKind::Added,
@@ -210,7 +212,7 @@ fn check_alarm(
     let first = saving.save(before);
     let written = saving.save(after);
     let got = match written.comparison {
-        Comparison::Contradicted { contradiction, .. } => Some(contradiction.kind),
+        BaseComparison::Contradicted { contradiction, .. } => Some(contradiction.kind),
         _ => None,
     };
     assert_eq!(got, want, "revision {revision}");
@@ -219,7 +221,7 @@ fn check_alarm(
     }
     assert!(saving.read(&written) == after.pairs());
     // What comes next goes on from there.
-    let Comparison::Agreed { .. } = saving.save(after).comparison else { panic!("{revision}") };
+    let BaseComparison::Agreed { .. } = saving.save(after).comparison else { panic!("{revision}") };
 }
 
 #[test]
@@ -231,7 +233,7 @@ fn without_its_table_a_base_is_written_in_full() {
     let whole = std::fs::read(&table).unwrap();
     let check = |why: &str| {
         let written = saving.save(&keyspace);
-        let Comparison::Unknown { reason } = &written.comparison else { panic!("{why}") };
+        let BaseComparison::Unknown { reason } = &written.comparison else { panic!("{why}") };
         assert!(reason.contains(why), "{reason}");
         assert_eq!(written.facts.new_bytes, first.facts.new_bytes);
         assert_eq!(written.facts.timeline, first.facts.timeline);
@@ -248,7 +250,7 @@ fn without_its_table_a_base_is_written_in_full() {
 }
 
 #[test]
-fn what_the_archive_has_lost_is_written_again() {
+fn lost_objects_are_rewritten() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(300);
     saving.save(&keyspace);
@@ -261,7 +263,7 @@ fn what_the_archive_has_lost_is_written_again() {
             store.remove(&found.name).unwrap();
         });
         let written = saving.save(&keyspace);
-        let Comparison::Unknown { reason } = &written.comparison else { panic!("{kind}") };
+        let BaseComparison::Unknown { reason } = &written.comparison else { panic!("{kind}") };
         assert!(reason.contains("missing or incomplete"), "{reason}");
         assert!(saving.read(&written) == keyspace.pairs());
         keyspace.write(&[("/a", false)], 50);
@@ -271,7 +273,7 @@ fn what_the_archive_has_lost_is_written_again() {
 
 /// That some of it is damaged shows only where it is read: each later base stood on it.
 #[test]
-fn what_a_verification_has_found_damaged_is_written_again() {
+fn objects_found_corrupt_are_rewritten() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(300);
     saving.save(&keyspace);
@@ -284,10 +286,10 @@ fn what_a_verification_has_found_damaged_is_written_again() {
     store.create(&pack.name, bytes).unwrap();
     keyspace.write(&[("/a", false)], 50);
     let written = saving.save(&keyspace);
-    assert!(matches!(written.comparison, Comparison::Agreed { .. }));
-    saving.archive.keep_verdict(&verdict(&saving.archive, now()).unwrap(), now()).unwrap();
+    assert!(matches!(written.comparison, BaseComparison::Agreed { .. }));
+    saving.archive.save_verdict(&verdict(&saving.archive, now()).unwrap(), now()).unwrap();
     let written = saving.save(&keyspace);
-    let Comparison::Unknown { reason } = &written.comparison else { panic!("it shares it") };
+    let BaseComparison::Unknown { reason } = &written.comparison else { panic!("it shares it") };
     assert!(reason.contains("is corrupt"), "{reason}");
     assert!(saving.read(&written) == keyspace.pairs());
 }
@@ -311,7 +313,7 @@ fn many_bases_stay_small() {
             keyspace.compact(before);
         }
         let written = saving.save(&keyspace);
-        assert!(matches!(written.comparison, Comparison::Agreed { .. }));
+        assert!(matches!(written.comparison, BaseComparison::Agreed { .. }));
         assert!(saving.read(&written) == keyspace.pairs(), "round {round}");
         let listing = saving.archive.list().unwrap();
         let entry = listing.bases.iter().find(|entry| entry.name == written.name).unwrap();
@@ -322,25 +324,32 @@ fn many_bases_stay_small() {
     }
 }
 
-fn a_member() -> Origin {
+fn a_member() -> SnapshotOrigin {
     let (cluster, member) = (ClusterId(1), MemberId(2));
-    Origin { cluster, member, etcd: String::new(), state: now(), current: true }
+    SnapshotOrigin {
+        cluster,
+        member,
+        etcd_version: String::new(),
+        state_at: now(),
+        is_linearizable: true,
+    }
 }
 
 /// A save that was interrupted once found its cluster guilty of what had not been looked at yet.
 #[test]
-fn what_was_cut_off_contradicts_nothing() {
+fn interrupted_walk_is_not_a_contradiction() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(1000);
     saving.save(&keyspace);
     keyspace.write(&[("/new", false)], 50);
     let origin = a_member();
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(true) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(true) };
     let (archive, tables, now) = (&saving.archive, Some(saving.spool.path()), now());
     let now = || now;
-    let request = BaseRequest { tables, ..BaseRequest::new(archive, &origin, &now, progress) };
+    let request =
+        BaseRequest { table_dir: tables, ..BaseRequest::new(archive, &origin, &now, progress) };
     let stopped = prepare_base(&request, &keyspace.backend()).err().expect("it was stopped");
-    assert!(matches!(stopped, Error::Stopped), "{stopped}");
+    assert!(matches!(stopped, Error::Interrupted), "{stopped}");
     let found = archive.store().list("timelines").unwrap();
     let timelines = found.iter().filter(|it| it.name.ends_with("timeline.json")).count();
     assert_eq!(timelines, 1, "{found:?}");
@@ -350,7 +359,7 @@ fn what_was_cut_off_contradicts_nothing() {
 /// A host that saves for the first time has no table to compare with. What a cluster had that was restored under the same ids went
 /// into the old history, and a revision then named what either of them had.
 #[test]
-fn who_saves_for_the_first_time_sees_that_the_cluster_is_another_one() {
+fn first_save_from_a_host_detects_different_history() {
     let mut saving = Saving::new();
     let mut keyspace = a_keyspace(50);
     let first = saving.save(&keyspace);
@@ -367,10 +376,10 @@ fn who_saves_for_the_first_time_sees_that_the_cluster_is_another_one() {
 
 /// Another disk may be mounted in an archive's place while a base is made: what went there is a restore point of nobody's.
 #[test]
-fn a_base_that_went_into_another_archive_is_none() {
+fn base_written_to_another_archive_is_not_published() {
     let (saving, other) = (Saving::new(), Saving::new());
     let (origin, store) = (a_member(), saving.archive.store());
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let request = BaseRequest::new(&saving.archive, &origin, &now, progress);
     let prepared = prepare_base(&request, &a_keyspace(10).backend()).unwrap();
     let file = "archive.json";
@@ -378,28 +387,29 @@ fn a_base_that_went_into_another_archive_is_none() {
     store.remove(file).unwrap();
     store.create(file, theirs.to_vec()).unwrap();
     let refused = prepared.publish(now()).unwrap_err();
-    assert!(matches!(refused, Error::Stranger { .. }), "{refused}");
+    assert!(matches!(refused, Error::Misplaced { .. }), "{refused}");
 }
 
 /// A prune does not know of a base that is being made: what that shares may be gone when it is published. And who took so
 /// long that a prune could have begun and ended meanwhile publishes nothing.
 #[test]
-fn a_base_is_published_only_with_all_that_it_shares_and_in_time() {
+fn publish_requires_shared_objects_and_time_limit() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(300);
     saving.save(&keyspace);
     keyspace.write(&[("/new", false)], 50);
     let origin = a_member();
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let (archive, tables, began) = (&saving.archive, Some(saving.spool.path()), now());
     let clock = || began;
-    let request = BaseRequest { tables, ..BaseRequest::new(archive, &origin, &clock, progress) };
+    let request =
+        BaseRequest { table_dir: tables, ..BaseRequest::new(archive, &origin, &clock, progress) };
     let bases = || archive.list().unwrap().bases.len();
 
     let prepared = prepare_base(&request, &keyspace.backend()).unwrap();
     let late = Moment(began.0 + 12 * 60 * 60 * 1000 + 1);
     let late = prepared.publish(late).unwrap_err();
-    assert!(matches!(late, Error::TooLate), "{late}");
+    assert!(matches!(late, Error::TimeLimitExceeded), "{late}");
     assert_eq!(bases(), 1);
 
     let prepared = prepare_base(&request, &keyspace.backend()).unwrap();
@@ -413,7 +423,7 @@ fn a_base_is_published_only_with_all_that_it_shares_and_in_time() {
 
 /// Older bases that are damaged keep nobody from saving, and what they lack is not built upon.
 #[test]
-fn a_damaged_archive_gets_whole_bases() {
+fn corrupt_archive_gets_complete_bases() {
     let saving = Saving::new();
     let mut keyspace = a_keyspace(300);
     saving.save(&keyspace);
@@ -426,7 +436,11 @@ fn a_damaged_archive_gets_whole_bases() {
     keyspace.write(&[("/newer", false)], 50);
     // The oldest is none of its business.
     let written = saving.save(&keyspace);
-    assert!(matches!(written.comparison, Comparison::Agreed { .. }), "{:?}", written.comparison);
+    assert!(
+        matches!(written.comparison, BaseComparison::Agreed { .. }),
+        "{:?}",
+        written.comparison
+    );
     assert!(saving.read(&written) == keyspace.pairs());
     let segments: Vec<_> = store.list("timelines").unwrap();
     let segment = segments.iter().find(|it| it.name.ends_with(".seg")).unwrap();
@@ -437,7 +451,7 @@ fn a_damaged_archive_gets_whole_bases() {
         store.remove(&segment.name).unwrap();
         store.create(&segment.name, changed).unwrap();
         let written = saving.save(&keyspace);
-        let Comparison::Unknown { reason } = &written.comparison else {
+        let BaseComparison::Unknown { reason } = &written.comparison else {
             panic!("{:?}", written.comparison)
         };
         assert!(reason.contains(&segment.name), "{reason}");

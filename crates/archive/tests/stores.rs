@@ -2,7 +2,7 @@
 
 mod store_check;
 
-use rekindle_archive::{Place, Store, StoreFaultKind, StoreOptions};
+use rekindle_archive::{Location, Store, StoreErrorKind, StoreOptions};
 use store_check::check;
 
 #[test]
@@ -14,10 +14,10 @@ fn in_memory() {
 fn in_a_directory() {
     let directory = tempfile::tempdir().unwrap();
     let open = |path: &std::path::Path| {
-        let place = Place::parse(path.to_str().unwrap()).unwrap();
+        let place = Location::parse(path.to_str().unwrap()).unwrap();
         Store::open(&place, &StoreOptions::default())
     };
     check(&open(directory.path()).unwrap());
     let missing = open(&directory.path().join("not there")).unwrap_err();
-    assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
+    assert_eq!(missing.kind, StoreErrorKind::NotFound, "{missing}");
 }

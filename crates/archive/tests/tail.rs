@@ -8,7 +8,8 @@ use keyspaces::{
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, AtMoment, BaseEntry, BaseRecords, Earlier, Error, Listed, Tail, objects_of, read_base,
+    Archive, BaseEntry, BaseRecords, Error, ListedObject, RevisionAtTime, Tail, TruncatedBase,
+    objects_to_read, read_base,
 };
 use rekindle_etcd::{Backend, HashRequest, Lease, Records, Revision, schema};
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ fn revision(number: i64) -> Revision {
 
 /// A base, and what follows it up to a revision.
 fn up_to(archive: &Archive, entry: &BaseEntry, to: i64) -> Result<(Base, Tail), Error> {
-    archive.following(entry)?.up_to(read_base(archive, entry)?, revision(to))
+    archive.log_after(entry)?.plan_restore(read_base(archive, entry)?, revision(to))
 }
 
 fn records(archive: &Archive, entry: &BaseEntry, base: &Base, tail: &Tail) -> Pairs {
@@ -89,33 +90,33 @@ impl History {
 }
 
 #[test]
-fn every_revision_between_two_bases() {
+fn restores_every_revision_between_two_bases() {
     for seed in seeds(10) {
         let history = History::new(seed);
         let bases = history.bases();
         for pair in bases.windows(2) {
             let [from, to] = [0, 1].map(|place: usize| pair[place].header.facts.last.get());
-            let following = history.saving.archive.following(&pair[0]).unwrap();
+            let following = history.saving.archive.log_after(&pair[0]).unwrap();
             assert!(following.last().get() >= to);
             // That of the later base has compacted more: it is another state of the same revision.
             for (_, want) in history.states.range(from + 1..to) {
                 check(&history.saving.archive, &pair[0], want);
             }
         }
-        let last = history.saving.archive.following(bases.last().unwrap()).unwrap();
+        let last = history.saving.archive.log_after(bases.last().unwrap()).unwrap();
         assert_eq!(last.last(), bases.last().unwrap().header.facts.last, "nothing follows");
     }
 }
 
 /// A restore's plan names what it reads: with that and nothing else the records come back, and each of it is needed.
 #[test]
-fn what_is_read_is_known_before() {
+fn objects_to_read_are_known_in_advance() {
     let history = History::new(3);
     let archive = &history.saving.archive;
     let entry = &history.bases()[1];
     let want = entry.header.facts.last.get() + 3;
     let (base, tail) = up_to(archive, entry, want).unwrap();
-    let objects = objects_of(archive, entry, &base, Some(&tail)).unwrap();
+    let objects = objects_to_read(archive, entry, &base, Some(&tail)).unwrap();
     let read = |name: &str| archive.store().read(name, 1 << 20);
     for object in &objects {
         assert_eq!(read(&object.name).unwrap().len() as u64, object.bytes);
@@ -127,7 +128,7 @@ fn what_is_read_is_known_before() {
     assert!(others.map(|it| archive.store().remove(&it.name).unwrap()).count() > 0);
     let pairs = history.states[&want].pairs();
     assert!(records(archive, entry, &base, &tail) == pairs);
-    for Listed { name, .. } in &objects {
+    for ListedObject { name, .. } in &objects {
         let bytes = read(name).unwrap();
         archive.store().remove(name).unwrap();
         let read = BaseRecords::with_tail(archive, entry, &base, Some(&tail));
@@ -146,7 +147,7 @@ fn what_is_read_is_known_before() {
 
 /// What was compacted away before the later base was saved is not there, and nothing else is given for it.
 #[test]
-fn a_gap_is_named() {
+fn gap_is_reported() {
     let mut history = History::new(1);
     let before = history.bases().pop().unwrap();
     let begin = history.keyspace.revision;
@@ -154,7 +155,7 @@ fn a_gap_is_named() {
     history.keyspace.compact(begin + 4);
     history.save();
     let archive = &history.saving.archive;
-    assert_eq!(archive.following(&before).unwrap().last(), before.header.facts.last);
+    assert_eq!(archive.log_after(&before).unwrap().last(), before.header.facts.last);
     for to in [begin + 1, begin + 4, begin + 5, begin + 10, begin + 100] {
         let refused = up_to(archive, &before, to).unwrap_err();
         let Error::LogMissing { missing, .. } = refused else { panic!("{refused}") };
@@ -167,7 +168,7 @@ fn a_gap_is_named() {
 /// Between two bases nobody saw when a revision came: one that was reckoned for a time was once taken for it, and may
 /// have been from after the mistake.
 #[test]
-fn times_mean_revisions() {
+fn times_resolve_to_revisions() {
     let mut history = History::new(2);
     let archive = history.saving.archive.clone();
     let from = history.bases().pop().unwrap();
@@ -175,11 +176,12 @@ fn times_mean_revisions() {
     (0..100).for_each(|_| history.write(&[("/key/1", false)], 100));
     history.save();
     let to = history.bases().pop().unwrap();
-    let following = archive.following(&from).unwrap();
-    let [before, after] = [&from, &to].map(|base| base.header.facts.state.0);
+    let following = archive.log_after(&from).unwrap();
+    let [before, after] = [&from, &to].map(|base| base.header.facts.state_at.0);
     let at = |ms: i64| {
-        let AtMoment { seen, perhaps } = following.at(Moment(ms)).unwrap();
-        let seen = seen.map(|it| (it.revision.get() - begin, it.at.0 - ms, it.reckoned));
+        let RevisionAtTime { certain: seen, possible: perhaps } =
+            following.revision_at(Moment(ms)).unwrap();
+        let seen = seen.map(|it| (it.revision.get() - begin, it.at.0 - ms, it.is_estimated));
         (seen, perhaps.map(|it| it.get() - begin))
     };
     assert_eq!(at(before - 1), (None, None));
@@ -189,12 +191,12 @@ fn times_mean_revisions() {
     assert_eq!(at(after), (Some((100, 0, false)), None));
     assert_eq!(at(after + 1000), (Some((100, -1000, false)), None));
     let (_, tail) = up_to(&archive, &from, begin + 25).unwrap();
-    assert_eq!((tail.at.0, tail.reckoned), (before + (after - before) / 4, true));
+    assert_eq!((tail.at.0, tail.is_estimated), (before + (after - before) / 4, true));
 }
 
 /// Where the base before a time is gone, the later one tells it, as far as it has all records of then.
 #[test]
-fn a_later_base_tells_times() {
+fn later_base_resolves_times() {
     let mut history = History::new(2);
     let archive = history.saving.archive.clone();
     let before = history.bases().pop().unwrap();
@@ -203,19 +205,20 @@ fn a_later_base_tells_times() {
     history.save();
     let later = history.bases().pop().unwrap();
     let seen = |later: &BaseEntry, ms: i64| {
-        let AtMoment { seen, perhaps } = archive.seen_before(later, Moment(ms)).unwrap();
+        let RevisionAtTime { certain: seen, possible: perhaps } =
+            archive.revision_at_time(later, Moment(ms)).unwrap();
         let seen = seen.map(|it| (it.revision.get() - begin, it.at.0));
         (seen, perhaps.map(|it| it.get() - begin))
     };
-    let [from, to] = [&before, &later].map(|base| base.header.facts.state.0);
+    let [from, to] = [&before, &later].map(|base| base.header.facts.state_at.0);
     let middle = from + (to - from) / 2;
     assert_eq!(seen(&later, from - 1).0.map(|it| it.0), Some(-10), "that of the base before");
     assert_eq!(seen(&later, middle), (Some((0, from)), Some(100)));
     assert_eq!(seen(&later, to), (Some((100, to)), None), "that is the base itself");
     // That is when the cluster was there.
     let base = read_base(&archive, &later).unwrap();
-    let earlier = archive.as_of(&later, base, revision(begin), None).unwrap();
-    assert_eq!((earlier.entry.header.facts.state.0, earlier.reckoned), (from, false));
+    let earlier = archive.truncate_base(&later, base, revision(begin), None).unwrap();
+    assert_eq!((earlier.entry.header.facts.state_at.0, earlier.is_estimated), (from, false));
     history.keyspace.compact(begin + 60);
     history.write(&[("/key/1", false)], 100);
     history.save();
@@ -226,7 +229,7 @@ fn a_later_base_tells_times() {
 /// Bases alone know users, roles and passwords: a revision before a base has those of the one before it. Leases of both
 /// come along, for keys may hang on them.
 #[test]
-fn a_revision_before_a_base_has_the_users_of_the_one_before_and_leases_of_both() {
+fn truncated_base_has_earlier_users_and_leases_of_both() {
     let mut history = History::new(2);
     let archive = history.saving.archive.clone();
     let leases = [(1, 60), (2, 600)].map(|(id, ttl_s)| Lease { id, ttl_s });
@@ -247,7 +250,8 @@ fn a_revision_before_a_base_has_the_users_of_the_one_before_and_leases_of_both()
     let later = set(&mut history, "adam", &leases[1]);
     let check = |before: Option<&BaseEntry>, want: [(&str, bool); 2], has: [bool; 2]| {
         let base = read_base(&archive, &later).unwrap();
-        let Earlier { base, .. } = archive.as_of(&later, base, revision(to), before).unwrap();
+        let TruncatedBase { base, .. } =
+            archive.truncate_base(&later, base, revision(to), before).unwrap();
         let backend = Backend::open(base.frame.as_slice()).unwrap();
         assert_eq!(backend.facts().unwrap().revision(), revision(to));
         let get = |bucket: &[u8], key: &[u8]| {
@@ -270,7 +274,7 @@ fn a_revision_before_a_base_has_the_users_of_the_one_before_and_leases_of_both()
 
 /// A log of several segments, of which one is damaged or gone.
 #[test]
-fn a_damaged_log_is_named() {
+fn corrupt_log_is_reported() {
     let mut history = History::new(3);
     let before = history.bases().pop().unwrap();
     let begin = history.keyspace.revision;
@@ -305,20 +309,20 @@ fn a_damaged_log_is_named() {
 
 /// A mark says what was erased from the log: where one is damaged, bases come back, and nothing else.
 #[test]
-fn a_damaged_mark_is_no_damage_of_bases() {
+fn corrupt_deletion_mark_does_not_affect_bases() {
     let history = History::new(5);
     let archive = &history.saving.archive;
     let [first, second, ..] = &history.bases()[..] else { panic!("there are six") };
     let facts = |base: &BaseEntry| base.header.facts.last;
-    assert!(archive.following(first).unwrap().last() >= facts(second));
+    assert!(archive.log_after(first).unwrap().last() >= facts(second));
     archive.store().create("prune/x.json", b"{".to_vec()).unwrap();
-    assert_eq!(archive.following(first).unwrap().last(), facts(first));
+    assert_eq!(archive.log_after(first).unwrap().last(), facts(first));
     read_back(archive, second).unwrap();
 }
 
 /// The log has it until a prune comes; nothing is brought back from there.
 #[test]
-fn what_was_forgotten_stays_so() {
+fn erased_records_stay_erased() {
     let mut history = History::new(4);
     let begin = history.keyspace.revision;
     history.write(&[("/secret", false)], 40);
@@ -340,7 +344,7 @@ fn what_was_forgotten_stays_so() {
 /// Of a revision between that at which a base was compacted and its own the base has everything: where no log
 /// leads there, nothing was brought back.
 #[test]
-fn revisions_before_a_base_that_compaction_has_left() {
+fn restores_uncompacted_revisions_before_base() {
     for seed in seeds(4) {
         let mut history = History::new(seed);
         let before = history.bases().pop().unwrap();
@@ -357,16 +361,17 @@ fn revisions_before_a_base_that_compaction_has_left() {
         let later = history.bases().pop().unwrap();
         let as_of = |to: i64| {
             let base = read_base(archive, &later).unwrap();
-            archive.as_of(&later, base, revision(to), Some(&before))
+            archive.truncate_base(&later, base, revision(to), Some(&before))
         };
         // At the revision up to which it was compacted nothing is missing yet.
         for number in compact..history.keyspace.revision {
             let mut want = history.states[&number].clone();
             want.compact(compact);
-            let Earlier { entry, base, .. } = as_of(number).unwrap();
+            let TruncatedBase { entry, base, .. } = as_of(number).unwrap();
             let facts = &entry.header.facts;
             assert!(
-                facts.state > before.header.facts.state && facts.state < later.header.facts.state
+                facts.state_at > before.header.facts.state_at
+                    && facts.state_at < later.header.facts.state_at
             );
             let mut records = BaseRecords::new(archive, &entry, &base).unwrap();
             let mut pairs = Vec::new();
@@ -389,7 +394,7 @@ fn revisions_before_a_base_that_compaction_has_left() {
 
 /// The last record of a revision tells that it was there: where it was erased, nothing else stands for it.
 #[test]
-fn a_revision_before_a_base_of_which_the_last_record_was_erased() {
+fn restores_earlier_revision_with_erased_last_record() {
     let mut history = History::new(2);
     let before = history.bases().pop().unwrap();
     let begin = history.keyspace.revision;
@@ -403,8 +408,8 @@ fn a_revision_before_a_base_of_which_the_last_record_was_erased() {
     let later = history.bases().pop().unwrap();
     let to = begin + 4;
     let base = read_base(archive, &later).unwrap();
-    let Earlier { entry, base, .. } =
-        archive.as_of(&later, base, revision(to), Some(&before)).unwrap();
+    let TruncatedBase { entry, base, .. } =
+        archive.truncate_base(&later, base, revision(to), Some(&before)).unwrap();
     let mut records = BaseRecords::new(archive, &entry, &base).unwrap();
     let mut last = None;
     while let Some(pair) = records.next_record().unwrap() {

@@ -19,14 +19,14 @@ pub struct FieldChange {
 /// Returns the fields that differ, in order. List items are matched by name if all have one, as
 /// Kubernetes containers do, and otherwise by index. Reordered named items are reported as a change
 /// of the list, from one order of names to the other.
-pub(crate) fn changes(before: &Value, after: &Value) -> Vec<FieldChange> {
+pub(crate) fn field_changes(before: &Value, after: &Value) -> Vec<FieldChange> {
     let mut found = Vec::new();
     compare("", Some(before), Some(after), &mut found);
     found
 }
 
 /// Fields that Kubernetes updates on every write, and that are therefore ignored.
-const ALWAYS: [&str; 2] = ["metadata.managedFields", "metadata.resourceVersion"];
+const IGNORED_FIELDS: [&str; 2] = ["metadata.managedFields", "metadata.resourceVersion"];
 
 /// Returns the fields that differ between two versions of an object, except those that change on
 /// every write. If secrets are hidden, a changed secret field is reported without its values.
@@ -35,12 +35,12 @@ pub(crate) fn object_changes(
     after: &Object,
     secrets: Secrets,
 ) -> Vec<FieldChange> {
-    let mut all = changes(&before.value, &after.value);
-    all.retain(|it| !ALWAYS.iter().any(|always| it.path.starts_with(always)));
+    let mut all = field_changes(&before.value, &after.value);
+    all.retain(|it| !IGNORED_FIELDS.iter().any(|always| it.path.starts_with(always)));
     if secrets == Secrets::Shown {
         return all;
     }
-    let masked = changes(&before.clone().masked().value, &after.clone().masked().value);
+    let masked = field_changes(&before.clone().masked().value, &after.clone().masked().value);
     let masked: BTreeMap<_, _> = masked.into_iter().map(|it| (it.path.clone(), it)).collect();
     let hidden = |value: Option<Value>| value.map(|_| Value::String("(hidden)".to_owned()));
     let shown = |it: FieldChange| match masked.get(&it.path) {
@@ -64,30 +64,32 @@ fn compare(
     match (before, after) {
         (Some(Value::Object(one)), Some(Value::Object(other))) => {
             for name in one.keys().chain(other.keys().filter(|name| !one.contains_key(*name))) {
-                compare(&joined(path, name), one.get(name), other.get(name), found);
+                compare(&join_path(path, name), one.get(name), other.get(name), found);
             }
         }
-        (Some(Value::Array(one)), Some(Value::Array(other))) => match (named(one), named(other)) {
-            (Some(ones), Some(others)) => {
-                let is_new = |name: &&str| !ones.contains_key(name);
-                let new = other.iter().filter_map(name_of).filter(is_new);
-                for name in one.iter().filter_map(name_of).chain(new) {
-                    let (one, other) = (ones.get(name).copied(), others.get(name).copied());
-                    compare(&format!("{path}[{name}]"), one, other, found);
+        (Some(Value::Array(one)), Some(Value::Array(other))) => {
+            match (index_by_name(one), index_by_name(other)) {
+                (Some(ones), Some(others)) => {
+                    let is_new = |name: &&str| !ones.contains_key(name);
+                    let new = other.iter().filter_map(name_of).filter(is_new);
+                    for name in one.iter().filter_map(name_of).chain(new) {
+                        let (one, other) = (ones.get(name).copied(), others.get(name).copied());
+                        compare(&format!("{path}[{name}]"), one, other, found);
+                    }
+                    // Order matters: containers start in order, and variables refer to earlier ones.
+                    let (before, after) = (shared_names(one, &others), shared_names(other, &ones));
+                    if before != after {
+                        let (before, after) = (Some(before.into()), Some(after.into()));
+                        found.push(FieldChange { path: path.to_owned(), before, after });
+                    }
                 }
-                // Order matters: containers start in order, and variables refer to earlier ones.
-                let (before, after) = (order(one, &others), order(other, &ones));
-                if before != after {
-                    let (before, after) = (Some(before.into()), Some(after.into()));
-                    found.push(FieldChange { path: path.to_owned(), before, after });
+                _ => {
+                    for at in 0..one.len().max(other.len()) {
+                        compare(&format!("{path}[{at}]"), one.get(at), other.get(at), found);
+                    }
                 }
             }
-            _ => {
-                for at in 0..one.len().max(other.len()) {
-                    compare(&format!("{path}[{at}]"), one.get(at), other.get(at), found);
-                }
-            }
-        },
+        }
         _ => found.push(FieldChange {
             path: path.to_owned(),
             before: before.cloned(),
@@ -101,17 +103,17 @@ fn name_of(item: &Value) -> Option<&str> {
 }
 
 /// Indexes a list by name, if every item has a unique name.
-fn named(list: &[Value]) -> Option<BTreeMap<&str, &Value>> {
+fn index_by_name(list: &[Value]) -> Option<BTreeMap<&str, &Value>> {
     let all: Option<BTreeMap<_, _>> = list.iter().map(|it| Some((name_of(it)?, it))).collect();
     all.filter(|all| all.len() == list.len())
 }
 
 /// Returns the names in `list` that are also in `other`, in the order of `list`.
-fn order<'a>(list: &'a [Value], other: &BTreeMap<&str, &Value>) -> Vec<&'a str> {
+fn shared_names<'a>(list: &'a [Value], other: &BTreeMap<&str, &Value>) -> Vec<&'a str> {
     list.iter().filter_map(name_of).filter(|name| other.contains_key(name)).collect()
 }
 
-pub(crate) fn joined(path: &str, name: &str) -> String {
+pub(crate) fn join_path(path: &str, name: &str) -> String {
     let is_plain =
         !name.is_empty() && name.chars().all(|it| it.is_alphanumeric() || "-_".contains(it));
     match (path, is_plain) {
@@ -130,11 +132,11 @@ mod tests {
         let text = |value: &Option<Value>| value.as_ref().map_or("-".to_owned(), Value::to_string);
         let shown =
             |it: &FieldChange| format!("{} {} {}", it.path, text(&it.before), text(&it.after));
-        assert_eq!(changes(before, after).iter().map(shown).collect::<Vec<_>>(), want);
+        assert_eq!(field_changes(before, after).iter().map(shown).collect::<Vec<_>>(), want);
     }
 
     #[test]
-    fn fields_that_differ() {
+    fn reports_changed_fields() {
         let a =
             json!({"spec": {"c": [{"image": "a:1", "name": "app"}], "gone": true, "replicas": 3}});
         let b = json!({"spec": {"c": [{"name": "new"}, {"image": "a:2", "name": "app"}], "replicas": 5},
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_secret_hides_is_not_told() {
+    fn hides_changed_secret_values() {
         let secret = |password: &str, more: &str| Object {
             api_version: "v1".to_owned(),
             kind: "Secret".to_owned(),

@@ -1,13 +1,13 @@
 //! The differences between two keyspaces.
 
-use crate::wanted::Wanted;
+use crate::wanted::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The way in which a key differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum ChangeKind {
     /// The key exists only in the second keyspace.
     Added,
     /// The key exists only in the first keyspace.
@@ -18,17 +18,17 @@ pub enum Change {
 
 /// Metadata of a key in one of the two keyspaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct KeyMetadata {
     /// Revision of the key's last modification.
     pub mod_revision: i64,
     /// Size of the value in bytes.
     pub bytes: u32,
 }
 
-impl Seen {
+impl KeyMetadata {
     /// Extracts the metadata from a put record.
     #[must_use]
-    pub fn of(kv: &KeyValue<'_>) -> Self {
+    pub fn from_kv(kv: &KeyValue<'_>) -> Self {
         let bytes = u32::try_from(kv.value.len()).unwrap_or(u32::MAX);
         Self { mod_revision: kv.mod_revision, bytes }
     }
@@ -40,16 +40,16 @@ pub struct Difference<'a> {
     /// The key.
     pub key: &'a [u8],
     /// The way in which the key differs.
-    pub change: Change,
-    /// The key in the first keyspace. `None` if it is absent there, or was not read ([`Between`]).
-    pub before: Option<Seen>,
+    pub change: ChangeKind,
+    /// The key in the first keyspace. `None` if it is absent there, or was not read ([`RevisionDiff`]).
+    pub before: Option<KeyMetadata>,
     /// The key in the second keyspace. `None` if it is absent there, or was not read.
-    pub after: Option<Seen>,
+    pub after: Option<KeyMetadata>,
 }
 
 /// Totals for a set of differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
+pub struct DiffTotals {
     /// Number of keys that exist only in the second keyspace.
     pub added: u64,
     /// Number of keys that exist only in the first keyspace.
@@ -62,14 +62,14 @@ pub struct Sum {
     pub bytes_after: u64,
 }
 
-impl Sum {
+impl DiffTotals {
     fn add(&mut self, difference: &Difference<'_>) {
         match difference.change {
-            Change::Added => self.added += 1,
-            Change::Removed => self.removed += 1,
-            Change::Changed => self.changed += 1,
+            ChangeKind::Added => self.added += 1,
+            ChangeKind::Removed => self.removed += 1,
+            ChangeKind::Changed => self.changed += 1,
         }
-        let bytes = |seen: Option<Seen>| seen.map_or(0, |seen| u64::from(seen.bytes));
+        let bytes = |seen: Option<KeyMetadata>| seen.map_or(0, |seen| u64::from(seen.bytes));
         self.bytes_before += bytes(difference.before);
         self.bytes_after += bytes(difference.after);
     }
@@ -79,44 +79,44 @@ impl Sum {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     names: Vec<u8>,
-    rows: Vec<Row>,
+    rows: Vec<DiffRow>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct DiffRow {
     name: Range<usize>,
-    change: Change,
-    before: Option<Seen>,
-    after: Option<Seen>,
+    change: ChangeKind,
+    before: Option<KeyMetadata>,
+    after: Option<KeyMetadata>,
 }
 
 impl Differences {
     /// Creates an empty list whose keys will be ranges of `names`.
-    pub(crate) fn named(names: Vec<u8>) -> Self {
+    pub(crate) fn with_names(names: Vec<u8>) -> Self {
         Self { names, rows: Vec::new() }
     }
 
     pub(crate) fn push_named(
         &mut self,
         name: Range<usize>,
-        change: Change,
-        before: Option<Seen>,
-        after: Option<Seen>,
+        change: ChangeKind,
+        before: Option<KeyMetadata>,
+        after: Option<KeyMetadata>,
     ) {
-        self.rows.push(Row { name, change, before, after });
+        self.rows.push(DiffRow { name, change, before, after });
     }
 
     pub(crate) fn push(&mut self, difference: Difference<'_>) {
         let Difference { key, change, before, after } = difference;
         let start = self.names.len();
         self.names.extend_from_slice(key);
-        self.rows.push(Row { name: start..self.names.len(), change, before, after });
+        self.rows.push(DiffRow { name: start..self.names.len(), change, before, after });
     }
 
     /// Sorts the differences by key.
     pub(crate) fn sort(&mut self) {
         let Self { names, rows } = self;
-        let name = |row: &Row| names.get(row.name.clone()).unwrap_or_default();
+        let name = |row: &DiffRow| names.get(row.name.clone()).unwrap_or_default();
         rows.sort_unstable_by(|one, other| name(one).cmp(name(other)));
     }
 
@@ -138,15 +138,18 @@ impl Differences {
 
     /// Returns the totals of all differences.
     #[must_use]
-    pub fn total(&self) -> Sum {
-        let mut total = Sum::default();
+    pub fn total(&self) -> DiffTotals {
+        let mut total = DiffTotals::default();
         self.iter().for_each(|it| total.add(&it));
         total
     }
 
     /// Returns the totals for each group that `group_of` assigns keys to.
-    pub fn sums<G: Ord>(&self, mut group_of: impl FnMut(&[u8]) -> G) -> BTreeMap<G, Sum> {
-        let mut sums: BTreeMap<G, Sum> = BTreeMap::new();
+    pub fn totals_by<G: Ord>(
+        &self,
+        mut group_of: impl FnMut(&[u8]) -> G,
+    ) -> BTreeMap<G, DiffTotals> {
+        let mut sums: BTreeMap<G, DiffTotals> = BTreeMap::new();
         self.iter().for_each(|it| sums.entry(group_of(it.key)).or_default().add(&it));
         sums
     }
@@ -157,9 +160,9 @@ impl Differences {
         for row in &mut self.rows {
             std::mem::swap(&mut row.before, &mut row.after);
             row.change = match row.change {
-                Change::Added => Change::Removed,
-                Change::Removed => Change::Added,
-                Change::Changed => Change::Changed,
+                ChangeKind::Added => ChangeKind::Removed,
+                ChangeKind::Removed => ChangeKind::Added,
+                ChangeKind::Changed => ChangeKind::Changed,
             };
         }
         self
@@ -170,25 +173,25 @@ impl Differences {
 /// and does not know the earlier values, so a rewritten key counts as changed even if its value is
 /// the same.
 #[derive(Debug)]
-pub struct Between {
-    wanted: Wanted,
+pub struct RevisionDiff {
+    filter: KeyFilter,
     after: Revision,
-    keys: BTreeMap<Box<[u8]>, (bool, Option<Seen>)>,
+    keys: BTreeMap<Box<[u8]>, (bool, Option<KeyMetadata>)>,
 }
 
-impl Between {
+impl RevisionDiff {
     /// Starts collecting the changes after revision `after`.
     #[must_use]
-    pub fn behind(after: Revision, wanted: Wanted) -> Self {
-        Self { wanted, after, keys: BTreeMap::new() }
+    pub fn since(after: Revision, wanted: KeyFilter) -> Self {
+        Self { filter: wanted, after, keys: BTreeMap::new() }
     }
 
     /// Adds the next record. Records at or before the start revision are ignored.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
-        if key.revision <= self.after || kv.key.is_empty() || !self.wanted.has(kv.key) {
+        if key.revision <= self.after || kv.key.is_empty() || !self.filter.matches(kv.key) {
             return;
         }
-        let now = (!key.tombstone).then(|| Seen::of(kv));
+        let now = (!key.tombstone).then(|| KeyMetadata::from_kv(kv));
         match self.keys.get_mut(kv.key) {
             Some((_, after)) => *after = now,
             None => {
@@ -205,9 +208,9 @@ impl Between {
         for (key, (was_there, after)) in self.keys {
             let change = match (was_there, after) {
                 (false, None) => continue,
-                (false, Some(_)) => Change::Added,
-                (true, None) => Change::Removed,
-                (true, Some(_)) => Change::Changed,
+                (false, Some(_)) => ChangeKind::Added,
+                (true, None) => ChangeKind::Removed,
+                (true, Some(_)) => ChangeKind::Changed,
             };
             differences.push(Difference { key: &key, change, before: None, after });
         }

@@ -15,9 +15,9 @@ impl KeyDigest {
 
 /// Pass-through hasher for tables of [`KeyDigest`], which is already uniformly distributed.
 #[derive(Debug, Default)]
-pub(crate) struct AsItIs(u64);
+pub(crate) struct IdentityHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// A group of keys in a summary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
+pub enum KeyGroup {
     /// Kubernetes objects of one resource and namespace.
     Objects {
         /// Resource name with its API group, such as `deployments.apps`.
@@ -15,42 +15,42 @@ pub enum Group {
         namespace: Option<String>,
     },
     /// Other keys with this prefix, which ends at the second slash after the first byte.
-    Below(Vec<u8>),
+    Prefix(Vec<u8>),
 }
 
 /// Assigns keys to groups. Results are cached by the part up to a key's last slash, which
 /// determines the group.
 #[derive(Debug)]
-pub struct Groups {
+pub struct KeyGrouper {
     decoder: Decoder,
-    known: BTreeMap<Vec<u8>, Group>,
+    cache: BTreeMap<Vec<u8>, KeyGroup>,
 }
 
-impl Groups {
+impl KeyGrouper {
     /// Creates a grouping that uses `decoder` to recognise Kubernetes keys.
     #[must_use]
     pub fn new(decoder: Decoder) -> Self {
-        Self { decoder, known: BTreeMap::new() }
+        Self { decoder, cache: BTreeMap::new() }
     }
 
     /// Returns the group of `key`.
-    pub fn of(&mut self, key: &[u8]) -> Group {
+    pub fn group_of(&mut self, key: &[u8]) -> KeyGroup {
         let folder = key.iter().rposition(|byte| *byte == b'/').and_then(|slash| key.get(..=slash));
         let folder = folder.unwrap_or_default();
-        if let Some(group) = self.known.get(folder) {
+        if let Some(group) = self.cache.get(folder) {
             return group.clone();
         }
         let group = match self.decoder.key(key) {
-            Some(object) => Group::Objects {
+            Some(object) => KeyGroup::Objects {
                 resource: match object.group {
                     Some(group) => format!("{}.{group}", object.resource),
                     None => object.resource,
                 },
                 namespace: object.namespace,
             },
-            None => Group::Below(prefixes(key, 0, 2).last().unwrap_or_default().to_vec()),
+            None => KeyGroup::Prefix(prefixes(key, 0, 2).last().unwrap_or_default().to_vec()),
         };
-        self.known.insert(folder.to_vec(), group.clone());
+        self.cache.insert(folder.to_vec(), group.clone());
         group
     }
 }
@@ -60,14 +60,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_belongs_together() {
-        let mut groups = Groups::new(Decoder::default());
+    fn groups_keys_by_resource_or_prefix() {
+        let mut groups = KeyGrouper::new(Decoder::default());
         let mut check = |key: &str, want: &str| {
-            let got = match groups.of(key.as_bytes()) {
-                Group::Objects { resource, namespace } => {
+            let got = match groups.group_of(key.as_bytes()) {
+                KeyGroup::Objects { resource, namespace } => {
                     format!("{resource} {}", namespace.unwrap_or_default())
                 }
-                Group::Below(prefix) => String::from_utf8(prefix).unwrap(),
+                KeyGroup::Prefix(prefix) => String::from_utf8(prefix).unwrap(),
             };
             assert_eq!(got, want);
         };

@@ -1,6 +1,6 @@
 //! The keys that exist at a revision.
 
-use crate::wanted::Wanted;
+use crate::wanted::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::BTreeMap;
 
@@ -40,47 +40,48 @@ impl Entry {
 /// the number of selected keys.
 #[derive(Debug)]
 pub struct Keyspace {
-    wanted: Wanted,
+    filter: KeyFilter,
     /// Remaining memory budget for values, in bytes.
-    room: u64,
+    value_budget: u64,
     keys: BTreeMap<Box<[u8]>, Entry>,
 }
 
 impl Keyspace {
     /// Collects the keys in `wanted` without their values.
     #[must_use]
-    pub fn of(wanted: Wanted) -> Self {
+    pub fn keys_only(wanted: KeyFilter) -> Self {
         Self::with_values_up_to(0, wanted)
     }
 
     /// Collects the keys in `wanted` with all their values.
     #[must_use]
-    pub fn with_values(wanted: Wanted) -> Self {
+    pub fn with_values(wanted: KeyFilter) -> Self {
         Self::with_values_up_to(u64::MAX, wanted)
     }
 
     /// Collects the keys in `wanted`, keeping values up to a total of `bytes`.
     #[must_use]
-    pub fn with_values_up_to(bytes: u64, wanted: Wanted) -> Self {
-        Self { wanted, room: bytes, keys: BTreeMap::new() }
+    pub fn with_values_up_to(bytes: u64, wanted: KeyFilter) -> Self {
+        Self { filter: wanted, value_budget: bytes, keys: BTreeMap::new() }
     }
 
     /// Applies the next record.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         // A record without a key is a revision bump or an erased record.
-        if kv.key.is_empty() || !self.wanted.has(kv.key) {
+        if kv.key.is_empty() || !self.filter.matches(kv.key) {
             return;
         }
         let known = self.keys.get_mut(kv.key);
-        self.room +=
+        self.value_budget +=
             known.as_ref().and_then(|it| it.value.as_ref()).map_or(0, |it| it.len() as u64);
         if key.tombstone {
             self.keys.remove(kv.key);
             return;
         }
-        let entry = Entry::new(kv, kv.value.len() as u64 <= self.room && self.room > 0);
+        let entry =
+            Entry::new(kv, kv.value.len() as u64 <= self.value_budget && self.value_budget > 0);
         if entry.value.is_some() {
-            self.room -= entry.bytes;
+            self.value_budget -= entry.bytes;
         }
         match known {
             Some(known) => *known = entry,
@@ -102,7 +103,10 @@ pub(crate) mod tests {
 
     /// Calls `hear` for each put (`key=value`) and delete (`key`), with one revision each, starting
     /// at 2.
-    pub(crate) fn tell(records: &[&str], mut hear: impl FnMut(RecordKey, &KeyValue<'_>)) {
+    pub(crate) fn feed_records(
+        records: &[&str],
+        mut on_record: impl FnMut(RecordKey, &KeyValue<'_>),
+    ) {
         let mut known: BTreeMap<&str, (i64, i64)> = BTreeMap::new();
         for (revision, record) in (2..).zip(records) {
             let (key, value) =
@@ -112,13 +116,13 @@ pub(crate) mod tests {
             let Some(value) = value else {
                 // etcd writes no tombstone for a missing key.
                 if known.remove(key).is_some() {
-                    hear(place, &KeyValue { key: key.as_bytes(), ..KeyValue::default() });
+                    on_record(place, &KeyValue { key: key.as_bytes(), ..KeyValue::default() });
                 }
                 continue;
             };
             let (created, version) = known.entry(key).or_insert((revision, 0));
             *version += 1;
-            hear(
+            on_record(
                 place,
                 &KeyValue {
                     key: key.as_bytes(),
@@ -133,10 +137,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_exists_at_the_end() {
-        let mut keyspace = Keyspace::with_values(Wanted::prefix(b"a/"));
+    fn keeps_only_live_keys() {
+        let mut keyspace = Keyspace::with_values(KeyFilter::prefix(b"a/"));
         let records = ["a/1=x", "b/1=x", "a/2=y", "a/1=xyz", "a/3=z", "a/3", "", "a/2", "a/2=w"];
-        tell(&records, |key, kv| keyspace.add(key, kv));
+        feed_records(&records, |key, kv| keyspace.add(key, kv));
         let keys = keyspace.finish();
         let names: Vec<_> = keys.keys().map(|key| str::from_utf8(key).unwrap()).collect();
         assert_eq!(names, ["a/1", "a/2"]);
@@ -147,11 +151,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn values_that_have_room() {
-        let mut keyspace = Keyspace::with_values_up_to(5, Wanted::prefix(b""));
+    fn keeps_values_within_budget() {
+        let mut keyspace = Keyspace::with_values_up_to(5, KeyFilter::prefix(b""));
         // The second value fits only after the first has shrunk. A delete frees its value's budget.
         let records = ["a=four", "b=two", "a=2", "b=to", "c=123", "a", "d=12"];
-        tell(&records, |key, kv| keyspace.add(key, kv));
+        feed_records(&records, |key, kv| keyspace.add(key, kv));
         let keys = keyspace.finish();
         let has: Vec<_> = keys.values().map(|it| it.value.is_some()).collect();
         assert_eq!(has, [true, false, true]);

@@ -5,21 +5,21 @@ use rekindle_k8s::Object;
 /// A label selector whose requirements must all match, such as `app=web,tier!=cache,env in
 /// (a,b),!legacy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Labels(Vec<Requirement>);
+pub struct LabelSelector(Vec<Requirement>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Requirement {
     name: String,
-    is: Is,
+    operator: LabelOperator,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Is {
-    There,
-    NotThere,
-    OneOf(Vec<String>),
+enum LabelOperator {
+    Exists,
+    DoesNotExist,
+    In(Vec<String>),
     /// Also matches if the label is absent.
-    NoneOf(Vec<String>),
+    NotIn(Vec<String>),
 }
 
 /// An invalid requirement in a label selector.
@@ -28,17 +28,17 @@ enum Is {
     "invalid label selector {part:?}: expected a form such as app=web, app!=web, app, !app, \
          app in (a,b) or app notin (a,b)"
 )]
-pub struct NoSelector {
+pub struct InvalidSelector {
     /// The text of the invalid requirement.
     pub part: String,
 }
 
-impl Labels {
+impl LabelSelector {
     /// Parses a selector. An empty selector matches every object.
     ///
     /// # Errors
-    /// Returns [`NoSelector`] for the first invalid requirement.
-    pub fn parse(text: &str) -> Result<Self, NoSelector> {
+    /// Returns [`InvalidSelector`] for the first invalid requirement.
+    pub fn parse(text: &str) -> Result<Self, InvalidSelector> {
         let mut depth = 0_u32;
         // Commas in parentheses separate values, not requirements.
         let parts = text.split(|letter| {
@@ -51,15 +51,15 @@ impl Labels {
         });
         let parts = parts.map(str::trim).filter(|part| !part.is_empty());
         let read = |part: &str| {
-            Requirement::parse(part).ok_or_else(|| NoSelector { part: part.to_owned() })
+            Requirement::parse(part).ok_or_else(|| InvalidSelector { part: part.to_owned() })
         };
         parts.map(read).collect::<Result<_, _>>().map(Self)
     }
 
     /// Whether the labels of `object` match the selector.
     #[must_use]
-    pub fn fit(&self, object: &Object) -> bool {
-        self.0.iter().all(|requirement| requirement.fits(object.label(&requirement.name)))
+    pub fn matches(&self, object: &Object) -> bool {
+        self.0.iter().all(|requirement| requirement.matches(object.label(&requirement.name)))
     }
 
     /// Whether the selector has no requirements, and so matches every object.
@@ -77,35 +77,35 @@ impl Requirement {
         };
         let one = |value: &str| vec![value.trim().to_owned()];
         let (name, is) = if let Some((name, value)) = part.split_once("!=") {
-            (name, Is::NoneOf(one(value)))
+            (name, LabelOperator::NotIn(one(value)))
         } else if let Some((name, value)) = part.split_once("==").or_else(|| part.split_once('=')) {
-            (name, Is::OneOf(one(value)))
+            (name, LabelOperator::In(one(value)))
         } else if let Some((head, values)) =
             part.strip_suffix(')').and_then(|it| it.split_once('('))
         {
             let values = values.split(',').map(|value| value.trim().to_owned()).collect();
             match head.trim_end().rsplit_once(char::is_whitespace)? {
-                (name, "in") => (name, Is::OneOf(values)),
-                (name, "notin") => (name, Is::NoneOf(values)),
+                (name, "in") => (name, LabelOperator::In(values)),
+                (name, "notin") => (name, LabelOperator::NotIn(values)),
                 _ => return None,
             }
         } else if let Some(name) = part.strip_prefix('!') {
-            (name, Is::NotThere)
+            (name, LabelOperator::DoesNotExist)
         } else {
-            (part, Is::There)
+            (part, LabelOperator::Exists)
         };
         let name = name.trim();
-        is_name(name).then(|| Self { name: name.to_owned(), is })
+        is_name(name).then(|| Self { name: name.to_owned(), operator: is })
     }
 
-    fn fits(&self, value: Option<&str>) -> bool {
+    fn matches(&self, value: Option<&str>) -> bool {
         let among =
             |values: &[String]| value.is_some_and(|value| values.iter().any(|it| it == value));
-        match &self.is {
-            Is::There => value.is_some(),
-            Is::NotThere => value.is_none(),
-            Is::OneOf(values) => among(values),
-            Is::NoneOf(values) => !among(values),
+        match &self.operator {
+            LabelOperator::Exists => value.is_some(),
+            LabelOperator::DoesNotExist => value.is_none(),
+            LabelOperator::In(values) => among(values),
+            LabelOperator::NotIn(values) => !among(values),
         }
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn selectors_as_kubectl_takes_them() {
+    fn parses_kubectl_selectors() {
         let labels = json!({"app": "web", "app.kubernetes.io/part-of": "shop"});
         let object = Object {
             api_version: "v1".to_owned(),
@@ -137,10 +137,14 @@ mod tests {
             ("app in (api, web),tier notin (x)", true),
             ("app notin (api,web)", false),
         ] {
-            assert_eq!(Labels::parse(selector).unwrap().fit(&object), want, "{selector}");
+            assert_eq!(
+                LabelSelector::parse(selector).unwrap().matches(&object),
+                want,
+                "{selector}"
+            );
         }
         for bad in ["=x", "app is web", "app within (a)", "a b=c"] {
-            assert!(Labels::parse(bad).is_err(), "{bad}");
+            assert!(LabelSelector::parse(bad).is_err(), "{bad}");
         }
     }
 }

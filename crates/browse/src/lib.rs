@@ -5,13 +5,13 @@
 //! order, and passes each to one of these collectors:
 //!
 //! - [`Keyspace`]: the keys that exist at the end, with or without their values.
-//! - [`Tree`]: the number and size of the keys under each prefix.
-//! - [`History`]: all versions of one key.
-//! - [`Comparison`] (two keyspaces) and [`Between`] (two revisions of one), which both produce
+//! - [`UsageTree`]: the number and size of the keys under each prefix.
+//! - [`KeyHistory`]: all versions of one key.
+//! - [`Comparison`] (two keyspaces) and [`RevisionDiff`] (two revisions of one), which both produce
 //!   [`Differences`].
 //!
-//! [`Wanted`] selects keys, and [`Selection`] selects Kubernetes objects. [`Stored`] shows a value
-//! and its changes, hiding the contents of Secrets. [`PutBack`] plans the restore of objects.
+//! [`KeyFilter`] selects keys, and [`Selection`] selects Kubernetes objects. [`StoredValue`] shows a value
+//! and its changes, hiding the contents of Secrets. [`ObjectRestore`] plans the restore of objects.
 //! [`printable`] escapes a key so that it contains no terminal control characters.
 //!
 //! This crate does no I/O, uses no clock or randomness, and never panics on any input.
@@ -44,17 +44,18 @@ mod value;
 mod wanted;
 
 pub use changes::FieldChange;
-pub use compare::{Comparison, Found, Seed};
-pub use differences::{Between, Change, Difference, Differences, Seen, Sum};
-pub use group::{Group, Groups};
-pub use history::{History, Version};
+pub use compare::{Comparison, DifferingKeys, DigestSeed};
+pub use differences::{ChangeKind, DiffTotals, Difference, Differences, KeyMetadata, RevisionDiff};
+pub use group::{KeyGroup, KeyGrouper};
+pub use history::{KeyHistory, KeyVersion};
 pub use keyspace::{Entry, Keyspace};
-pub use labels::{Labels, NoSelector};
+pub use labels::{InvalidSelector, LabelSelector};
 pub use put_back::{
-    Act, Extent, MANAGER, PutBack, Reason, Step, left_out, managers_patch, written, written_by,
+    FIELD_MANAGER, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, SkipReason,
+    field_managers, managers_patch, skip_reason, without_server_fields,
 };
 pub use selection::{Namespaces, Selection, Target};
 pub use text::{printable, printable_json, printable_text};
-pub use tree::{Level, Tree, Use};
-pub use value::{Content, Secrets, Stored};
-pub use wanted::Wanted;
+pub use tree::{PrefixUsage, SpaceUsage, UsageTree};
+pub use value::{Content, Secrets, StoredValue};
+pub use wanted::KeyFilter;

@@ -1,7 +1,7 @@
 //! Selects Kubernetes objects as kubectl does: by name, by label or by kind.
 
-use crate::labels::Labels;
-use crate::wanted::Wanted;
+use crate::labels::LabelSelector;
+use crate::wanted::KeyFilter;
 use rekindle_k8s::{Decoder, Object, ObjectKey, Resource};
 use std::collections::BTreeSet;
 
@@ -34,16 +34,16 @@ pub struct Selection {
     /// all namespaces are selected.
     pub namespaces: Namespaces,
     /// Label selector that the objects must match.
-    pub labels: Labels,
+    pub labels: LabelSelector,
 }
 
 impl Selection {
     /// Returns the keys that must be read to evaluate the selection.
     #[must_use]
-    pub fn wanted(&self) -> Wanted {
+    pub fn key_filter(&self) -> KeyFilter {
         let prefix = self.decoder.prefix();
         if self.targets.is_empty() {
-            return Wanted::prefix(format!("{prefix}/").as_bytes());
+            return KeyFilter::prefix(format!("{prefix}/").as_bytes());
         }
         let namespace = match &self.namespaces {
             Namespaces::All => None,
@@ -57,17 +57,19 @@ impl Selection {
         };
         let keys: Option<BTreeSet<_>> = self.targets.iter().map(key).collect();
         match keys {
-            Some(keys) => Wanted::Keys(keys),
-            None => Wanted::Below(self.targets.iter().map(|it| below(it).into_bytes()).collect()),
+            Some(keys) => KeyFilter::Keys(keys),
+            None => {
+                KeyFilter::Prefixes(self.targets.iter().map(|it| below(it).into_bytes()).collect())
+            }
         }
     }
 
     /// Returns the object identity in `key`, if its resource, namespace and name match the
     /// selection.
     #[must_use]
-    pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
+    pub fn match_key(&self, key: &[u8]) -> Option<ObjectKey> {
         let object = self.decoder.key(key)?;
-        let is_there = match (&self.namespaces, &object.namespace) {
+        let in_namespace = match (&self.namespaces, &object.namespace) {
             (Namespaces::All, _) => true,
             (Namespaces::One(wanted), Some(own)) => own == wanted,
             (Namespaces::One(_), None) => !self.targets.is_empty(),
@@ -77,15 +79,15 @@ impl Selection {
                 && target.resource.group == object.group
                 && target.name.as_ref().is_none_or(|name| *name == object.name)
         };
-        let is_meant = is_there && (self.targets.is_empty() || self.targets.iter().any(is_it));
+        let is_meant = in_namespace && (self.targets.is_empty() || self.targets.iter().any(is_it));
         is_meant.then_some(object)
     }
 
     /// Whether an object with a matching key also matches the label selector. An undecodable object
     /// (`None`) matches only an empty selector.
     #[must_use]
-    pub fn has(&self, object: Option<&Object>) -> bool {
-        object.map_or(self.labels.is_empty(), |object| self.labels.fit(object))
+    pub fn matches_labels(&self, object: Option<&Object>) -> bool {
+        object.map_or(self.labels.is_empty(), |object| self.labels.matches(object))
     }
 }
 
@@ -105,12 +107,12 @@ mod tests {
             decoder: Decoder::default(),
             targets: targets.iter().map(|it| target(it)).collect(),
             namespaces: namespace.map_or(Namespaces::All, |it| Namespaces::One(it.to_owned())),
-            labels: Labels::default(),
+            labels: LabelSelector::default(),
         };
         let text = |keys: Vec<Vec<u8>>| String::from_utf8(keys.join(&b' ')).unwrap();
-        let got = match selection.wanted() {
-            Wanted::Keys(keys) => format!("= {}", text(keys.into_iter().collect())),
-            Wanted::Below(prefixes) => text(prefixes),
+        let got = match selection.key_filter() {
+            KeyFilter::Keys(keys) => format!("= {}", text(keys.into_iter().collect())),
+            KeyFilter::Prefixes(prefixes) => text(prefixes),
         };
         assert_eq!(got, wanted);
         let all = [
@@ -123,13 +125,13 @@ mod tests {
         ];
         let found = all.iter().filter(|key| {
             let key = key.as_bytes();
-            selection.wanted().has(key) && selection.key(key).is_some()
+            selection.key_filter().matches(key) && selection.match_key(key).is_some()
         });
         assert_eq!(found.copied().collect::<Vec<_>>(), keys);
     }
 
     #[test]
-    fn what_is_meant() {
+    fn selects_by_resource_name_and_namespace() {
         let (web, bank) = ("/registry/deployments/shop/web", "/registry/deployments/bank/web");
         let (service, node) = ("/registry/services/specs/shop/web", "/registry/minions/one");
         let widget = "/registry/shop.example/widgets/shop/w";

@@ -1,7 +1,7 @@
 //! Escapes keys and values for display on a terminal.
 
 /// Invisible characters that affect how text is displayed, such as direction marks and joiners.
-const UNSEEN: [std::ops::RangeInclusive<char>; 7] = [
+const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 7] = [
     '\u{ad}'..='\u{ad}',
     '\u{61c}'..='\u{61c}',
     '\u{180e}'..='\u{180e}',
@@ -15,13 +15,13 @@ const UNSEEN: [std::ops::RangeInclusive<char>; 7] = [
 /// is doubled, so different keys never look the same.
 #[must_use]
 pub fn printable(bytes: &[u8]) -> String {
-    escaped(bytes, |letter| letter != '\\' && is_seen(letter))
+    escape(bytes, |letter| letter != '\\' && is_visible(letter))
 }
 
 /// Formats a multi-line value like [`printable`], but keeps newlines, tabs and backslashes.
 #[must_use]
 pub fn printable_text(bytes: &[u8]) -> String {
-    escaped(bytes, |letter| matches!(letter, '\n' | '\t') || is_seen(letter))
+    escape(bytes, |letter| matches!(letter, '\n' | '\t') || is_visible(letter))
 }
 
 /// Replaces unprintable characters in JSON text with `\u` escapes, which preserves its meaning.
@@ -31,7 +31,7 @@ pub fn printable_json(json: &str) -> String {
     for letter in json.chars() {
         match letter {
             '\n' => text.push('\n'),
-            letter if is_seen(letter) => text.push(letter),
+            letter if is_visible(letter) => text.push(letter),
             letter => letter
                 .encode_utf16(&mut [0; 2])
                 .iter()
@@ -41,26 +41,26 @@ pub fn printable_json(json: &str) -> String {
     text
 }
 
-fn is_seen(letter: char) -> bool {
-    !letter.is_control() && !UNSEEN.iter().any(|unseen| unseen.contains(&letter))
+fn is_visible(letter: char) -> bool {
+    !letter.is_control() && !INVISIBLE_CHARS.iter().any(|unseen| unseen.contains(&letter))
 }
 
-fn escaped(bytes: &[u8], stays: impl Fn(char) -> bool) -> String {
+fn escape(bytes: &[u8], stays: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
             match letter {
                 letter if stays(letter) => text.push(letter),
                 '\\' => text.push_str("\\\\"),
-                letter => put_bytes(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
+                letter => push_hex_escapes(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
-        put_bytes(&mut text, chunk.invalid());
+        push_hex_escapes(&mut text, chunk.invalid());
     }
     text
 }
 
-fn put_bytes(text: &mut String, bytes: &[u8]) {
+fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
     const DIGITS: [char; 16] =
         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
     for byte in bytes {
@@ -78,7 +78,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn nothing_that_a_terminal_obeys_is_printed() {
+    fn escapes_terminal_control_characters() {
         for (key, want) in [
             (&b"/registry/pods/default/web"[..], "/registry/pods/default/web"),
             ("schlüssel 鍵".as_bytes(), "schlüssel 鍵"),

@@ -1,7 +1,7 @@
 //! Space usage of a keyspace: keys and bytes under each prefix that ends with a slash.
 
-use crate::digest::{AsItIs, KeyDigest};
-use crate::wanted::Wanted;
+use crate::digest::{IdentityHasher, KeyDigest};
+use crate::wanted::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
@@ -9,7 +9,7 @@ use std::ops::AddAssign;
 
 /// Space used by a set of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Use {
+pub struct SpaceUsage {
     /// Number of existing keys.
     pub keys: u64,
     /// Total bytes of the existing keys and their values.
@@ -20,7 +20,7 @@ pub struct Use {
     pub record_bytes: u64,
 }
 
-impl AddAssign for Use {
+impl AddAssign for SpaceUsage {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
         self.bytes += other.bytes;
@@ -31,56 +31,64 @@ impl AddAssign for Use {
 
 /// One prefix in the tree, with its totals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Level {
+pub struct PrefixUsage {
     /// Depth below the requested prefix, which has depth 0.
     pub depth: usize,
     /// The full prefix, including its trailing slash.
     pub prefix: Vec<u8>,
     /// Space used by all keys with this prefix.
-    pub total: Use,
+    pub total: SpaceUsage,
 }
 
 /// Sums records, given in revision order, by prefix. It takes about 50 bytes of memory per existing
 /// key, plus the prefixes.
 #[derive(Debug)]
-pub struct Tree {
-    top: Vec<u8>,
+pub struct UsageTree {
+    root: Vec<u8>,
     depth: usize,
     /// Index into `own` for each deepest prefix that has keys.
-    places: BTreeMap<Vec<u8>, u32>,
+    prefix_indexes: BTreeMap<Vec<u8>, u32>,
     /// Usage of the keys directly under each prefix, excluding deeper prefixes.
-    own: Vec<Use>,
+    direct_usage: Vec<SpaceUsage>,
     /// Index into `own` and size in bytes of each existing key.
-    living: HashMap<KeyDigest, (u32, u32), BuildHasherDefault<AsItIs>>,
+    live_keys: HashMap<KeyDigest, (u32, u32), BuildHasherDefault<IdentityHasher>>,
 }
 
-impl Tree {
+impl UsageTree {
     /// Creates a tree of the keys that start with `top`, with `depth` levels below it.
     #[must_use]
-    pub fn of(top: &[u8], depth: usize) -> Self {
+    pub fn new(top: &[u8], depth: usize) -> Self {
         let (places, own, living) = (BTreeMap::new(), Vec::new(), HashMap::default());
-        Self { top: top.to_vec(), depth, places, own, living }
+        Self {
+            root: top.to_vec(),
+            depth,
+            prefix_indexes: places,
+            direct_usage: own,
+            live_keys: living,
+        }
     }
 
     /// Returns the keys whose records the tree needs.
     #[must_use]
-    pub fn wanted(&self) -> Wanted {
-        Wanted::prefix(&self.top)
+    pub fn key_filter(&self) -> KeyFilter {
+        KeyFilter::prefix(&self.root)
     }
 
     /// Adds the next record.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
-        if kv.key.is_empty() || !kv.key.starts_with(&self.top) {
+        if kv.key.is_empty() || !kv.key.starts_with(&self.root) {
             return;
         }
-        let place = self.place(prefixes(kv.key, self.top.len(), self.depth).last());
+        let slot = self.prefix_index(prefixes(kv.key, self.root.len(), self.depth).last());
         let bytes = kv.key.len().saturating_add(kv.value.len());
         let digest = KeyDigest::of(kv.key);
         let before = match key.tombstone {
-            true => self.living.remove(&digest),
-            false => self.living.insert(digest, (place, u32::try_from(bytes).unwrap_or(u32::MAX))),
+            true => self.live_keys.remove(&digest),
+            false => {
+                self.live_keys.insert(digest, (slot, u32::try_from(bytes).unwrap_or(u32::MAX)))
+            }
         };
-        let Some(own) = usize::try_from(place).ok().and_then(|place| self.own.get_mut(place))
+        let Some(own) = usize::try_from(slot).ok().and_then(|slot| self.direct_usage.get_mut(slot))
         else {
             return;
         };
@@ -97,31 +105,31 @@ impl Tree {
         }
     }
 
-    fn place(&mut self, prefix: Option<&[u8]>) -> u32 {
+    fn prefix_index(&mut self, prefix: Option<&[u8]>) -> u32 {
         let prefix = prefix.unwrap_or_default();
-        if let Some(place) = self.places.get(prefix) {
-            return *place;
+        if let Some(slot) = self.prefix_indexes.get(prefix) {
+            return *slot;
         }
-        let place = u32::try_from(self.own.len()).unwrap_or(u32::MAX);
-        self.places.insert(prefix.to_vec(), place);
-        self.own.push(Use::default());
-        place
+        let slot = u32::try_from(self.direct_usage.len()).unwrap_or(u32::MAX);
+        self.prefix_indexes.insert(prefix.to_vec(), slot);
+        self.direct_usage.push(SpaceUsage::default());
+        slot
     }
 
     /// Returns the prefixes in depth-first order, with the largest sibling first.
     #[must_use]
-    pub fn finish(self) -> Vec<Level> {
-        let mut totals: BTreeMap<(usize, Vec<u8>), Use> = BTreeMap::new();
-        for (deepest, place) in &self.places {
-            let own = usize::try_from(*place).ok().and_then(|place| self.own.get(place));
+    pub fn finish(self) -> Vec<PrefixUsage> {
+        let mut totals: BTreeMap<(usize, Vec<u8>), SpaceUsage> = BTreeMap::new();
+        for (deepest, slot) in &self.prefix_indexes {
+            let own = usize::try_from(*slot).ok().and_then(|slot| self.direct_usage.get(slot));
             let own = own.copied().unwrap_or_default();
-            *totals.entry((0, self.top.clone())).or_default() += own;
-            for (depth, prefix) in (1..).zip(prefixes(deepest, self.top.len(), self.depth)) {
+            *totals.entry((0, self.root.clone())).or_default() += own;
+            for (depth, prefix) in (1..).zip(prefixes(deepest, self.root.len(), self.depth)) {
                 *totals.entry((depth, prefix.to_vec())).or_default() += own;
             }
         }
         let mut levels = Vec::new();
-        let mut waiting = vec![(0, self.top)];
+        let mut waiting = vec![(0, self.root)];
         while let Some((depth, prefix)) = waiting.pop() {
             let Some(total) = totals.get(&(depth, prefix.clone())) else { continue };
             let below = totals.range((depth + 1, prefix.clone())..);
@@ -129,8 +137,8 @@ impl Tree {
                 below.take_while(|((at, it), _)| *at == depth + 1 && it.starts_with(&prefix));
             let mut below: Vec<_> = below.collect();
             below.sort_by_key(|(_, total)| (total.bytes, total.record_bytes));
-            waiting.extend(below.into_iter().map(|(place, _)| place.clone()));
-            levels.push(Level { depth, prefix, total: *total });
+            waiting.extend(below.into_iter().map(|(slot, _)| slot.clone()));
+            levels.push(PrefixUsage { depth, prefix, total: *total });
         }
         levels
     }
@@ -147,7 +155,7 @@ pub(crate) fn prefixes(key: &[u8], top: usize, depth: usize) -> impl Iterator<It
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::tests::tell;
+    use crate::keyspace::tests::feed_records;
 
     fn check(top: &str, depth: usize, want: &[&str]) {
         let records = [
@@ -161,10 +169,10 @@ mod tests {
             "/r/health=ok",
             "/other/x=",
         ];
-        let mut tree = Tree::of(top.as_bytes(), depth);
-        tell(&records, |key, kv| tree.add(key, kv));
-        let shown = |level: &Level| {
-            let Use { keys, bytes, records, record_bytes } = level.total;
+        let mut tree = UsageTree::new(top.as_bytes(), depth);
+        feed_records(&records, |key, kv| tree.add(key, kv));
+        let shown = |level: &PrefixUsage| {
+            let SpaceUsage { keys, bytes, records, record_bytes } = level.total;
             let prefix = str::from_utf8(&level.prefix).unwrap();
             format!("{} {prefix} {keys} {bytes} {records} {record_bytes}", level.depth)
         };
@@ -172,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_below_what() {
+    fn sums_usage_by_prefix() {
         check("", 0, &["0  6 67 9 105"]);
         check(
             "",

@@ -1,6 +1,6 @@
 //! Prepares values for display: decodes Kubernetes objects and hides the contents of Secrets.
 
-use crate::changes::{FieldChange, changes, object_changes};
+use crate::changes::{FieldChange, field_changes, object_changes};
 use crate::text::printable_text;
 use rekindle_k8s::{Decoder, Object};
 use serde_json::Value;
@@ -16,7 +16,7 @@ pub enum Secrets {
 
 /// A value as stored in etcd, with its key.
 #[derive(Clone, Copy, Debug)]
-pub struct Stored<'a> {
+pub struct StoredValue<'a> {
     /// The etcd key.
     pub key: &'a [u8],
     /// The raw value.
@@ -37,9 +37,9 @@ pub enum Content {
 }
 
 /// Prefix of Kubernetes' protobuf values and of values that are encrypted at rest.
-const KUBERNETES: &[u8] = b"k8s";
+const KUBERNETES_PREFIX: &[u8] = b"k8s";
 
-impl Stored<'_> {
+impl StoredValue<'_> {
     /// Returns the displayable form of the value.
     #[must_use]
     pub fn content(&self, decoder: &Decoder, secrets: Secrets) -> Content {
@@ -60,7 +60,7 @@ impl Stored<'_> {
             Some(object) => object.kind == "Secret",
             // An undecodable Kubernetes value could be a Secret.
             None => {
-                self.value.starts_with(KUBERNETES)
+                self.value.starts_with(KUBERNETES_PREFIX)
                     || decoder.key(self.key).is_some_and(names_secret)
             }
         }
@@ -84,7 +84,7 @@ impl Stored<'_> {
         let is_hidden = secrets == Secrets::Hidden
             && (self.may_be_secret(decoder) || after.may_be_secret(decoder));
         match (json(self), json(after)) {
-            (Some(one), Some(other)) if !is_hidden => changes(&one, &other),
+            (Some(one), Some(other)) if !is_hidden => field_changes(&one, &other),
             _ => {
                 let text = |stored: &Self| Some(Value::String(stored.text(is_hidden)));
                 vec![FieldChange { path: String::new(), before: text(self), after: text(after) }]
@@ -104,24 +104,25 @@ impl Stored<'_> {
 mod tests {
     use super::*;
 
-    fn stored<'a>(key: &'a str, value: &'a [u8]) -> Stored<'a> {
-        Stored { key: key.as_bytes(), value, mod_revision: 7 }
+    fn stored<'a>(key: &'a str, value: &'a [u8]) -> StoredValue<'a> {
+        StoredValue { key: key.as_bytes(), value, mod_revision: 7 }
     }
 
     const SECRET: &[u8] =
         br#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"},"data":{"p":"aHVzaA=="}}"#;
-    const OTHER: &[u8] =
+    const OTHER_SECRET: &[u8] =
         br#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"},"data":{"p":"aHVzaHUx"}}"#;
 
     #[test]
-    fn secrets_are_hidden_wherever_they_lie() {
+    fn hides_secrets_under_any_key() {
         let decoder = Decoder::default();
         for key in ["/registry/secrets/shop/s", "/elsewhere/s"] {
             let text = |secrets| format!("{:?}", stored(key, SECRET).content(&decoder, secrets));
             assert!(text(Secrets::Shown).contains("aHVzaA=="));
             assert!(!text(Secrets::Hidden).contains("aHVzaA=="));
             assert!(stored(key, SECRET).may_be_secret(&decoder));
-            let found = stored(key, SECRET).changes(&stored(key, OTHER), &decoder, Secrets::Hidden);
+            let found =
+                stored(key, SECRET).changes(&stored(key, OTHER_SECRET), &decoder, Secrets::Hidden);
             assert_eq!(found.len(), 1);
             assert!(
                 found[0].path == "data.p" && !format!("{found:?}").contains("aHV"),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_other_values() {
+    fn diffs_non_kubernetes_values() {
         let (decoder, hidden) = (Decoder::default(), Secrets::Hidden);
         let check = |before: &[u8], after: &[u8], want: &str| {
             let found = stored("k", before).changes(&stored("k", after), &decoder, hidden);

@@ -4,31 +4,31 @@ use std::collections::BTreeSet;
 
 /// A selection of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum KeyFilter {
     /// All keys that start with one of these prefixes.
-    Below(Vec<Vec<u8>>),
+    Prefixes(Vec<Vec<u8>>),
     /// Exactly these keys.
     Keys(BTreeSet<Vec<u8>>),
 }
 
-impl Wanted {
+impl KeyFilter {
     /// Selects all keys that start with `prefix`. An empty prefix selects every key.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
-        Self::Below(vec![prefix.to_vec()])
+        Self::Prefixes(vec![prefix.to_vec()])
     }
 
     /// Selects a single key.
     #[must_use]
-    pub fn one(key: &[u8]) -> Self {
+    pub fn single(key: &[u8]) -> Self {
         Self::Keys(BTreeSet::from([key.to_vec()]))
     }
 
     /// Whether `key` is selected.
     #[must_use]
-    pub fn has(&self, key: &[u8]) -> bool {
+    pub fn matches(&self, key: &[u8]) -> bool {
         match self {
-            Self::Below(prefixes) => prefixes.iter().any(|prefix| key.starts_with(prefix)),
+            Self::Prefixes(prefixes) => prefixes.iter().any(|prefix| key.starts_with(prefix)),
             Self::Keys(keys) => keys.contains(key),
         }
     }

@@ -1,11 +1,11 @@
 //! Command-line definitions. Each command validates its own flags.
 
 use crate::agent::AgentArgs;
-use crate::archive::{ForgetArgs, ProtectArgs, PruneArgs, ReadKeys, RekeyArgs, WriteKeys};
+use crate::archive::{ForgetArgs, ProtectionArgs, PruneArgs, ReadKeyArgs, RekeyArgs, WriteKeyArgs};
 use crate::browse::{DiffArgs, GetArgs, HistoryArgs, KeysArgs, PutBackArgs};
 use crate::capture::CaptureArgs;
 use crate::check::CheckArgs;
-use crate::connect::{Env, variable};
+use crate::connect::{EnvLookup, etcdctl_var};
 use crate::defragment::DefragmentArgs;
 use crate::doctor::DoctorArgs;
 use crate::drill::DrillArgs;
@@ -22,7 +22,7 @@ use crate::runbook::RunbookArgs;
 use crate::top::TopArgs;
 use crate::unattended::UnattendedArgs;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
-use rekindle_archive::UsersFrom;
+use rekindle_archive::UsersSource;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -113,7 +113,7 @@ pub(crate) struct ArchiveArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ArchiveCommand {
-    Init(Box<InitArgs>),
+    Init(Box<ArchiveInitArgs>),
     Probe(ProbeArgs),
     List(ListArgs),
     Verify(VerifyArgs),
@@ -133,42 +133,42 @@ pub(crate) struct StoreArgs {
     /// URL of the storage service, such as https://minio:9000 [default: AWS_ENDPOINT_URL_S3,
     /// AWS_ENDPOINT_URL, STORAGE_EMULATOR_HOST or AZURE_STORAGE_ENDPOINT, else the provider's
     /// public URL]
-    #[arg(long, value_name = "URL", help_heading = STORES)]
+    #[arg(long, value_name = "URL", help_heading = STORAGE_HEADING)]
     pub endpoint_url: Option<String>,
     /// Region of the bucket [default: AWS_REGION, else us-east-1]
-    #[arg(long, help_heading = STORES)]
+    #[arg(long, help_heading = STORAGE_HEADING)]
     pub region: Option<String>,
     /// Use virtual-hosted addressing (BUCKET.HOST) instead of HOST/BUCKET with a custom endpoint.
-    #[arg(long, help_heading = STORES)]
+    #[arg(long, help_heading = STORAGE_HEADING)]
     pub virtual_host_style: bool,
     /// Additional CA bundle for verifying the storage service's certificate [default:
     /// AWS_CA_BUNDLE]
-    #[arg(long = "store-cacert", alias = "store-ca", value_name = "FILE", help_heading = STORES)]
+    #[arg(long = "store-cacert", alias = "store-ca", value_name = "FILE", help_heading = STORAGE_HEADING)]
     pub store_ca: Option<PathBuf>,
     /// Limit transfers to and from object storage to this many bytes per second, such as 50MiB.
     #[arg(long, value_name = "BYTES", value_parser = crate::stores::parse_bytes,
-          help_heading = STORES)]
+          help_heading = STORAGE_HEADING)]
     pub bandwidth: Option<NonZeroU64>,
     /// Protect new objects from deletion with S3 Object Lock for this duration, such as 30d.
-    #[arg(long, value_name = "DURATION", value_parser = crate::stores::parse_lock,
-          help_heading = STORES)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::stores::parse_lock_duration,
+          help_heading = STORAGE_HEADING)]
     pub object_lock: Option<Duration>,
     /// Object Lock mode: privileged users can remove a governance lock; a compliance lock cannot be
     /// removed.
     #[arg(long, value_name = "MODE", default_value = "compliance", requires = "object_lock",
-          help_heading = STORES)]
+          help_heading = STORAGE_HEADING)]
     pub object_lock_mode: LockMode,
     /// In a command with two locations, the location that these settings apply to.
     #[arg(skip)]
-    pub role: Role,
+    pub role: LocationRole,
     /// Storage provider, as in etcdbrctl: S3, GCS, ABS, ECS, OCS or Local.
-    #[arg(long, value_name = "PROVIDER", help_heading = STORES)]
+    #[arg(long, value_name = "PROVIDER", help_heading = STORAGE_HEADING)]
     pub storage_provider: Option<String>,
     /// Bucket, container or directory for --storage-provider [default: STORAGE_CONTAINER]
-    #[arg(long, value_name = "NAME", help_heading = STORES)]
+    #[arg(long, value_name = "NAME", help_heading = STORAGE_HEADING)]
     pub store_container: Option<String>,
     /// Object name prefix for --storage-provider.
-    #[arg(long, value_name = "PREFIX", help_heading = STORES)]
+    #[arg(long, value_name = "PREFIX", help_heading = STORAGE_HEADING)]
     pub store_prefix: Option<String>,
 }
 
@@ -193,7 +193,7 @@ pub(crate) enum AuthFrom {
     Latest,
 }
 
-impl From<AuthFrom> for UsersFrom {
+impl From<AuthFrom> for UsersSource {
     fn from(from: AuthFrom) -> Self {
         match from {
             AuthFrom::Point => Self::Point,
@@ -231,13 +231,13 @@ pub(crate) struct MomentArgs {
 
 /// Identifies one location of a command that may have two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum LocationRole {
     #[default]
     Only,
     /// The first of two locations. Either may be a path.
     First,
     /// See [`OtherStoreArgs`].
-    Other,
+    Second,
 }
 
 /// Storage settings of the second location, if they differ from those of the first.
@@ -269,7 +269,7 @@ pub(crate) enum LockMode {
     Compliance,
 }
 
-const STORES: &str = "Object storage";
+const STORAGE_HEADING: &str = "Object storage";
 
 /// The staging directory for snapshots.
 #[derive(Debug, Default, ClapArgs)]
@@ -294,14 +294,14 @@ impl SpoolArgs {
 /// from being overwritten. To also write a configuration and take a first backup, use `rekindle
 /// init`.
 #[derive(Debug, ClapArgs)]
-pub(crate) struct InitArgs {
+pub(crate) struct ArchiveInitArgs {
     /// Directory, network mount or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub protect: ProtectArgs,
+    pub protect: ProtectionArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -356,7 +356,7 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -398,7 +398,7 @@ pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -414,7 +414,7 @@ pub(crate) struct StatsArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -437,7 +437,7 @@ pub(crate) struct CopyArgs {
     #[command(flatten)]
     pub other: OtherStoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -471,7 +471,7 @@ pub(crate) struct RepairArgs {
     #[command(flatten)]
     pub other: OtherStoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -512,11 +512,11 @@ impl OutputArgs {
 
     /// [`OutputArgs::format`] with another default.
     pub(crate) fn format_or(&self, default: Format) -> Format {
-        self.format_with(&crate::connect::environment).unwrap_or(default)
+        self.format_with_env(&crate::connect::env_var).unwrap_or(default)
     }
 
-    fn format_with(&self, env: Env<'_>) -> Option<Format> {
-        let named = || Format::from_str(&variable(env, "WRITE_OUT")?, false).ok();
+    fn format_with_env(&self, env: EnvLookup<'_>) -> Option<Format> {
+        let named = || Format::from_str(&etcdctl_var(env, "WRITE_OUT")?, false).ok();
         self.format.or_else(named)
     }
 }
@@ -550,7 +550,7 @@ pub(crate) struct ConnectArgs {
     pub password: Option<String>,
     /// Do not verify the servers' certificates. Only for tests.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-          value_name = "BOOL", value_parser = switch)]
+          value_name = "BOOL", value_parser = parse_bool)]
     pub insecure_skip_tls_verify: Option<bool>,
     /// Timeout for connecting to an endpoint [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = crate::time::parse_duration)]
@@ -570,22 +570,22 @@ pub(crate) struct ConnectArgs {
     /// Read endpoints and certificates from a static pod manifest. kubeadm's manifest is used
     /// automatically if it exists and no endpoint is given.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = crate::manifest::KUBEADM)]
+          default_missing_value = crate::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
-    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = switch)]
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = parse_bool)]
     pub insecure_transport: Option<Option<bool>>,
     /// Not supported; use --endpoints instead.
     #[arg(short = 'd', long, hide = true)]
     pub discovery_srv: Option<String>,
 }
 
-fn switch(text: &str) -> Result<bool, &'static str> {
+fn parse_bool(text: &str) -> Result<bool, &'static str> {
     crate::command_line::parse_switch(text).ok_or("expected true or false")
 }
 
 /// The variables that [`crate::connect`] reads.
-pub(crate) const ENVIRONMENT: &str = "Environment variables, used if the flag is not given: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, \
+pub(crate) const ENVIRONMENT_HELP: &str = "Environment variables, used if the flag is not given: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, \
      ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_INSECURE_SKIP_TLS_VERIFY, \
      ETCDCTL_DIAL_TIMEOUT, ETCDCTL_COMMAND_TIMEOUT, ETCDCTL_STALL_TIMEOUT, \
      ETCDCTL_KEEPALIVE_TIME, ETCDCTL_KEEPALIVE_TIMEOUT, ETCDCTL_WRITE_OUT. The same names with \
@@ -597,7 +597,7 @@ pub(crate) const ENVIRONMENT: &str = "Environment variables, used if the flag is
 /// snapshot streams, and checks every page and key. The file gets its final name only after these
 /// checks.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = ENVIRONMENT)]
+#[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct SaveArgs {
     /// File, URL or archive to write to. Date patterns such as %Y-%m-%d are expanded in UTC. An
     /// existing file or object is replaced after the new one is complete.
@@ -621,7 +621,7 @@ pub(crate) struct SaveArgs {
     #[command(flatten)]
     pub encryption: crate::archive::EncryptArgs,
     #[command(flatten)]
-    pub keys: WriteKeys,
+    pub keys: WriteKeyArgs,
     #[command(flatten)]
     pub connect: ConnectArgs,
     #[command(flatten)]
@@ -649,7 +649,7 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -678,7 +678,7 @@ pub(crate) struct HashkvArgs {
     #[arg(long)]
     pub old_tombstone_rule: bool,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -723,7 +723,7 @@ pub(crate) struct RestoreArgs {
     pub members: Option<PathBuf>,
     /// Read the member's name, URLs and directories from a static pod manifest.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = crate::manifest::KUBEADM)]
+          default_missing_value = crate::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
     /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
     /// which has none.
@@ -787,7 +787,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     pub leases: LeasesArg,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     /// Ignored; accepted for compatibility with etcdutl.
     #[arg(long, hide = true, value_name = "BYTES")]
     pub initial_memory_map_size: Option<u64>,
@@ -799,20 +799,20 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_format_comes_from_the_environment_too() {
+    fn format_falls_back_to_environment() {
         let format = |flag: Option<Format>, value: &str| {
             let env = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| value.to_owned());
-            OutputArgs { format: flag }.format_with(&env).unwrap_or_default()
+            OutputArgs { format: flag }.format_with_env(&env).unwrap_or_default()
         };
         assert_eq!(format(None, "json"), Format::Json);
         assert_eq!(format(Some(Format::Fields), "json"), Format::Fields);
         // A format that only etcdctl has.
         assert_eq!(format(None, "protobuf"), Format::Table);
-        assert_eq!(OutputArgs { format: None }.format_with(&|_| None), None);
+        assert_eq!(OutputArgs { format: None }.format_with_env(&|_| None), None);
     }
 
     #[test]
-    fn the_help_of_save_names_every_variable() {
+    fn save_help_lists_every_variable() {
         let mut command = Args::command();
         let help = command.find_subcommand_mut("save").unwrap().render_help().to_string();
         let (source, _tests) = include_str!("connect.rs").split_once("#[cfg(test)]").unwrap();

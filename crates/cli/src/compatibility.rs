@@ -4,12 +4,12 @@
 
 use crate::args::Args;
 use crate::failure::Code;
-use crate::member::{Seen, Staged};
+use crate::member::{HostReport, StagedSummary};
 use clap::{Arg, Command, CommandFactory};
 use serde_json::Value;
 
 const COMMAND_LINE: &str = include_str!("../tests/golden/474910f/command-line.txt");
-const HOST_ANSWERS: &str = include_str!("../tests/golden/474910f/host-answers.json");
+const HOST_REPLIES: &str = include_str!("../tests/golden/474910f/host-answers.json");
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {
@@ -44,7 +44,7 @@ fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'sta
 }
 
 /// The ways in which a command no longer accepts its recorded arguments.
-fn breaks(command: &Command, recorded: &str) -> Vec<String> {
+fn breaking_changes(command: &Command, recorded: &str) -> Vec<String> {
     let (mut found, mut required) = (Vec::new(), Vec::new());
     let mut positionals = command.get_positionals();
     for word in recorded.split_whitespace() {
@@ -77,7 +77,9 @@ fn released_commands_and_flags_are_accepted() {
         let (path, recorded) = line.split_once(':').unwrap();
         match path.split(' ').skip(1).try_fold(&root, Command::find_subcommand) {
             Some(command) => {
-                found.extend(breaks(command, recorded).iter().map(|it| format!("{path}: {it}")));
+                found.extend(
+                    breaking_changes(command, recorded).iter().map(|it| format!("{path}: {it}")),
+                );
             }
             None => found.push(format!("{path} is gone")),
         }
@@ -90,7 +92,7 @@ fn a_renamed_flag_passes_only_with_its_old_name_as_an_alias() {
     let count = |arg: Arg| {
         let mut command = Command::new("example").arg(arg);
         command.build();
-        breaks(&command, "--old,-o=").len()
+        breaking_changes(&command, "--old,-o=").len()
     };
     let renamed = || Arg::new("new").long("new").short('o');
     assert_eq!(count(renamed().alias("old")), 0);
@@ -105,15 +107,15 @@ fn released_exit_codes_keep_their_numbers() {
     use Code::*;
     let failures = [Failed, Usage, BadData, Refused, Transient, NotFound, Interrupted];
     assert_eq!(failures.map(|code| code as u8), [1, 2, 3, 4, 5, 6, 130]);
-    assert_eq!([Degraded, NoQuorum, Unreached].map(|code| code as u8), [10, 11, 12]);
+    assert_eq!([Degraded, NoQuorum, Unreachable].map(|code| code as u8), [10, 11, 12]);
 }
 
 #[test]
-fn answers_of_a_released_host_are_understood() {
-    let [running, staged, fenced]: [Value; 3] = serde_json::from_str(HOST_ANSWERS).unwrap();
+fn released_host_replies_are_parsed() {
+    let [running, staged, fenced]: [Value; 3] = serde_json::from_str(HOST_REPLIES).unwrap();
     for answer in [running, fenced] {
-        let seen: Seen = serde_json::from_value(answer).unwrap();
+        let seen: HostReport = serde_json::from_value(answer).unwrap();
         assert!(seen.name == "m0" && seen.data.is_some());
     }
-    assert_eq!(serde_json::from_value::<Staged>(staged).unwrap().revision, 9);
+    assert_eq!(serde_json::from_value::<StagedSummary>(staged).unwrap().revision, 9);
 }

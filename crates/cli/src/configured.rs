@@ -14,58 +14,58 @@ use std::sync::OnceLock;
 static CONFIGURED: OnceLock<(Config, String)> = OnceLock::new();
 
 /// Path of the configuration file.
-static FILE: OnceLock<PathBuf> = OnceLock::new();
+static CONFIG_PATH: OnceLock<PathBuf> = OnceLock::new();
 
 /// Loads the configuration and selects a cluster.
 pub(crate) fn load(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
     let config = read(path)?;
-    let name = select(&config, path, cluster)?.name.clone();
+    let name = select_cluster(&config, path, cluster)?.name.clone();
     let _ = CONFIGURED.set((config, name));
-    let _ = FILE.set(path.to_owned());
+    let _ = CONFIG_PATH.set(path.to_owned());
     Ok(())
 }
 
 /// The named cluster of the configuration read from `path`, or its only cluster.
-pub(crate) fn select<'a>(
+pub(crate) fn select_cluster<'a>(
     config: &'a Config,
     path: &Path,
     cluster: Option<&str>,
 ) -> Result<&'a Cluster, Failure> {
     config.cluster(cluster).ok_or_else(|| {
         let names: Vec<_> = config.clusters.iter().map(|it| &*it.name).collect();
-        let what = match cluster {
+        let message = match cluster {
             Some(name) => format!("{} has no cluster named {name}", path.display()),
             None => format!("{} has more than one cluster", path.display()),
         };
         let remedy = format!("select a cluster with --config-cluster: {}", names.join(", "));
-        Failure::usage(what).remedy(remedy)
+        Failure::usage(message).remedy(remedy)
     })
 }
 
 /// Reads a configuration. The error lists every problem.
 pub(crate) fn read(path: &Path) -> Result<Config, Failure> {
-    read_text(path).map(|(config, _)| config)
+    read_with_text(path).map(|(config, _)| config)
 }
 
 /// Reads a configuration and also returns its text.
-pub(crate) fn read_text(path: &Path) -> Result<(Config, String), Failure> {
+pub(crate) fn read_with_text(path: &Path) -> Result<(Config, String), Failure> {
     let text =
         std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
     let config = Config::parse(&text).map_err(|faults| {
-        let mut what = format!("invalid configuration in {}:", path.display());
+        let mut message = format!("invalid configuration in {}:", path.display());
         for fault in faults {
-            let _ = write!(what, "\n  {fault}");
+            let _ = write!(message, "\n  {fault}");
         }
-        Failure::new(Code::Usage, what)
+        Failure::new(Code::Usage, message)
             .remedy("correct the file; rekindle agent --reference describes every key")
     })?;
     Ok((config, text))
 }
 
 /// The arguments that pass this configuration to a child process.
-pub(crate) fn words() -> Vec<OsString> {
+pub(crate) fn child_args() -> Vec<OsString> {
     let Some((_, name)) = CONFIGURED.get() else { return Vec::new() };
-    let path = FILE.get().cloned().unwrap_or_default();
+    let path = CONFIG_PATH.get().cloned().unwrap_or_default();
     vec!["--config".into(), path.into_os_string(), "--config-cluster".into(), name.into()]
 }
 
@@ -76,23 +76,23 @@ pub(crate) fn cluster() -> Option<&'static Cluster> {
 }
 
 /// The selected cluster's staging directory.
-pub(crate) fn spool() -> Option<PathBuf> {
+pub(crate) fn spool_dir() -> Option<PathBuf> {
     let (config, _) = CONFIGURED.get()?;
-    Some(config.spool_of(cluster()?))
+    Some(config.spool_dir_of(cluster()?))
 }
 
 /// The selected cluster's state directory.
-pub(crate) fn state() -> Option<PathBuf> {
+pub(crate) fn state_dir() -> Option<PathBuf> {
     let (config, _) = CONFIGURED.get()?;
-    Some(config.state_of(cluster()?))
+    Some(config.state_dir_of(cluster()?))
 }
 
 /// The configuration of the archive in this store.
 pub(crate) fn archive(store: &Store) -> Option<&'static Archive> {
-    cluster()?.archive(store.place())
+    cluster()?.archive(store.location())
 }
 
 /// The expected fingerprint: from the flag, else from the configuration.
-pub(crate) fn fingerprint(said: Option<Fingerprint>, store: &Store) -> Option<Fingerprint> {
-    said.or_else(|| archive(store)?.fingerprint)
+pub(crate) fn fingerprint(from_flag: Option<Fingerprint>, store: &Store) -> Option<Fingerprint> {
+    from_flag.or_else(|| archive(store)?.fingerprint)
 }

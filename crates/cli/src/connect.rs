@@ -5,7 +5,7 @@ use crate::args::ConnectArgs;
 use crate::command_line::parse_switch;
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::manifest::{KUBEADM, Manifest};
+use crate::manifest::{KUBEADM_PATH, Manifest};
 use crate::time::parse_duration;
 use rekindle_agent::config::Cluster;
 use rekindle_client::{
@@ -26,16 +26,17 @@ pub(crate) struct Connection {
 }
 
 /// Looks up an environment variable. Tests substitute their own lookup.
-pub(crate) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
     let configured = configured::cluster();
     let path = configured.and_then(|cluster| cluster.manifest.as_ref());
-    let manifest = match path.zip(configured::state()).filter(|_| args.from_manifest.is_none()) {
-        Some((path, state)) => Some(Manifest::read_or_remembered(path, &state)?),
-        None => manifest(args, &environment, configured)?,
+    let manifest = match path.zip(configured::state_dir()).filter(|_| args.from_manifest.is_none())
+    {
+        Some((path, state)) => Some(Manifest::read_or_cached(path, &state)?),
+        None => load_manifest(args, &env_var, configured)?,
     };
-    let (config, all_members) = config(args, &environment, manifest.as_ref(), configured)?;
+    let (config, all_members) = build_config(args, &env_var, manifest.as_ref(), configured)?;
     let client = Client::new(config).map_err(explain)?;
     Ok(Connection { client, all_members })
 }
@@ -44,35 +45,36 @@ pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
 /// each other.
 pub(crate) fn check(cluster: &Cluster) -> Result<Client, Failure> {
     let args = ConnectArgs::default();
-    let manifest = manifest(&args, &environment, Some(cluster))?;
-    let (config, _) = config(&args, &environment, manifest.as_ref(), Some(cluster))?;
+    let manifest = load_manifest(&args, &env_var, Some(cluster))?;
+    let (config, _) = build_config(&args, &env_var, manifest.as_ref(), Some(cluster))?;
     Client::new(config).map_err(explain)
 }
 
 /// Connection settings from flags, environment and manifest, without a configuration file.
-pub(crate) struct Resolved {
-    pub config: Config,
+pub(crate) struct ResolvedConnection {
+    pub build_config: Config,
     /// The manifest that was used, if any.
-    pub manifest: Option<PathBuf>,
+    pub load_manifest: Option<PathBuf>,
     /// The settings that the manifest alone provides.
     pub from_manifest: Option<Config>,
 }
 
 /// Resolves the connection settings, so that they can be written to a configuration file.
-pub(crate) fn resolve(args: &ConnectArgs) -> Result<Resolved, Failure> {
-    let manifest = manifest(args, &environment, None)?;
-    let alone = |manifest| config(&ConnectArgs::default(), &|_| None, Some(manifest), None).ok();
-    Ok(Resolved {
-        config: config(args, &environment, manifest.as_ref(), None)?.0,
+pub(crate) fn resolve(args: &ConnectArgs) -> Result<ResolvedConnection, Failure> {
+    let manifest = load_manifest(args, &env_var, None)?;
+    let alone =
+        |manifest| build_config(&ConnectArgs::default(), &|_| None, Some(manifest), None).ok();
+    Ok(ResolvedConnection {
+        build_config: build_config(args, &env_var, manifest.as_ref(), None)?.0,
         from_manifest: manifest.as_ref().and_then(alone).map(|(config, _)| config),
-        manifest: manifest.map(|manifest| manifest.path),
+        load_manifest: manifest.map(|manifest| manifest.path),
     })
 }
 
 /// Reads the requested manifest, or kubeadm's default one if nothing else identifies the cluster.
-fn manifest(
+fn load_manifest(
     args: &ConnectArgs,
-    env: Env<'_>,
+    env: EnvLookup<'_>,
     configured: Option<&Cluster>,
 ) -> Result<Option<Manifest>, Failure> {
     let configured_path = configured.and_then(|cluster| cluster.manifest.as_ref());
@@ -82,52 +84,54 @@ fn manifest(
     if configured.is_some() {
         return Ok(None);
     }
-    let named = args.endpoints.is_some() || variable(env, "ENDPOINTS").is_some();
-    let kubeadm = Path::new(KUBEADM);
+    let named = args.endpoints.is_some() || etcdctl_var(env, "ENDPOINTS").is_some();
+    let kubeadm = Path::new(KUBEADM_PATH);
     let implied = !named && kubeadm.exists();
     implied.then(|| Manifest::read(kubeadm)).transpose()
 }
 
 /// Reads an environment variable, treating an empty value as unset.
-pub(crate) fn environment(name: &str) -> Option<String> {
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Reads `REKINDLE_<name>`, falling back to `ETCDCTL_<name>`.
-pub(crate) fn variable(env: Env<'_>, name: &str) -> Option<String> {
+pub(crate) fn etcdctl_var(env: EnvLookup<'_>, name: &str) -> Option<String> {
     env(&format!("REKINDLE_{name}")).or_else(|| env(&format!("ETCDCTL_{name}")))
 }
 
-fn config(
+fn build_config(
     args: &ConnectArgs,
-    env: Env<'_>,
+    env: EnvLookup<'_>,
     manifest: Option<&Manifest>,
     configured: Option<&Cluster>,
 ) -> Result<(Config, bool), Failure> {
     let environment = env;
     // Ignore the environment if a cluster is configured: the variables may describe another
     // cluster.
-    let env: Env<'_> = if configured.is_some() { &|_| None } else { env };
-    if args.discovery_srv.is_some() || variable(env, "DISCOVERY_SRV").is_some() {
+    let env: EnvLookup<'_> = if configured.is_some() { &|_| None } else { env };
+    if args.discovery_srv.is_some() || etcdctl_var(env, "DISCOVERY_SRV").is_some() {
         return Err(Failure::usage("--discovery-srv is not supported")
             .remedy("list the members' client URLs with --endpoints"));
     }
     let of_configured = configured.map(|cluster| cluster.endpoints.join(","));
     let of_configured = of_configured.filter(|endpoints| !endpoints.is_empty());
-    let named = args.endpoints.clone().or_else(|| variable(env, "ENDPOINTS"));
+    let named = args.endpoints.clone().or_else(|| etcdctl_var(env, "ENDPOINTS"));
     // A manifest names one member, but its certificates work for all. A configuration often lists
     // only one member too.
     let all_members =
         args.cluster || (named.is_none() && (manifest.is_some() || of_configured.is_some()));
     let endpoints = match (named.or(of_configured), manifest) {
         (Some(endpoints), _) => endpoints,
-        (None, Some(manifest)) => manifest_endpoint(manifest).ok_or_else(|| no_url(manifest))?,
+        (None, Some(manifest)) => {
+            manifest_endpoint(manifest).ok_or_else(|| no_client_url_error(manifest))?
+        }
         (None, None) => DEFAULT_ENDPOINT.to_owned(),
     };
     let files = configured.and_then(Cluster::tls).unwrap_or_default();
     let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str, listed: &str| {
         let given = flag.clone().or(file);
-        let given = given.or_else(|| variable(env, name).map(PathBuf::from));
+        let given = given.or_else(|| etcdctl_var(env, name).map(PathBuf::from));
         given.or_else(|| manifest?.path_flag(listed))
     };
     let tls = TlsFiles {
@@ -136,18 +140,18 @@ fn config(
         key: path(&args.key, files.key, "KEY", "key-file"),
         insecure_skip_verify: args
             .insecure_skip_tls_verify
-            .or_else(|| parse_switch(&variable(env, "INSECURE_SKIP_TLS_VERIFY")?))
+            .or_else(|| parse_switch(&etcdctl_var(env, "INSECURE_SKIP_TLS_VERIFY")?))
             .unwrap_or(false),
     };
     let has_tls = tls.ca_cert.is_some() || tls.cert.is_some() || tls.insecure_skip_verify;
     let credentials = match configured.filter(|_| args.user.is_none()) {
         Some(cluster) => cluster.credentials(environment).map_err(Failure::usage)?,
-        None => credentials(args, env)?,
+        None => resolve_credentials(args, env)?,
     };
     let config = Config {
         tls: (has_tls || tls.key.is_some()).then_some(tls),
         credentials,
-        timeouts: timeouts(args, env)?,
+        timeouts: resolve_timeouts(args, env)?,
         ..Config::new([endpoints])
     };
     Ok((config, all_members))
@@ -162,7 +166,7 @@ fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
 }
 
 /// The default endpoint is no substitute: another etcd may listen there.
-fn no_url(manifest: &Manifest) -> Failure {
+fn no_client_url_error(manifest: &Manifest) -> Failure {
     let path = manifest.path.display();
     Failure::refused(format!("cannot determine etcd's client URL from manifest {path}")).remedy(
         "set --endpoints, or endpoints in the configuration; if etcd uses TLS, also set --cacert, \
@@ -170,22 +174,27 @@ fn no_url(manifest: &Manifest) -> Failure {
     )
 }
 
-fn credentials(args: &ConnectArgs, env: Env<'_>) -> Result<Option<Credentials>, Failure> {
-    let Some(user) = args.user.clone().or_else(|| variable(env, "USER")) else { return Ok(None) };
-    let mut password = args.password.clone().or_else(|| variable(env, "PASSWORD"));
+fn resolve_credentials(
+    args: &ConnectArgs,
+    env: EnvLookup<'_>,
+) -> Result<Option<Credentials>, Failure> {
+    let Some(user) = args.user.clone().or_else(|| etcdctl_var(env, "USER")) else {
+        return Ok(None);
+    };
+    let mut password = args.password.clone().or_else(|| etcdctl_var(env, "PASSWORD"));
     if password.is_none() && !user.contains(':') && std::io::stdin().is_terminal() {
-        let asked = rpassword::prompt_password(format!("Password for {user}: "));
+        let prompted = rpassword::prompt_password(format!("Password for {user}: "));
         let failed = |error| Failure::new(Code::Failed, format!("reading the password: {error}"));
-        password = Some(asked.map_err(failed)?);
+        password = Some(prompted.map_err(failed)?);
     }
     Credentials::from_flags(&user, password.as_deref()).map(Some).map_err(explain)
 }
 
-fn timeouts(args: &ConnectArgs, env: Env<'_>) -> Result<Timeouts, Failure> {
+fn resolve_timeouts(args: &ConnectArgs, env: EnvLookup<'_>) -> Result<Timeouts, Failure> {
     let default = Timeouts::default();
     let time = |flag: Option<Duration>, name: &str, default| match flag {
         Some(given) => Ok(given),
-        None => variable(env, name).map_or(Ok(default), |text| {
+        None => etcdctl_var(env, name).map_or(Ok(default), |text| {
             parse_duration(&text)
                 .map_err(|fault| Failure::usage(format!("invalid ETCDCTL_{name}: {fault}")))
         }),
@@ -206,14 +215,14 @@ fn timeouts(args: &ConnectArgs, env: Env<'_>) -> Result<Timeouts, Failure> {
 
 /// Converts a client error into a failure with an exit code and a remedy.
 pub(crate) fn explain(error: Error) -> Failure {
-    let failure = Failure::new(code(&error), error.to_string());
+    let failure = Failure::new(exit_code(&error), error.to_string());
     match remedy(&error) {
         Some(remedy) => failure.remedy(remedy),
         None => failure,
     }
 }
 
-fn code(error: &Error) -> Code {
+fn exit_code(error: &Error) -> Code {
     match error {
         Error::Endpoint { .. }
         | Error::NoEndpoints
@@ -233,7 +242,7 @@ fn remedy(error: &Error) -> Option<String> {
         Error::HalfIdentity { .. } => "set both --cert and --key, or neither",
         Error::KeyMismatch { .. } => "set --key to the private key of the certificate in --cert",
         Error::File { role, .. } => {
-            let flag = flag(*role);
+            let flag = tls_file_flag(*role);
             return Some(format!(
                 "check that {flag} names a PEM file that the current user can read (with kubeadm, \
                  the files are in /etc/kubernetes/pki/etcd and only root can read them)"
@@ -257,7 +266,7 @@ fn remedy(error: &Error) -> Option<String> {
     Some(text.to_owned())
 }
 
-fn flag(role: FileRole) -> &'static str {
+fn tls_file_flag(role: FileRole) -> &'static str {
     match role {
         FileRole::CaCert => "--cacert",
         FileRole::Cert => "--cert",
@@ -332,52 +341,53 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn configured(
+    fn resolve_with_env(
         args: &ConnectArgs,
         env: &[(&str, &str)],
         manifest: Option<&Manifest>,
     ) -> Result<(Config, bool), Failure> {
         let env: BTreeMap<_, _> = env.iter().copied().collect();
-        config(args, &|name| env.get(name).map(ToString::to_string), manifest, None)
+        build_config(args, &|name| env.get(name).map(ToString::to_string), manifest, None)
     }
 
-    fn args() -> ConnectArgs {
+    fn default_args() -> ConnectArgs {
         ConnectArgs::default()
     }
 
     #[test]
-    fn etcdctls_defaults() {
-        let (config, all) = configured(&args(), &[], None).unwrap();
+    fn uses_etcdctl_defaults() {
+        let (config, all) = resolve_with_env(&default_args(), &[], None).unwrap();
         assert_eq!((config.endpoints, all), (vec!["127.0.0.1:2379".to_owned()], false));
         assert!(config.tls.is_none() && config.credentials.is_none());
     }
 
     #[test]
-    fn flags_go_before_our_environment_and_that_before_etcdctls() {
+    fn flags_override_rekindle_then_etcdctl_variables() {
         let env = [("ETCDCTL_ENDPOINTS", "a:1"), ("ETCDCTL_CACERT", "/ca")];
         let endpoints =
-            |args: &ConnectArgs, env: &[_]| configured(args, env, None).unwrap().0.endpoints;
-        assert_eq!(endpoints(&args(), &env), ["a:1"]);
+            |args: &ConnectArgs, env: &[_]| resolve_with_env(args, env, None).unwrap().0.endpoints;
+        assert_eq!(endpoints(&default_args(), &env), ["a:1"]);
         let both = [env[0], env[1], ("REKINDLE_ENDPOINTS", "b:1")];
-        assert_eq!(endpoints(&args(), &both), ["b:1"]);
-        let flag = ConnectArgs { endpoints: Some("c:1".to_owned()), ..args() };
+        assert_eq!(endpoints(&default_args(), &both), ["b:1"]);
+        let flag = ConnectArgs { endpoints: Some("c:1".to_owned()), ..default_args() };
         assert_eq!(endpoints(&flag, &both), ["c:1"]);
-        let tls = configured(&flag, &both, None).unwrap().0.tls.unwrap();
+        let tls = resolve_with_env(&flag, &both, None).unwrap().0.tls.unwrap();
         assert_eq!(tls.ca_cert, Some(PathBuf::from("/ca")));
     }
 
     #[test]
-    fn times_come_from_the_environment_too() {
+    fn timeouts_fall_back_to_environment() {
         let env = [("ETCDCTL_DIAL_TIMEOUT", "7s"), ("ETCDCTL_COMMAND_TIMEOUT", "1m")];
-        let timeouts = configured(&args(), &env, None).unwrap().0.timeouts;
+        let timeouts = resolve_with_env(&default_args(), &env, None).unwrap().0.timeouts;
         assert_eq!(timeouts.dial, Duration::from_secs(7));
         assert_eq!(timeouts.command, Duration::from_secs(60));
-        let bad = configured(&args(), &[("ETCDCTL_DIAL_TIMEOUT", "soon")], None).unwrap_err();
+        let bad = resolve_with_env(&default_args(), &[("ETCDCTL_DIAL_TIMEOUT", "soon")], None)
+            .unwrap_err();
         assert_eq!(bad.code, Code::Usage);
     }
 
     #[test]
-    fn a_manifest_gives_endpoint_and_certificates_and_means_all_members() {
+    fn manifest_supplies_endpoint_and_tls_and_selects_all_members() {
         let yaml = "
 kind: Pod
 spec:
@@ -392,13 +402,13 @@ spec:
         let path = directory.path().join("etcd.yaml");
         std::fs::write(&path, yaml).unwrap();
         let manifest = Manifest::read(&path).unwrap();
-        let (config, all) = configured(&args(), &[], Some(&manifest)).unwrap();
+        let (config, all) = resolve_with_env(&default_args(), &[], Some(&manifest)).unwrap();
         assert_eq!((config.endpoints, all), (vec!["https://127.0.0.1:2379".to_owned()], true));
         let tls = config.tls.unwrap();
         assert_eq!(tls.ca_cert, Some(PathBuf::from("/etc/pki/ca.crt")));
         assert_eq!(tls.key, Some(PathBuf::from("/etc/pki/server.key")));
-        let flag = ConnectArgs { endpoints: Some("c:1".to_owned()), ..args() };
-        let (config, all) = configured(&flag, &[], Some(&manifest)).unwrap();
+        let flag = ConnectArgs { endpoints: Some("c:1".to_owned()), ..default_args() };
+        let (config, all) = resolve_with_env(&flag, &[], Some(&manifest)).unwrap();
         assert_eq!((config.endpoints, all), (vec!["c:1".to_owned()], false));
     }
 
@@ -412,17 +422,20 @@ spec:
             let path = directory.path().join("etcd.yaml");
             std::fs::write(&path, yaml).unwrap();
             let manifest = Manifest::read(&path).unwrap();
-            let refused = configured(&args(), &[], Some(&manifest)).unwrap_err();
+            let refused = resolve_with_env(&default_args(), &[], Some(&manifest)).unwrap_err();
             assert_eq!(refused.code, Code::Refused, "{flag}");
-            let given = ConnectArgs { endpoints: Some("c:1".to_owned()), ..args() };
-            assert_eq!(configured(&given, &[], Some(&manifest)).unwrap().0.endpoints, ["c:1"]);
+            let given = ConnectArgs { endpoints: Some("c:1".to_owned()), ..default_args() };
+            assert_eq!(
+                resolve_with_env(&given, &[], Some(&manifest)).unwrap().0.endpoints,
+                ["c:1"]
+            );
         }
     }
 
     #[test]
-    fn discovery_is_refused_with_the_way_out() {
-        let flag = ConnectArgs { discovery_srv: Some("example.com".to_owned()), ..args() };
-        let refused = configured(&flag, &[], None).unwrap_err();
+    fn srv_discovery_is_refused_with_remedy() {
+        let flag = ConnectArgs { discovery_srv: Some("example.com".to_owned()), ..default_args() };
+        let refused = resolve_with_env(&flag, &[], None).unwrap_err();
         assert_eq!(refused.code, Code::Usage);
         assert!(refused.remedy.unwrap().contains("--endpoints"));
     }

@@ -2,23 +2,23 @@
 
 use crate::args::{ConnectArgs, OutputArgs};
 use crate::connect::connect;
-use crate::discovery::one_cluster;
+use crate::discovery::single_cluster_client;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output};
 use crate::stores::parse_bytes;
-use crate::terminal::{self, Calls, confirm};
+use crate::terminal::{self, CallRunner, confirm};
 use clap::Args as ClapArgs;
-use rekindle_agent::defragment::{Worth, free, plan, whole};
-use rekindle_agent::snapshot::ask_all;
+use rekindle_agent::defragment::{DefragmentThresholds, ensure_healthy, plan, unused_bytes};
+use rekindle_agent::snapshot::query_statuses;
 use rekindle_client::{Client, Member, Status};
 use serde_json::{Value, json};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 /// Timeout for the cluster to become healthy after a member is defragmented.
-const WELL_WITHIN: Duration = Duration::from_secs(120);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between health polls.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Defragment members whose database files contain much free space
 ///
@@ -48,17 +48,17 @@ pub(crate) struct DefragmentArgs {
 }
 
 pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
-    let calls = Calls::new(terminal::stop_flag()?)?;
-    let client = calls.wait(every_member(connect(&args.connect)?.client))?;
-    let worth = Worth { bytes: args.free_bytes.get(), percent: args.free_percent };
-    let before = look(&calls, &client)?;
-    let plan = plan(&before, worth).map_err(refused)?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
+    let client = calls.wait(connect_all_members(connect(&args.connect)?.client))?;
+    let worth = DefragmentThresholds { bytes: args.free_bytes.get(), percent: args.free_percent };
+    let before = query_members(&calls, &client)?;
+    let plan = plan(&before, worth).map_err(refusal)?;
     let statuses: Vec<_> = before.iter().filter_map(|it| it.status.as_ref().ok()).collect();
     if args.dry_run || plan.order.is_empty() {
-        return told(&client, &statuses, &plan.order, &[]).print(args.output.format());
+        return result_output(&client, &statuses, &plan.order, &[]).print(args.output.format());
     }
     if !args.yes {
-        eprint!("{}", told(&client, &statuses, &plan.order, &[]).text);
+        eprint!("{}", result_output(&client, &statuses, &plan.order, &[]).text);
         confirm("Each member will be unavailable while it is defragmented.")?;
     }
     let mut done = Vec::new();
@@ -66,17 +66,17 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
         let Some(member) = client.members().get(number) else { continue };
         if !done.is_empty() {
             // The cluster's health may have changed since the plan was made.
-            whole(&look(&calls, &client)?).map_err(refused)?;
+            ensure_healthy(&query_members(&calls, &client)?).map_err(refusal)?;
         }
         eprintln!("defragmenting {}", member.endpoint());
         let began = Instant::now();
         calls.wait(member.defragment()).map_err(|failure| match failure.code {
             Code::Interrupted => {
-                let what = format!(
+                let message = format!(
                     "interrupted; {} continues its defragmentation in the background",
                     member.endpoint()
                 );
-                Failure::new(Code::Interrupted, what).remedy(
+                Failure::new(Code::Interrupted, message).remedy(
                     "run etcdctl endpoint status to see when the member responds again; the \
                      remaining members were not defragmented",
                 )
@@ -84,70 +84,79 @@ pub(crate) fn run(args: &DefragmentArgs) -> Result<(), Failure> {
             _ => failure,
         })?;
         let took = began.elapsed();
-        let status = wait_until_well(&calls, &client, member)?;
+        let status = wait_until_healthy(&calls, &client, member)?;
         eprintln!(
             "defragmented {}: database size is {}, took {:.1} s",
             member.endpoint(),
-            output::bytes(status.db_size),
+            output::format_bytes(status.db_size),
             took.as_secs_f64()
         );
         done.push((number, status, took));
     }
     let order: Vec<_> = done.iter().map(|(number, ..)| *number).collect();
-    told(&client, &statuses, &order, &done).print(args.output.format())
+    result_output(&client, &statuses, &order, &done).print(args.output.format())
 }
 
 /// One verified endpoint for each member. A member that cannot be checked may be down, and then the quorum is at risk.
-async fn every_member(given: Client) -> Result<Client, Failure> {
-    let client = one_cluster(given).await?;
+async fn connect_all_members(given: Client) -> Result<Client, Failure> {
+    let client = single_cluster_client(given).await?;
     let list = client.member_list().await?;
     client.one_endpoint_each(&list).await.map_err(|missing| {
         let missing = missing.iter().map(|member| {
             format!("member {} is unreachable at {}", member.name, member.client_urls.join(", "))
         });
-        refused(missing.collect::<Vec<_>>().join("; ")).remedy(
+        refusal(missing.collect::<Vec<_>>().join("; ")).remedy(
             "start the members that are down; if their advertised URLs are unreachable from this \
              host, list one endpoint for each member in --endpoints or in the configuration",
         )
     })
 }
 
-fn look(
-    calls: &Calls,
+fn query_members(
+    calls: &CallRunner,
     client: &Client,
 ) -> Result<Vec<rekindle_agent::snapshot::Candidate>, Failure> {
-    calls.wait(async { Ok::<_, Failure>(ask_all(client).await) })
+    calls.wait(async { Ok::<_, Failure>(query_statuses(client).await) })
 }
 
-fn refused(why: String) -> Failure {
-    Failure::refused(format!("cannot defragment the cluster: {why}"))
+fn refusal(reason: String) -> Failure {
+    Failure::refused(format!("cannot defragment the cluster: {reason}"))
         .remedy("fix this problem first; defragmentation requires all members to be healthy")
 }
 
 /// Waits until all members respond and have caught up, then returns the status of `member`.
-fn wait_until_well(calls: &Calls, client: &Client, member: &Member) -> Result<Status, Failure> {
-    let until = Instant::now() + WELL_WITHIN;
+fn wait_until_healthy(
+    calls: &CallRunner,
+    client: &Client,
+    member: &Member,
+) -> Result<Status, Failure> {
+    let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {
-        let seen = look(calls, client)?;
-        match whole(&seen) {
+        let seen = query_members(calls, client)?;
+        match ensure_healthy(&seen) {
             Ok(_) => break,
-            Err(why) if Instant::now() >= until => {
-                let what = format!(
-                    "the cluster is unhealthy after the defragmentation of {}: {why}",
+            Err(reason) if Instant::now() >= until => {
+                let message = format!(
+                    "the cluster is unhealthy after the defragmentation of {}: {reason}",
                     member.endpoint()
                 );
-                return Err(Failure::new(Code::Failed, what)
+                return Err(Failure::new(Code::Failed, message)
                     .remedy("check the log of this member; no further member was defragmented"));
             }
-            Err(_) => std::thread::sleep(LOOK_EVERY),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
     calls.wait(member.status())
 }
 
-type Done = (usize, Status, Duration);
+type DefragmentedMember = (usize, Status, Duration);
 
-fn told(client: &Client, before: &[&Status], order: &[usize], done: &[Done]) -> Output {
+fn result_output(
+    client: &Client,
+    before: &[&Status],
+    order: &[usize],
+    done: &[DefragmentedMember],
+) -> Output {
     let freed: u64 = done
         .iter()
         .filter_map(|(number, after, _)| {
@@ -161,7 +170,7 @@ fn told(client: &Client, before: &[&Status], order: &[usize], done: &[Done]) -> 
     for (number, (member, status)) in client.members().iter().zip(before).enumerate() {
         let after = done.iter().find(|(it, ..)| *it == number).map(|(_, after, _)| after.db_size);
         let fate = match (after, order.contains(&number)) {
-            (Some(after), _) => output::bytes(after),
+            (Some(after), _) => output::format_bytes(after),
             (None, true) => "planned".to_owned(),
             (None, false) => "not needed".to_owned(),
         };
@@ -170,8 +179,13 @@ fn told(client: &Client, before: &[&Status], order: &[usize], done: &[Done]) -> 
             "dbSizeInUse": status.db_size_in_use, "dbSizeAfter": after,
             "chosen": order.contains(&number),
         }));
-        let size = output::bytes(status.db_size);
-        rows.push(vec![member.endpoint().to_string(), size, output::bytes(free(status)), fate]);
+        let size = output::format_bytes(status.db_size);
+        rows.push(vec![
+            member.endpoint().to_string(),
+            size,
+            output::format_bytes(unused_bytes(status)),
+            fate,
+        ]);
     }
     out.json.insert("members".to_owned(), all.into());
     out.text = output::table(&["ENDPOINT", "DB SIZE", "FREE", "DEFRAGMENTED"], &rows);

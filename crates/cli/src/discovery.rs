@@ -4,25 +4,26 @@
 use crate::configured;
 use crate::failure::Failure;
 use rekindle_agent::health::STATE_FILE;
-use rekindle_agent::snapshot::{ask_all_within, strangers};
+use rekindle_agent::snapshot::{foreign_endpoints, query_statuses_within};
 use rekindle_client::Client;
-use rekindle_recovery::health::{History, Membership};
+use rekindle_recovery::health::{HealthHistory, Membership};
 use std::time::Duration;
 
 /// Timeout for an endpoint to report its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members that this host's agent remembers of the configured cluster; empty without `--config`.
-pub(crate) fn remembered() -> Membership {
-    let bytes = configured::state().and_then(|state| std::fs::read(state.join(STATE_FILE)).ok());
-    bytes.and_then(|bytes| History::parse(&bytes)).unwrap_or_default().membership
+pub(crate) fn cached_members() -> Membership {
+    let bytes =
+        configured::state_dir().and_then(|state| std::fs::read(state.join(STATE_FILE)).ok());
+    bytes.and_then(|bytes| HealthHistory::parse(&bytes)).unwrap_or_default().membership
 }
 
 /// Adds the remembered members if no given endpoint responds. A given endpoint that responds always
 /// determines the cluster, because a restore changes the cluster ID.
-pub(crate) async fn or_remembered(given: Client) -> Client {
-    let Some(list) = remembered().list(&given) else { return given };
-    if ask_all_within(&given, IDENTIFY_TIMEOUT).await.iter().any(|it| it.status.is_ok()) {
+pub(crate) async fn with_cached_members(given: Client) -> Client {
+    let Some(list) = cached_members().remembered_list(&given) else { return given };
+    if query_statuses_within(&given, IDENTIFY_TIMEOUT).await.iter().any(|it| it.status.is_ok()) {
         return given;
     }
     let client = given.discover(&list, IDENTIFY_TIMEOUT).await;
@@ -34,16 +35,17 @@ pub(crate) async fn or_remembered(given: Client) -> Client {
     client
 }
 
-/// A client for exactly one cluster: [`or_remembered`], minus the endpoints whose cluster ID
+/// A client for exactly one cluster: [`with_cached_members`], minus the endpoints whose cluster ID
 /// differs from the majority's. Such an endpoint could otherwise receive a failed-over request, or
 /// supply the member list.
-pub(crate) async fn one_cluster(given: Client) -> Result<Client, Failure> {
-    let client = or_remembered(given).await;
+pub(crate) async fn single_cluster_client(given: Client) -> Result<Client, Failure> {
+    let client = with_cached_members(given).await;
     if client.members().len() == 1 {
         return Ok(client);
     }
-    let answers = ask_all_within(&client, IDENTIFY_TIMEOUT).await;
-    let others = strangers(&client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
+    let answers = query_statuses_within(&client, IDENTIFY_TIMEOUT).await;
+    let others =
+        foreign_endpoints(&client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
     for endpoint in &others {
         eprintln!("warning: ignoring {endpoint}: it belongs to another cluster");
     }

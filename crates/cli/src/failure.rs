@@ -32,7 +32,7 @@ pub(crate) enum Code {
     /// The cluster has no quorum.
     NoQuorum = 11,
     /// No endpoint is reachable, so the cluster's state is unknown.
-    Unreached = 12,
+    Unreachable = 12,
     /// The user interrupted the command.
     Interrupted = 130,
 }
@@ -40,7 +40,7 @@ pub(crate) enum Code {
 impl Code {
     /// Converts the exit code of a child `rekindle` process. Other codes and signals become
     /// `Failed`.
-    pub(crate) fn of_exit(code: Option<i32>) -> Self {
+    pub(crate) fn from_exit_code(code: Option<i32>) -> Self {
         let known = [Self::Usage, Self::BadData, Self::Refused, Self::Transient, Self::NotFound];
         known
             .into_iter()
@@ -54,7 +54,7 @@ impl Code {
 pub(crate) struct Failure {
     pub code: Code,
     /// The operation that failed, and the cause.
-    pub what: String,
+    pub message: String,
     /// Advice for the administrator.
     pub remedy: Option<String>,
     /// Whether the message ends with the assurance that nothing was changed.
@@ -62,8 +62,8 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
-        Self { code, what: what.into(), remedy: None, unchanged: false }
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), remedy: None, unchanged: false }
     }
 
     /// The user interrupted the command before it changed anything.
@@ -71,12 +71,12 @@ impl Failure {
         Self { unchanged: true, ..Self::new(Code::Interrupted, "interrupted") }
     }
 
-    pub(crate) fn usage(what: impl Into<String>) -> Self {
-        Self::new(Code::Usage, what)
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Code::Usage, message)
     }
 
-    pub(crate) fn refused(what: impl Into<String>) -> Self {
-        Self::new(Code::Refused, what)
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
+        Self::new(Code::Refused, message)
     }
 
     pub(crate) fn remedy(self, remedy: impl Into<String>) -> Self {
@@ -86,29 +86,29 @@ impl Failure {
     /// The failure that a child process reported before it exited with `code`.
     pub(crate) fn of_child(code: Code, failure: CommandFailure) -> Self {
         let CommandFailure { message, remedy, unchanged, .. } = failure;
-        Self { code, what: message, remedy, unchanged }
+        Self { code, message, remedy, unchanged }
     }
 
     /// Prefixes the message with a path.
-    pub(crate) fn at(self, path: &Path) -> Self {
-        Self { what: format!("{}: {}", path.display(), self.what), ..self }
+    pub(crate) fn with_path(self, path: &Path) -> Self {
+        Self { message: format!("{}: {}", path.display(), self.message), ..self }
     }
 
     /// Appends a line to the message.
-    pub(crate) fn and(self, more: &str) -> Self {
-        Self { what: format!("{}\n{more}", self.what), ..self }
+    pub(crate) fn append(self, more: &str) -> Self {
+        Self { message: format!("{}\n{more}", self.message), ..self }
     }
 
     /// Appends what was done before the failure, and removes the assurance that nothing was
     /// changed.
-    pub(crate) fn after(self, done: &str) -> Self {
-        Self { unchanged: false, ..self }.and(done)
+    pub(crate) fn with_progress(self, done: &str) -> Self {
+        Self { unchanged: false, ..self }.append(done)
     }
 
     /// A file system error. `action` is a verb in the -ing form.
     pub(crate) fn io(action: &str, path: &Path, error: &io::Error) -> Self {
-        let what = format!("{action} {}: {error}", path.display());
-        let failure = Self::new(io_code(error.kind()), what);
+        let message = format!("{action} {}: {error}", path.display());
+        let failure = Self::new(io_code(error.kind()), message);
         match io_remedy(error.kind()) {
             Some(remedy) => failure.remedy(remedy),
             None => failure,
@@ -141,7 +141,8 @@ fn io_remedy(kind: io::ErrorKind) -> Option<&'static str> {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, rest) = self.what.split_at(self.what.find('\n').unwrap_or(self.what.len()));
+        let (first, rest) =
+            self.message.split_at(self.message.find('\n').unwrap_or(self.message.len()));
         let unchanged = if self.unchanged { UNCHANGED_SUFFIX } else { "" };
         writeln!(f, "{ERROR_PREFIX}{first}{unchanged}{rest}")?;
         if self.code == Code::Transient {
@@ -156,19 +157,19 @@ impl fmt::Display for Failure {
 
 impl From<&Failure> for CommandFailure {
     fn from(failure: &Failure) -> Self {
-        let Failure { code, what, remedy, unchanged } = failure.clone();
+        let Failure { code, message: what, remedy, unchanged } = failure.clone();
         Self { code: Some(code as u8), message: what, remedy, unchanged }
     }
 }
 
 impl From<bolt::Error> for Failure {
     fn from(error: bolt::Error) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
-            bolt::Error::Read { kind, .. } => Self::new(io_code(kind), what),
-            bolt::Error::Empty | bolt::Error::NotBolt { .. } => Self::new(Code::BadData, what)
+            bolt::Error::Read { kind, .. } => Self::new(io_code(kind), message),
+            bolt::Error::Empty | bolt::Error::NotBolt { .. } => Self::new(Code::BadData, message)
                 .remedy("specify a snapshot file, a db file or an etcd data directory"),
-            _ => Self::new(Code::BadData, what).remedy(
+            _ => Self::new(Code::BadData, message).remedy(
                 "use another backup; run `rekindle status` on this file to list all of its \
                  problems",
             ),
@@ -178,30 +179,30 @@ impl From<bolt::Error> for Failure {
 
 impl From<etcd::Error> for Failure {
     fn from(error: etcd::Error) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
             etcd::Error::Bolt(error) => error.into(),
             etcd::Error::Compacted { .. }
             | etcd::Error::FutureRevision { .. }
-            | etcd::Error::CompactRevision { .. } => Self::new(Code::NotFound, what),
-            _ => Self::new(Code::BadData, what),
+            | etcd::Error::CompactRevision { .. } => Self::new(Code::NotFound, message),
+            _ => Self::new(Code::BadData, message),
         }
     }
 }
 
 impl From<etcd::RecordsError> for Failure {
     fn from(error: etcd::RecordsError) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
             etcd::RecordsError::Database(error) => error.into(),
-            etcd::RecordsError::Records(fault) => of_records(fault),
-            _ => Self::new(Code::Failed, what),
+            etcd::RecordsError::Records(fault) => records_failure(fault),
+            _ => Self::new(Code::Failed, message),
         }
     }
 }
 
 /// Converts an error from reading key versions, which may come from an archive.
-fn of_records(fault: etcd::RecordsFault) -> Failure {
+fn records_failure(fault: etcd::RecordsFault) -> Failure {
     match fault.downcast::<archive::Error>() {
         Ok(error) => (*error).into(),
         Err(fault) => Failure::new(Code::Failed, fault.to_string()),
@@ -210,60 +211,60 @@ fn of_records(fault: etcd::RecordsFault) -> Failure {
 
 impl From<datadir::Error> for Failure {
     fn from(error: datadir::Error) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
             datadir::Error::Io { action, path, error } => Self::io(action, &path, &error),
             datadir::Error::Rebuild(RebuildError::Source(error)) => error.into(),
-            datadir::Error::Rebuild(RebuildError::Records(fault)) => of_records(fault),
+            datadir::Error::Rebuild(RebuildError::Records(fault)) => records_failure(fault),
             datadir::Error::Rebuild(RebuildError::Write(bolt::BulkError::Write(error))) => {
-                let failure = Self::new(io_code(error.kind()), what);
+                let failure = Self::new(io_code(error.kind()), message);
                 match io_remedy(error.kind()) {
                     Some(remedy) => failure.remedy(remedy),
                     None => failure,
                 }
             }
-            datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => Self::refused(what)
+            datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => Self::refused(message)
                 .remedy(
                     "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
                      keep the revision unchanged",
                 ),
-            datadir::Error::InUse { .. } => Self::refused(what).remedy(
+            datadir::Error::InUse { .. } => Self::refused(message).remedy(
                 "stop etcd first: move its static pod manifest out of the manifests directory, or \
                  run `systemctl stop etcd`",
             ),
             datadir::Error::AtWork { .. } => {
-                Self::new(Code::Transient, what).remedy("wait for the other process to finish")
+                Self::new(Code::Transient, message).remedy("wait for the other process to finish")
             }
-            datadir::Error::Unfinished { .. } => Self::refused(what).remedy(
+            datadir::Error::Unfinished { .. } => Self::refused(message).remedy(
                 "finish the restore with `rekindle restore --resume`, or undo it with `rekindle \
                  restore --rollback`",
             ),
-            datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, what),
-            datadir::Error::Journal { .. } => Self::new(Code::BadData, what),
-            datadir::Error::InTheWay { .. } => Self::refused(what)
+            datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, message),
+            datadir::Error::Journal { .. } => Self::new(Code::BadData, message),
+            datadir::Error::InTheWay { .. } => Self::refused(message)
                 .remedy("check what the path in the error contains, and move it elsewhere"),
-            datadir::Error::NotADirectory { .. } => Self::refused(what).remedy(
+            datadir::Error::NotADirectory { .. } => Self::refused(message).remedy(
                 "specify etcd's data directory (its --data-dir), or a path that does not exist yet",
             ),
-            datadir::Error::NotADataDir { .. } => Self::refused(what).remedy(
+            datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(
                 "specify etcd's data directory (its --data-dir), an empty directory, or a new \
                  path; a restore would move aside everything in the given directory",
             ),
-            datadir::Error::LogElsewhere { .. } => Self::refused(what).remedy(
+            datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
                 "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \
                  replaced together. If the WAL is lost, first move the member's remaining data \
                  elsewhere",
             ),
-            datadir::Error::NotAFile { .. } => Self::usage(what).remedy(
+            datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
                 "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
             ),
-            datadir::Error::Stuck { .. } => Self::new(Code::Failed, what).remedy(
+            datadir::Error::Stuck { .. } => Self::new(Code::Failed, message).remedy(
                 "fix the file system error, then run `rekindle restore --resume` or `rekindle \
                  restore --rollback`. The old data directory is intact, and etcd cannot start \
                  until then",
             ),
             datadir::Error::Interrupted => Self::interrupted(),
-            _ => Self::new(Code::Failed, what),
+            _ => Self::new(Code::Failed, message),
         }
     }
 }
@@ -274,7 +275,7 @@ mod tests {
     use rekindle_agent::diagnostics::{Decoder, Diagnostic};
 
     #[test]
-    fn says_what_and_what_to_do() {
+    fn displays_message_and_remedy() {
         let failure = Failure::new(Code::Transient, "no answer").remedy("wait");
         let want = "error: no answer\ntrying again may help\nwhat to do: wait\n";
         assert_eq!(failure.to_string(), want);
@@ -286,26 +287,32 @@ mod tests {
         for failure in [
             Failure::new(Code::Transient, "no answer\nof anybody").remedy("wait"),
             Failure::refused("it runs"),
-            Failure { code: Code::Failed, ..Failure::interrupted().and("more") },
+            Failure { code: Code::Failed, ..Failure::interrupted().append("more") },
         ] {
             for stderr in [Diagnostic::Failure((&failure).into()).to_json(), failure.to_string()] {
                 let mut decoder = Decoder::default();
                 stderr.lines().for_each(|line| _ = decoder.push(line));
-                let code = Code::of_exit(Some(i32::from(failure.code as u8)));
+                let code = Code::from_exit_code(Some(i32::from(failure.code as u8)));
                 assert_eq!(Failure::of_child(code, decoder.finish().unwrap()), failure);
             }
         }
-        assert_eq!((Code::of_exit(None), Code::of_exit(Some(255))), (Code::Failed, Code::Failed));
+        assert_eq!(
+            (Code::from_exit_code(None), Code::from_exit_code(Some(255))),
+            (Code::Failed, Code::Failed)
+        );
     }
 
     #[test]
     fn a_failure_after_a_change_does_not_claim_that_nothing_was_changed() {
         assert_eq!(Failure::interrupted().to_string(), "error: interrupted; nothing was changed\n");
-        assert_eq!(Failure::interrupted().after("done").to_string(), "error: interrupted\ndone\n");
+        assert_eq!(
+            Failure::interrupted().with_progress("done").to_string(),
+            "error: interrupted\ndone\n"
+        );
     }
 
     #[test]
-    fn codes_by_kind() {
+    fn maps_error_kinds_to_exit_codes() {
         let code = |kind| Failure::io("reading", Path::new("f"), &io::Error::from(kind)).code;
         assert_eq!(code(io::ErrorKind::NotFound), Code::NotFound);
         assert_eq!(code(io::ErrorKind::PermissionDenied), Code::Failed);

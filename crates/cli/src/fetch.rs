@@ -5,10 +5,10 @@
 //! however the command ends.
 
 use crate::failure::{Code, Failure};
-use crate::source::Access;
+use crate::source::SourceOptions;
 use crate::spool::Spool;
 use crate::terminal;
-use rekindle_archive::{Place, Reader, Traffic};
+use rekindle_archive::{Location, ObjectReader, Traffic};
 use rekindle_datadir::FileSource;
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Downloads an object into a temporary file.
-pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, Failure> {
+pub(crate) fn fetch(object: &Location, access: &SourceOptions<'_>) -> Result<FileSource, Failure> {
     let Some((place, name)) = object.split_object() else {
         return Err(Failure::usage(format!(
             "{object} is a bucket that contains no archive at its top level"
@@ -28,18 +28,18 @@ pub(crate) fn fetch(object: &Place, access: &Access<'_>) -> Result<FileSource, F
     let reader = access.store.open(&place)?.reader(&name).map_err(Failure::from)?;
     let spool = Spool::new(access.spool, &format!("fetch-{}.db", std::process::id()))?;
     spool.check_space(reader.size())?;
-    let file = unnamed(&spool)?;
+    let file = unnamed_file(&spool)?;
     let stop = terminal::stop_flag()?;
     let (size, fetched) = (reader.size(), AtomicU64::new(0));
     // Pieces arrive in megabytes, too rarely to move the bar on a slow link.
     let position = || fetched.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
-    let work = || receive(reader, &file, spool.directory(), &stop, &fetched);
+    let work = || download_into(reader, &file, spool.directory(), &stop, &fetched);
     terminal::watching("downloading", Some(size), position, work)?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
 /// Creates an unlinked file with mode 0600, which disappears when it is closed.
-pub(crate) fn unnamed(spool: &Spool) -> Result<File, Failure> {
+pub(crate) fn unnamed_file(spool: &Spool) -> Result<File, Failure> {
     let directory = spool.directory();
     let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     made.map_err(|error| Failure::io("creating", directory, &error))?;
@@ -57,8 +57,8 @@ pub(crate) fn unnamed(spool: &Spool) -> Result<File, Failure> {
     Ok(file)
 }
 
-fn receive(
-    reader: Reader,
+fn download_into(
+    reader: ObjectReader,
     mut file: &File,
     directory: &Path,
     stop: &AtomicBool,
@@ -76,9 +76,9 @@ fn receive(
     match fetched.load(Ordering::Relaxed) {
         got if got == size => Ok(()),
         got => {
-            let what =
+            let message =
                 format!("incomplete download: received {got} of {size} bytes from object storage");
-            Err(Failure::new(Code::Transient, what))
+            Err(Failure::new(Code::Transient, message))
         }
     }
 }

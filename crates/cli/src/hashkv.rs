@@ -3,7 +3,7 @@
 use crate::args::HashkvArgs;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output};
-use crate::source::{Access, Source, Users};
+use crate::source::{AuthPolicy, Source, SourceOptions};
 use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
 
 pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
@@ -24,13 +24,18 @@ pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
             false => TombstonesAtCompaction::Skipped,
         },
     };
-    let path = args.store.source(args.source.as_deref())?;
+    let path = args.store.source_path(args.source.as_deref())?;
     let (store, keys) = (&args.store, &args.keys);
-    let access =
-        Access { store, spool: args.spool.directory(), keys, point: None, users: Users::OfPoint };
-    let source = Source::open_any(&path, None, &access)?.reading_ahead();
+    let access = SourceOptions {
+        store,
+        spool: args.spool.directory(),
+        keys,
+        point: None,
+        auth_policy: AuthPolicy::Unchecked,
+    };
+    let source = Source::open_any(&path, None, &access)?.with_read_ahead();
     let backend = source.backend()?;
-    if let Some(cut) = source.cut(backend.db().page_size()) {
+    if let Some(cut) = source.describe_truncation(backend.db().page_size()) {
         eprintln!("warning: {}: {cut}", source.path.display());
     }
     let hash = source.hash_kv(&request).map_err(|failure| match failure.code {

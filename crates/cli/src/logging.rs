@@ -4,9 +4,9 @@
 //! credentials and request bodies.
 
 use crate::color::{self, Tone};
-use crate::connect::environment;
+use crate::connect::env_var;
 use crate::failure::Failure;
-use crate::{progress, without_secrets};
+use crate::{progress, redact_secrets};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
 use rekindle_agent::diagnostics::{
@@ -77,7 +77,7 @@ pub(crate) fn init(args: &LogArgs, mode: Mode) -> Result<(), Failure> {
     set_mode(mode);
     let level = match args.log_level.or(args.debug.then_some(LevelFilter::DEBUG)) {
         Some(level) => level,
-        None => environment(LEVEL_VARIABLE).map_or(Ok(LevelFilter::INFO), |text| {
+        None => env_var(LEVEL_VARIABLE).map_or(Ok(LevelFilter::INFO), |text| {
             parse_level(&text).map_err(|fault| {
                 Failure::usage(format!("invalid {LEVEL_VARIABLE} \"{text}\": {fault}"))
             })
@@ -119,7 +119,7 @@ pub(crate) fn log(line: LogLine) {
     match line.level {
         Level::Info => tracing::info!(cluster, job, "{text}"),
         Level::Warning => tracing::warn!(cluster, job, "{text}"),
-        Level::Alarm => tracing::error!(cluster, job, alert = true, "{text}"),
+        Level::Alert => tracing::error!(cluster, job, alert = true, "{text}"),
     }
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn print(text: &str) {
 
 /// Ignores errors, so that a closed pipe or a lost terminal does not stop the command.
 fn write(text: &str) {
-    let redacted = without_secrets(text);
+    let redacted = redact_secrets(text);
     let text = redacted.as_deref().unwrap_or(text);
     progress::suspend(|| _ = std::io::stderr().write_all(text.as_bytes()));
 }

@@ -68,7 +68,7 @@ mod top;
 mod unattended;
 
 use args::{Args, Command};
-use command_line::Rejected;
+use command_line::ParseError;
 use failure::{Code, Failure};
 use std::ffi::OsString;
 use std::path::Path;
@@ -82,7 +82,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Redacts age private keys, so that a key passed to the wrong flag does not reach a terminal or
 /// log. Returns `None` if the text has none.
-fn without_secrets(text: &str) -> Option<String> {
+fn redact_secrets(text: &str) -> Option<String> {
     const SECRET: &str = "AGE-SECRET-KEY-";
     let upper = text.to_ascii_uppercase();
     let mut kept = String::new();
@@ -99,7 +99,7 @@ fn without_secrets(text: &str) -> Option<String> {
 }
 
 /// What was typed. As a plugin of kubectl it is the operator's: `kubectl rekindle backup`.
-fn words(mut typed: impl Iterator<Item = OsString>) -> Vec<OsString> {
+fn normalize_args(mut typed: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let program = typed.next().unwrap_or_default();
     let is_plugin = Path::new(&program).file_name().is_some_and(|name| name == "kubectl-rekindle");
     let begin = [Some(program), is_plugin.then(|| "operator".into())];
@@ -107,13 +107,13 @@ fn words(mut typed: impl Iterator<Item = OsString>) -> Vec<OsString> {
 }
 
 fn main() -> ExitCode {
-    let args = match command_line::parse(words(std::env::args_os())) {
+    let args = match command_line::parse(normalize_args(std::env::args_os())) {
         Ok(args) => args,
-        Err(Rejected::Failure(failure)) => return report(&failure),
-        Err(Rejected::Clap(error)) => {
+        Err(ParseError::Failure(failure)) => return report_failure(&failure),
+        Err(ParseError::Clap(error)) => {
             // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
-            match without_secrets(&error.to_string()) {
+            match redact_secrets(&error.to_string()) {
                 Some(text) => eprint!("{text}"),
                 None => _ = error.print(),
             }
@@ -122,11 +122,11 @@ fn main() -> ExitCode {
     };
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure),
+        Err(failure) => report_failure(&failure),
     }
 }
 
-fn report(failure: &Failure) -> ExitCode {
+fn report_failure(failure: &Failure) -> ExitCode {
     logging::failure(failure);
     ExitCode::from(failure.code as u8)
 }
@@ -214,8 +214,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_finds_its_plugin() {
-        let typed = |program: &str| words([program, "backup"].map(OsString::from).into_iter());
+    fn kubectl_plugin_runs_operator_commands() {
+        let typed =
+            |program: &str| normalize_args([program, "backup"].map(OsString::from).into_iter());
         assert_eq!(typed("/usr/bin/rekindle"), ["/usr/bin/rekindle", "backup"]);
         let plugin = "/usr/local/bin/kubectl-rekindle";
         assert_eq!(typed(plugin), [plugin, "operator", "backup"]);
@@ -225,7 +226,7 @@ mod tests {
     fn secret_keys_are_not_printed() {
         let text = "invalid value 'AGE-SECRET-KEY-1ABC' for '--recipient': age-secret-key-1xyz";
         let want = "invalid value 'AGE-SECRET-KEY-…' for '--recipient': age-secret-key-…";
-        assert_eq!(without_secrets(text).as_deref(), Some(want));
-        assert_eq!(without_secrets("none"), None);
+        assert_eq!(redact_secrets(text).as_deref(), Some(want));
+        assert_eq!(redact_secrets("none"), None);
     }
 }

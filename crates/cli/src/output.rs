@@ -67,8 +67,8 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Streams lines to standard output. A closed pipe stops the producer with [`Halt::Enough`].
-pub(crate) struct Lines {
+/// Streams lines to standard output. A closed pipe stops the producer with [`Halt::Stopped`].
+pub(crate) struct LineWriter {
     out: Box<dyn Write>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Lines {
 #[derive(Debug)]
 pub(crate) enum Halt {
     /// The reader closed the pipe, or the requested number of lines was printed.
-    Enough,
+    Stopped,
     Failed(Failure),
 }
 
@@ -89,15 +89,15 @@ where
     }
 }
 
-/// Treats [`Halt::Enough`] as success.
-pub(crate) fn until_enough(done: Result<(), Halt>) -> Result<(), Failure> {
+/// Treats [`Halt::Stopped`] as success.
+pub(crate) fn ignore_early_stop(done: Result<(), Halt>) -> Result<(), Failure> {
     match done {
-        Ok(()) | Err(Halt::Enough) => Ok(()),
+        Ok(()) | Err(Halt::Stopped) => Ok(()),
         Err(Halt::Failed(failure)) => Err(failure),
     }
 }
 
-impl Lines {
+impl LineWriter {
     /// Writes to standard output, with buffering unless it is a terminal.
     pub(crate) fn new() -> Self {
         let out = std::io::stdout();
@@ -106,23 +106,23 @@ impl Lines {
 
     /// Writes raw bytes.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Halt> {
-        Self::ended(self.out.write_all(bytes))
+        Self::map_write_result(self.out.write_all(bytes))
     }
 
     /// Writes a line.
-    pub(crate) fn line(&mut self, text: &str) -> Result<(), Halt> {
+    pub(crate) fn write_line(&mut self, text: &str) -> Result<(), Halt> {
         self.write(text.as_bytes())?;
         self.write(b"\n")
     }
 
     /// Flushes buffered output. A producer that stops early does not need to call this.
     pub(crate) fn flush(&mut self) -> Result<(), Halt> {
-        Self::ended(self.out.flush())
+        Self::map_write_result(self.out.flush())
     }
 
-    fn ended(written: std::io::Result<()>) -> Result<(), Halt> {
+    fn map_write_result(written: std::io::Result<()>) -> Result<(), Halt> {
         written.map_err(|error| match error.kind() {
-            std::io::ErrorKind::BrokenPipe => Halt::Enough,
+            std::io::ErrorKind::BrokenPipe => Halt::Stopped,
             _ => Failure::new(Code::Failed, format!("writing to standard output: {error}")).into(),
         })
     }
@@ -144,7 +144,7 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 /// Formats names and values as two aligned columns.
-pub(crate) fn lines(rows: &[(&str, String)]) -> String {
+pub(crate) fn key_value_lines(rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let mut text = String::new();
     for (name, value) in rows {
@@ -157,7 +157,7 @@ pub(crate) fn lines(rows: &[(&str, String)]) -> String {
 }
 
 /// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
-pub(crate) fn bytes(count: u64) -> String {
+pub(crate) fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if count < 10 {
         return format!("{count} B");
@@ -173,7 +173,7 @@ pub(crate) fn bytes(count: u64) -> String {
 }
 
 /// Formats a number with thousands separators.
-pub(crate) fn grouped(number: impl ToString) -> String {
+pub(crate) fn group_digits(number: impl ToString) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -202,14 +202,14 @@ mod tests {
             (2_100_000, "2.1 MB"),
             (1_645_887_488, "1.6 GB"),
         ] {
-            assert_eq!(bytes(count), want);
+            assert_eq!(format_bytes(count), want);
         }
     }
 
     #[test]
     fn numbers_are_grouped() {
         for (number, want) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
-            assert_eq!(grouped(number), want);
+            assert_eq!(group_digits(number), want);
         }
     }
 
@@ -225,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn lines_keep_their_column() {
-        let text = lines(&[("a", "1".to_owned()), ("long", "2\n3".to_owned())]);
+    fn key_value_lines_are_aligned() {
+        let text = key_value_lines(&[("a", "1".to_owned()), ("long", "2\n3".to_owned())]);
         assert_eq!(text, "a     1\nlong  2\n      3\n");
     }
 }

@@ -1,7 +1,7 @@
 //! Progress on standard error: a bar on a terminal, otherwise a line every few seconds.
 
 use crate::color;
-use crate::output::bytes;
+use crate::output::format_bytes;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use rekindle_archive::Traffic;
 use std::sync::LazyLock;
@@ -94,13 +94,13 @@ fn show(
     while !done.load(Ordering::Acquire) {
         let now = position().min(total.unwrap_or(u64::MAX));
         let rate = now as f64 / started.elapsed().as_secs_f64().max(BAR_EVERY.as_secs_f64());
-        let details = format!("{}/s{}", bytes(rate as u64), describe(Traffic::since(start)));
+        let details = format!("{}/s{}", format_bytes(rate as u64), describe(Traffic::since(start)));
         if let Some(bar) = &bar {
             bar.set_position(now);
             bar.set_message(details);
         } else if last_line.elapsed() >= LINE_EVERY {
             last_line = Instant::now();
-            eprintln!("{what}: {}, {details}", bytes(now));
+            eprintln!("{what}: {}, {details}", format_bytes(now));
         }
         std::thread::park_timeout(BAR_EVERY);
     }
@@ -113,6 +113,6 @@ fn describe(traffic: Traffic) -> String {
     [(traffic.uploaded, "uploaded"), (traffic.downloaded, "downloaded")]
         .into_iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, verb)| format!(", {} {verb}", bytes(count)))
+        .map(|(count, verb)| format!(", {} {verb}", format_bytes(count)))
         .collect()
 }

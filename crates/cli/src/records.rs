@@ -1,10 +1,10 @@
 //! `rekindle records`: shows the agent's job runs and their results.
 
-use crate::archive::find;
+use crate::archive::try_open_archive;
 use crate::args::{OutputArgs, StoreArgs};
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::time::{parse_duration, parse_time};
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Maximum length of a failure reason in the table, in characters.
-const REASON_CHARS: usize = 100;
+const MAX_REASON_CHARS: usize = 100;
 
 /// Show the agent's scheduled job runs and their results
 ///
@@ -53,7 +53,9 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
     let configured = configured::cluster().map(|cluster| cluster.name.clone());
     let cluster = args.cluster.clone().or(configured);
     let mut found = match &args.archive {
-        Some(place) => records::since(&named(place, args)?, cluster.as_deref(), since)?,
+        Some(location) => {
+            records::since(&open_history_store(location, args)?, cluster.as_deref(), since)?
+        }
         None => configured_records(args, cluster.as_deref(), since)?,
     };
     let jobs: BTreeSet<_> = found.iter().map(|record| record.job.clone()).collect();
@@ -68,13 +70,13 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
         args.job.as_ref().is_none_or(|job| *job == record.job)
             && (!args.failed || record.outcome != Outcome::Done)
     });
-    shown(&found).print(args.output.format())
+    records_output(&found).print(args.output.format())
 }
 
 /// Opens the storage that holds the job history at `place`.
-fn named(place: &str, args: &RecordsArgs) -> Result<Store, Failure> {
-    let named = args.store.place(Some(place))?;
-    let archive = find(&named, &args.store)?;
+fn open_history_store(location: &str, args: &RecordsArgs) -> Result<Store, Failure> {
+    let named = args.store.location(Some(location))?;
+    let archive = try_open_archive(&named, &args.store)?;
     // An agent's state directory also holds job history.
     let own =
         || Path::new(&named).join("records").is_dir().then(|| Store::directory(Path::new(&named)));
@@ -110,18 +112,18 @@ fn configured_records(
         .remedy("specify an archive, or the agent's configuration with --config"));
     };
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
-    let of_archive = |archive: &Archive| match find(&archive.place, &args.store)? {
+    let of_archive = |archive: &Archive| match try_open_archive(&archive.place, &args.store)? {
         Some(archive) => read(archive.store()),
         None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
     };
     let warned = |found: Result<Vec<Record>, Failure>| {
-        found.inspect_err(|failure| eprintln!("warning: {}", failure.what)).ok()
+        found.inspect_err(|failure| eprintln!("warning: {}", failure.message)).ok()
     };
-    let theirs = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
-    let state = configured::state().filter(|state| state.is_dir());
+    let archived = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
+    let state = configured::state_dir().filter(|state| state.is_dir());
     let own = state.map(|state| Store::directory(&state).map_err(Failure::from));
     let own = own.and_then(|own| warned(own.and_then(|own| read(&own))));
-    if theirs.is_none() && own.is_none() {
+    if archived.is_none() && own.is_none() {
         return Err(Failure::new(
             Code::NotFound,
             "cannot read the job history from any archive or from this host",
@@ -131,22 +133,22 @@ fn configured_records(
                  reach one of the archives",
         ));
     }
-    let all = theirs.into_iter().chain(own).flatten();
+    let all = archived.into_iter().chain(own).flatten();
     let key =
         |it: &Record| (it.slot, it.job.clone(), it.cluster.clone(), it.attempt, it.agent.clone());
     let all: BTreeMap<_, _> = all.map(|record| (key(&record), record)).collect();
     Ok(all.into_values().collect())
 }
 
-/// Truncates `text` to [`REASON_CHARS`] for the table. `-w json` has the full text.
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(REASON_CHARS) {
+/// Truncates `text` to [`MAX_REASON_CHARS`] for the table. `-w json` has the full text.
+fn truncate_reason(text: &str) -> String {
+    match text.char_indices().nth(MAX_REASON_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.to_owned(),
     }
 }
 
-fn shown(found: &[Record]) -> Output {
+fn records_output(found: &[Record]) -> Output {
     let failed = found.iter().filter(|record| record.outcome != Outcome::Done).count();
     let mut out = Output { simple: format!("{}, {failed}", found.len()), ..Output::default() };
     out.add("runs", "Runs", found.len());
@@ -156,8 +158,8 @@ fn shown(found: &[Record]) -> Output {
     let row = |record: &Record| {
         let took = record.ended.duration_since(record.began);
         let made = match &record.reason {
-            Some(reason) => cut(reason.lines().next().unwrap_or_default()),
-            None => record.made().unwrap_or_default(),
+            Some(reason) => truncate_reason(reason.lines().next().unwrap_or_default()),
+            None => record.summary().unwrap_or_default(),
         };
         vec![
             record.slot.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
@@ -165,7 +167,7 @@ fn shown(found: &[Record]) -> Output {
             record.job.clone(),
             record.outcome.label().to_owned(),
             format!("{:.1} s", took.as_secs_f64()),
-            record.bytes().map(output::bytes).unwrap_or_default(),
+            record.bytes().map(output::format_bytes).unwrap_or_default(),
             record.host.clone(),
             made,
         ]
@@ -173,7 +175,8 @@ fn shown(found: &[Record]) -> Output {
     let rows: Vec<_> = found.iter().map(row).collect();
     let header = ["SCHEDULED", "CLUSTER", "JOB", "RESULT", "DURATION", "SIZE", "HOST", "DETAILS"];
     out.text = output::table(&header, &rows);
-    let count = format!("{} in total, {} unsuccessful", grouped(found.len()), grouped(failed));
-    out.text += &output::lines(&[("runs", count)]);
+    let count =
+        format!("{} in total, {} unsuccessful", group_digits(found.len()), group_digits(failed));
+    out.text += &output::key_value_lines(&[("runs", count)]);
     out
 }

@@ -2,15 +2,15 @@
 
 mod recovery;
 
-use crate::archive::ReadKeys;
-use crate::archive::{open_configured, shown, unlock};
+use crate::archive::ReadKeyArgs;
+use crate::archive::{format_time, open_configured, unlock};
 use crate::args::ConnectArgs;
 use crate::configured;
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
 use crate::manifest::Manifest;
-use crate::output::{self, grouped};
-use crate::terminal::{self, Calls};
+use crate::output::{self, group_digits};
+use crate::terminal::{self, CallRunner};
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::config::{self, Cluster};
@@ -24,11 +24,11 @@ use std::path::{Path, PathBuf};
 /// A blank for the reader to fill in.
 const BLANK: &str = "______________________________";
 /// Placeholders for values that are chosen during the recovery or differ between hosts.
-const DATA_DIR: &str = "DATA-DIR";
-const POINT: &str = "POINT";
-const IDENTITY: &str = "IDENTITY-FILE";
+const DATA_DIR_PLACEHOLDER: &str = "DATA-DIR";
+const POINT_PLACEHOLDER: &str = "POINT";
+const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 /// Directory that holds static pod manifests while their pods must not run.
-const STOPPED: &str = "/etc/kubernetes/stopped";
+const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 
 /// Print a disaster recovery runbook for the configured cluster, to keep on paper
 ///
@@ -46,20 +46,20 @@ pub(crate) fn run(_: &RunbookArgs) -> Result<(), Failure> {
         )
         .remedy("add --config FILE"));
     };
-    let known = Known::of(cluster)?;
-    let mut text = known.head()?;
+    let known = RunbookFacts::gather(cluster)?;
+    let mut text = known.header()?;
     for source in &known.sources {
         text += &source.section();
     }
-    text += &known.snapshots();
-    text += &known.one_member();
-    text += &known.all_members();
-    text += &known.files();
-    text += AFTERWARDS;
+    text += &known.snapshots_section();
+    text += &known.replace_section();
+    text += &known.all_members_section();
+    text += &known.host_files_section();
+    text += POST_RECOVERY_SECTION;
     output::print(&text)
 }
 
-const AFTERWARDS: &str = "
+const POST_RECOVERY_SECTION: &str = "
 ## After the recovery
 
 - Run `etcdctl endpoint health --cluster` and `etcdctl endpoint hashkv --cluster`. All members must
@@ -72,18 +72,18 @@ const AFTERWARDS: &str = "
 ";
 
 /// A configured archive, with the result of opening it.
-struct Source<'a> {
+struct RunbookArchive<'a> {
     archive: &'a config::Archive,
     opened: Result<Archive, Failure>,
 }
 
-impl<'a> Source<'a> {
-    fn of(archive: &'a config::Archive) -> Self {
+impl<'a> RunbookArchive<'a> {
+    fn open(archive: &'a config::Archive) -> Self {
         Self { archive, opened: open_configured(archive) }
     }
 
     /// The storage flags that follow the archive's location in a command.
-    fn store(&self) -> String {
+    fn store_flags(&self) -> String {
         let store = &self.archive.store;
         let mut flags = String::new();
         let mut add = |flag: &str, value: Option<String>| {
@@ -99,15 +99,15 @@ impl<'a> Source<'a> {
     }
 
     /// The `--identity` flag, if the archive is encrypted or could not be opened.
-    fn identity(&self) -> String {
+    fn identity_flag(&self) -> String {
         match (&self.opened, self.archive.identities.first()) {
-            (Ok(opened), _) if !opened.is_sealed() => String::new(),
+            (Ok(opened), _) if !opened.is_encrypted() => String::new(),
             (_, Some(path)) => format!(" --identity={}", path.display()),
-            (_, None) => format!(" --identity={IDENTITY}"),
+            (_, None) => format!(" --identity={IDENTITY_PLACEHOLDER}"),
         }
     }
 
-    fn place(&self) -> &str {
+    fn location(&self) -> &str {
         &self.archive.place
     }
 
@@ -139,18 +139,19 @@ impl<'a> Source<'a> {
                 ));
                 if let Some(base) = opened.list().ok().and_then(|it| it.bases.last().cloned()) {
                     let facts = &base.header.facts;
-                    let (revision, at) = (grouped(facts.last.get()), shown(facts.state));
+                    let (revision, at) =
+                        (group_digits(facts.last.get()), format_time(facts.state_at));
                     line(&format!(
                         "Newest base backup at the time of printing: revision {revision}, taken \
                          at {at}"
                     ));
                 }
-                opened.is_sealed()
+                opened.is_encrypted()
             }
             Err(failure) => {
                 line(&format!(
                     "**The archive could not be read at the time of printing**: {}",
-                    failure.what
+                    failure.message
                 ));
                 line(&format!("Archive ID {BLANK}, key fingerprint {BLANK}"));
                 line(&format!(
@@ -165,7 +166,7 @@ impl<'a> Source<'a> {
             return text;
         }
         line("Encrypted: a restore is impossible without one of these private keys");
-        let owners = self.opened.clone().and_then(|it| unlock(it, &ReadKeys::default()));
+        let owners = self.opened.clone().and_then(|it| unlock(it, &ReadKeyArgs::default()));
         for owner in owners.as_ref().map(Archive::recipients).unwrap_or_default() {
             let _ = writeln!(text, "  - the private key for recipient {owner} is kept at: {BLANK}");
         }
@@ -178,28 +179,28 @@ impl<'a> Source<'a> {
 }
 
 /// The facts for the runbook. Missing facts are printed as blanks.
-struct Known<'a> {
+struct RunbookFacts<'a> {
     cluster: &'a Cluster,
-    sources: Vec<Source<'a>>,
+    sources: Vec<RunbookArchive<'a>>,
     id: Option<u64>,
     members: Vec<MemberInfo>,
     version: Option<String>,
     manifest: Option<(PathBuf, Manifest)>,
 }
 
-impl<'a> Known<'a> {
-    fn of(cluster: &'a Cluster) -> Result<Self, Failure> {
+impl<'a> RunbookFacts<'a> {
+    fn gather(cluster: &'a Cluster) -> Result<Self, Failure> {
         let manifest = cluster.manifest.clone();
         let manifest = manifest.map(|path| Manifest::read(&path).map(|read| (path, read)));
         let mut this = Self {
             cluster,
-            sources: cluster.archives.iter().map(Source::of).collect(),
+            sources: cluster.archives.iter().map(RunbookArchive::open).collect(),
             id: None,
             members: Vec::new(),
             version: None,
             manifest: manifest.transpose()?,
         };
-        let calls = Calls::new(terminal::stop_flag()?)?;
+        let calls = CallRunner::new(terminal::stop_flag()?)?;
         let client = connect(&ConnectArgs::default())?.client;
         match calls.wait(client.member_list()) {
             Ok(mut listed) => {
@@ -211,32 +212,32 @@ impl<'a> Known<'a> {
             }
             Err(failure) if failure.code == Code::Interrupted => return Err(failure),
             Err(failure) => {
-                eprintln!("warning: cannot get the cluster's member list: {}", failure.what);
+                eprintln!("warning: cannot get the cluster's member list: {}", failure.message);
             }
         }
         Ok(this)
     }
 
     /// The facts that could not be queried, which the reader must fill in.
-    fn missing(&self) -> Vec<String> {
+    fn missing_facts(&self) -> Vec<String> {
         let mut missing = Vec::new();
         if self.members.is_empty() {
             missing.push("the cluster's member list".to_owned());
         }
         for source in self.sources.iter().filter(|source| source.opened.is_err()) {
-            missing.push(format!("the keys of {}", source.place()));
+            missing.push(format!("the keys of {}", source.location()));
         }
         missing
     }
 
-    fn head(&self) -> Result<String, Failure> {
+    fn header(&self) -> Result<String, Failure> {
         let name = &self.cluster.name;
         let now = Timestamp::now().strftime("%Y-%m-%d %H:%M UTC");
         let id = self.id.map_or_else(|| BLANK.to_owned(), |id| format!("{id:x}"));
         let version = self.version.clone().unwrap_or_else(|| BLANK.to_owned());
-        let (program, digest) = program()?;
+        let (program, digest) = executable_info()?;
         let mut text = format!("# Disaster recovery runbook for {name}\n\n");
-        let missing = self.missing();
+        let missing = self.missing_facts();
         if !missing.is_empty() {
             let missing = missing.join(", ");
             eprintln!("warning: the runbook is incomplete: could not read {missing}");
@@ -261,17 +262,17 @@ impl<'a> Known<'a> {
         if self.members.is_empty() {
             (0..3).for_each(|_| _ = writeln!(text, "| {BLANK} | | {BLANK} | {BLANK} |"));
         }
-        if self.data_dir() == DATA_DIR {
+        if self.data_dir() == DATA_DIR_PLACEHOLDER {
             let _ = writeln!(
                 text,
-                "\n{DATA_DIR} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of \
+                "\n{DATA_DIR_PLACEHOLDER} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of \
                  the running etcd): {BLANK}"
             );
         }
         Ok(text)
     }
 
-    fn snapshots(&self) -> String {
+    fn snapshots_section(&self) -> String {
         let (plain, encrypted): (Vec<_>, Vec<_>) =
             self.cluster.snapshots.iter().partition(|job| job.recipients.is_empty());
         let mut text = String::new();
@@ -286,8 +287,8 @@ impl<'a> Known<'a> {
         if !encrypted.is_empty() {
             let _ = writeln!(
                 text,
-                "\n## Encrypted snapshots\n\nRestore with `rekindle restore --identity={IDENTITY}`. For `etcdutl`, first run \
-                 `age -d -i {IDENTITY}`.\nThe private key is kept at: {BLANK}\n"
+                "\n## Encrypted snapshots\n\nRestore with `rekindle restore --identity={IDENTITY_PLACEHOLDER}`. For `etcdutl`, first run \
+                 `age -d -i {IDENTITY_PLACEHOLDER}`.\nThe private key is kept at: {BLANK}\n"
             );
         }
         for job in encrypted {
@@ -309,63 +310,65 @@ impl<'a> Known<'a> {
     fn data_dir(&self) -> String {
         let named = self.manifest.as_ref().and_then(|(_, read)| read.path_flag("data-dir"));
         let named = named.or_else(|| Some(self.cluster.member.as_ref()?.data_dir.clone()));
-        named.map_or_else(|| DATA_DIR.to_owned(), |path| path.display().to_string())
+        named.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| path.display().to_string())
     }
 
     /// The section on recovering all members. The commands differ only in the member name, so that
     /// all hosts restore the same cluster.
-    fn all_members(&self) -> String {
+    fn all_members_section(&self) -> String {
         let mut text = "\n## The quorum is lost, or the data is wrong\n\n".to_owned();
-        text += &self.all_at_once();
+        text += &self.recover_section();
         text += "1. Stop the agent on every host that runs one: `systemctl stop rekindle`. Existing \
              backups are kept.\n";
         text += "2. **Choose one restore point and use it on every host.** To list the restore \
              points:\n\n";
         for source in &self.sources {
-            let (place, store) = (source.place(), source.store());
+            let (place, store) = (source.location(), source.store_flags());
             let _ = writeln!(text, "       rekindle archive list {place}{store}");
         }
         let _ = writeln!(
             text,
-            "\n   {POINT} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
+            "\n   {POINT_PLACEHOLDER} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
         );
         text += "3. On every host, stop etcd and the clients that write to it:\n\n";
         match &self.manifest {
-            Some((path, _)) => self.of_manifest(&mut text, path),
-            None => self.of_units(&mut text),
+            Some((path, _)) => self.write_static_pod_steps(&mut text, path),
+            None => self.write_systemd_steps(&mut text),
         }
         text += "\nExisting data is moved aside, not deleted. If a restore is interrupted, see \
              `rekindle restore --help` to resume or roll it back.\n";
         text
     }
 
-    fn of_manifest(&self, text: &mut String, path: &Path) {
+    fn write_static_pod_steps(&self, text: &mut String, path: &Path) {
         let folder = path.parent().unwrap_or(Path::new("/")).display();
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let path = path.display();
         let initial = self.initial_cluster();
         let _ = write!(
             text,
-            "       mkdir -p {STOPPED}\n       mv {folder}/kube-apiserver.yaml {path} \
-             {STOPPED}/\n       pgrep -x etcd   # repeat until it prints nothing\n\n4. Restore on \
+            "       mkdir -p {STOPPED_MANIFESTS_DIR}\n       mv {folder}/kube-apiserver.yaml {path} \
+             {STOPPED_MANIFESTS_DIR}/\n       pgrep -x etcd   # repeat until it prints nothing\n\n4. Restore on \
              every host:\n\n"
         );
-        self.restores(
+        self.write_restore_commands(
             text,
-            &[format!("--from-manifest={STOPPED}/{file} --initial-cluster={initial}")],
+            &[format!(
+                "--from-manifest={STOPPED_MANIFESTS_DIR}/{file} --initial-cluster={initial}"
+            )],
         );
         let _ = write!(
             text,
             "\n5. On every host, start etcd first and then the API server:\n\n       mv \
-             {STOPPED}/{file} {path}\n       mv {STOPPED}/kube-apiserver.yaml {folder}/\n"
+             {STOPPED_MANIFESTS_DIR}/{file} {path}\n       mv {STOPPED_MANIFESTS_DIR}/kube-apiserver.yaml {folder}/\n"
         );
     }
 
-    fn of_units(&self, text: &mut String) {
+    fn write_systemd_steps(&self, text: &mut String) {
         let (initial, data_dir) = (self.initial_cluster(), self.data_dir());
         let wal = self.cluster.member.as_ref().and_then(|member| member.wal_dir.as_ref());
         let wal = wal.map(|path| format!(" --wal-dir={}", path.display())).unwrap_or_default();
-        let (stop, start) = self.stop_and_start();
+        let (stop, start) = self.stop_start_commands();
         let flags = |name: &str, urls: &str| {
             format!(
                 "--name={name} --initial-cluster={initial} --initial-advertise-peer-urls={urls} --data-dir={data_dir}{wal}"
@@ -383,26 +386,30 @@ impl<'a> Known<'a> {
             text,
             "       {stop}\n\n4. On each host, run the command with that member's name:\n\n"
         );
-        self.restores(text, &all);
+        self.write_restore_commands(text, &all);
         let _ = write!(text, "\n5. Start etcd on every host:\n\n       {start}\n");
     }
 
     /// Writes the restore commands for every archive, because any of them may be the only one left.
-    fn restores(&self, text: &mut String, flags: &[String]) {
+    fn write_restore_commands(&self, text: &mut String, flags: &[String]) {
         let mut all: Vec<_> = self
             .sources
             .iter()
             .map(|source| {
                 let name = format!("archive {}", source.archive.name);
-                let from = format!("{}@{POINT}{}", source.place(), source.store());
-                (name, from, source.identity())
+                let from =
+                    format!("{}@{POINT_PLACEHOLDER}{}", source.location(), source.store_flags());
+                (name, from, source.identity_flag())
             })
             .collect();
         if all.is_empty() {
             for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
                 if self.cluster.snapshots.iter().any(|job| job.recipients.is_empty() == is_plain) {
-                    let identity =
-                        if is_plain { String::new() } else { format!(" --identity={IDENTITY}") };
+                    let identity = if is_plain {
+                        String::new()
+                    } else {
+                        format!(" --identity={IDENTITY_PLACEHOLDER}")
+                    };
                     all.push((name.to_owned(), "SNAPSHOT-FILE".to_owned(), identity));
                 }
             }
@@ -417,11 +424,12 @@ impl<'a> Known<'a> {
         }
     }
 
-    fn files(&self) -> String {
+    fn host_files_section(&self) -> String {
         let with_files = self.sources.iter().filter(|it| it.archive.host_files.is_some());
         let lines: String = with_files
             .map(|source| {
-                let (place, store, identity) = (source.place(), source.store(), source.identity());
+                let (place, store, identity) =
+                    (source.location(), source.store_flags(), source.identity_flag());
                 format!("    rekindle restore-files {place}{store} --host=NAME --to=/{identity}\n")
             })
             .collect();
@@ -437,7 +445,7 @@ impl<'a> Known<'a> {
 }
 
 /// The path and SHA-256 of the running executable.
-fn program() -> Result<(String, String), Failure> {
+fn executable_info() -> Result<(String, String), Failure> {
     let path = std::env::current_exe()
         .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;
     let failure = |error| Failure::io("reading", &path, &error);

@@ -3,8 +3,8 @@
 use crate::args::StatusArgs;
 use crate::color::Tone;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
-use crate::source::{Access, Kind, Log, Source, Users};
+use crate::output::{self, Output, group_digits};
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions, WalSummary};
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
@@ -12,99 +12,111 @@ use serde_json::{Value, json};
 use std::sync::atomic::AtomicBool;
 
 /// The etcd release series for which compatibility is reported.
-const LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
+const RELEASE_LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
 
 /// The integrity check's result text if it finds no problem.
-pub(crate) const SOUND: &str = "OK: no corruption found in pages or key versions";
+pub(crate) const INTACT_MESSAGE: &str = "OK: no corruption found in pages or key versions";
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
-    let path = args.store.source(args.source.as_deref())?;
+    let path = args.store.source_path(args.source.as_deref())?;
     let (store, keys) = (&args.store, &args.keys);
-    let access =
-        Access { store, spool: args.spool.directory(), keys, point: None, users: Users::OfPoint };
-    let source = Source::open_any(&path, args.wal_dir.as_deref(), &access)?.reading_ahead();
-    if args.verify_hash && matches!(source.kind, Kind::DataDir(_)) {
-        let what =
+    let access = SourceOptions {
+        store,
+        spool: args.spool.directory(),
+        keys,
+        point: None,
+        auth_policy: AuthPolicy::Unchecked,
+    };
+    let source = Source::open_any(&path, args.wal_dir.as_deref(), &access)?.with_read_ahead();
+    if args.verify_hash && matches!(source.kind, SourceKind::DataDir(_)) {
+        let message =
             format!("{} is a data directory, which has no SHA-256 to verify", path.display());
-        return Err(Failure::usage(what).remedy("run the command without --verify-hash"));
+        return Err(Failure::usage(message).remedy("run the command without --verify-hash"));
     }
-    let digest = verify(&source, args.verify_hash);
+    let digest = verify_hash(&source, args.verify_hash);
     let backend = source.backend()?;
-    let at = |error: Error| Failure::from(error).at(&source.path);
+    let at = |error: Error| Failure::from(error).with_path(&source.path);
     let status = match source.records()? {
         Some(mut records) => backend.status_of(&mut records, KeyCount::Remembered)?,
         None => backend.status(KeyCount::Remembered).map_err(at)?,
     };
     // Unreadable metadata buckets are one more finding; the rest of the report is still useful.
     let facts = backend.facts();
-    let cut = source.cut(backend.db().page_size());
-    let report = Report { source: &source, status: &status, facts: &facts, digest: &digest, cut };
+    let cut = source.describe_truncation(backend.db().page_size());
+    let report = StatusReport {
+        source: &source,
+        status: &status,
+        facts: &facts,
+        digest: &digest,
+        truncation: cut,
+    };
     report.output().print(args.output.format())?;
-    report.verdict()
+    report.ensure_intact()
 }
 
 /// The result of the hash check, if it was requested. A missing hash is a failure. A base backup has digests of its own.
-fn verify(source: &Source, wanted: bool) -> Option<Result<Sha256Digest, Failure>> {
-    if wanted && source.require_hash().is_err() {
-        let what = "cannot verify the SHA-256 checksum, because the file has none: it is a db file or a \
+fn verify_hash(source: &Source, is_requested: bool) -> Option<Result<Sha256Digest, Failure>> {
+    if is_requested && source.require_hash().is_err() {
+        let message = "cannot verify the SHA-256 checksum, because the file has none: it is a db file or a \
              truncated snapshot";
-        return Some(Err(Failure::new(Code::BadData, what)));
+        return Some(Err(Failure::new(Code::BadData, message)));
     }
-    let is_snapshot = matches!(source.kind, Kind::Snapshot(_));
-    (wanted && is_snapshot).then(|| source.verify_digest(&AtomicBool::new(false)))
+    let is_snapshot = matches!(source.kind, SourceKind::Snapshot(_));
+    (is_requested && is_snapshot).then(|| source.verify_digest(&AtomicBool::new(false)))
 }
 
 /// Fails if the integrity check finds any corruption in `source`.
-pub(crate) fn check_sound(source: &Source) -> Result<(), Failure> {
+pub(crate) fn ensure_intact(source: &Source) -> Result<(), Failure> {
     let backend = source.backend()?;
     let status = backend.status(KeyCount::Reckoned);
-    let status = status.map_err(|error| Failure::from(error).at(&source.path))?;
-    let (facts, cut) = (backend.facts(), source.cut(backend.db().page_size()));
-    Report { source, status: &status, facts: &facts, digest: &None, cut }.verdict()
+    let status = status.map_err(|error| Failure::from(error).with_path(&source.path))?;
+    let (facts, cut) = (backend.facts(), source.describe_truncation(backend.db().page_size()));
+    StatusReport { source, status: &status, facts: &facts, digest: &None, truncation: cut }
+        .ensure_intact()
 }
 
-struct Report<'a> {
+struct StatusReport<'a> {
     source: &'a Source,
     status: &'a Status,
     facts: &'a Result<Facts, Error>,
     digest: &'a Option<Result<Sha256Digest, Failure>>,
     /// Describes the truncation, if the file is truncated.
-    cut: Option<String>,
+    truncation: Option<String>,
 }
 
-impl Report<'_> {
+impl StatusReport<'_> {
     /// All problems found, one line each.
     fn findings(&self) -> Vec<String> {
         let status = self.status;
-        let mut findings: Vec<_> = self.cut.iter().cloned().collect();
+        let mut findings: Vec<_> = self.truncation.iter().cloned().collect();
         findings.extend(status.report.findings.iter().map(ToString::to_string));
         findings.extend(status.record_damage.iter().map(ToString::to_string));
         findings.extend(self.facts.as_ref().err().map(ToString::to_string));
         if let Some(Err(failure)) = self.digest {
-            findings.push(failure.what.clone());
+            findings.push(failure.message.clone());
         }
         findings
     }
 
     /// Fails with [`Code::BadData`] if any corruption was found.
-    fn verdict(&self) -> Result<(), Failure> {
+    fn ensure_intact(&self) -> Result<(), Failure> {
         let count = self.status.report.findings_total
             + self.status.record_damage_total
-            + u64::from(self.cut.is_some())
+            + u64::from(self.truncation.is_some())
             + u64::from(self.facts.is_err())
             + u64::from(matches!(self.digest, Some(Err(_))));
         if count == 0 {
             return Ok(());
         }
         let first = self.findings().into_iter().next().unwrap_or_default();
-        let what = format!(
+        let message = format!(
             "the database is corrupt (problems found: {}); first problem: {first}",
-            grouped(count)
+            group_digits(count)
         );
-        let failure = Failure::new(Code::BadData, what).at(&self.source.path);
+        let failure = Failure::new(Code::BadData, message).with_path(&self.source.path);
         let costs_nothing = self.status.report.content_damage == 0
             && self.status.record_damage_total == 0
-            && self.cut.is_none()
+            && self.truncation.is_none()
             && self.facts.is_ok()
             && !matches!(self.digest, Some(Err(_)));
         Err(if costs_nothing {
@@ -113,7 +125,7 @@ impl Report<'_> {
                  restore builds a valid database",
             )
         } else if count == 1 && self.digest.is_some() && self.source.require_hash().is_err() {
-            Failure::new(Code::BadData, first).at(&self.source.path).remedy(
+            Failure::new(Code::BadData, first).with_path(&self.source.path).remedy(
                 "fetch the snapshot again; to check only the structure of a db file, omit --verify-hash",
             )
         } else {
@@ -126,7 +138,8 @@ impl Report<'_> {
         let version = self.version();
         // A base backup has no file and no pages.
         let usage = (!self.is_base()).then_some(&status.report.usage);
-        let size = usage.map_or_else(|| "-".to_owned(), |_| output::bytes(status.total_size));
+        let size =
+            usage.map_or_else(|| "-".to_owned(), |_| output::format_bytes(status.total_size));
         let (hash, revision) = (status.hash, status.revision.get());
         let mut out = Output {
             simple: format!("{hash:08x}, {revision}, {}, {size}, {version}", self.live_keys()),
@@ -138,7 +151,7 @@ impl Report<'_> {
         out.add("totalSize", "Size", usage.map(|_| status.total_size));
         out.add("version", "Version", version.clone());
         out.add("records", "Records", status.records);
-        if let Kind::Base(base) = &self.source.kind
+        if let SourceKind::Base(base) = &self.source.kind
             && base.base.erased > 0
         {
             out.add("erasedRecords", "Erased records", base.base.erased);
@@ -151,15 +164,15 @@ impl Report<'_> {
         out.add("kubernetesKeys", "Kubernetes keys", status.kubernetes.live_keys);
         out.add("kubernetesBytes", "Kubernetes bytes", status.kubernetes.bytes);
         out.add("source", "Source", self.source_field());
-        if let Some(entry) = &self.source.entry {
+        if let Some(entry) = &self.source.bundle_entry {
             out.add("entry", "Entry", entry.clone());
         }
         self.add_digest(&mut out);
         if let Ok(facts) = self.facts {
             add_facts(&mut out, facts);
         }
-        if let Kind::DataDir(log) = &self.source.kind {
-            self.add_log(&mut out, log);
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            self.add_wal(&mut out, log);
         }
         let findings = self.findings();
         out.add("sound", "Sound", findings.is_empty());
@@ -172,7 +185,7 @@ impl Report<'_> {
     }
 
     fn is_base(&self) -> bool {
-        matches!(self.source.kind, Kind::Base(_))
+        matches!(self.source.kind, SourceKind::Base(_))
     }
 
     /// The storage version, as etcdutl prints it.
@@ -183,16 +196,16 @@ impl Report<'_> {
 
     fn add_digest(&self, out: &mut Output) {
         let state = match (&self.source.kind, self.digest) {
-            (Kind::Snapshot(_), None) => "not compared",
-            (Kind::Snapshot(_), Some(Ok(_))) => "good",
-            (Kind::Snapshot(_), Some(Err(_))) => "bad",
+            (SourceKind::Snapshot(_), None) => "not compared",
+            (SourceKind::Snapshot(_), Some(Ok(_))) => "good",
+            (SourceKind::Snapshot(_), Some(Err(_))) => "bad",
             _ => "none",
         };
         out.add("sha256", "SHA-256", state);
         out.add("sha256Compared", "SHA-256 compared", matches!(state, "good" | "bad"));
     }
 
-    fn add_log(&self, out: &mut Output, log: &Log) {
+    fn add_wal(&self, out: &mut Output, log: &WalSummary) {
         let state = &log.state;
         // The values are null if the WAL is in another directory.
         let mut add = |json: &str, field: &str, number: u64| {
@@ -201,10 +214,10 @@ impl Report<'_> {
         add("walSegments", "WAL segments", log.segments as u64);
         add("walTerm", "WAL term", state.hard_state.term.0);
         add("walCommit", "WAL commit", state.hard_state.commit.0);
-        add("walBeyond", "Entries not in the db", self.beyond(log));
+        add("walBeyond", "Entries not in the db", self.unapplied_entries(log));
     }
 
-    fn beyond(&self, log: &Log) -> u64 {
+    fn unapplied_entries(&self, log: &WalSummary) -> u64 {
         let applied = self.facts.as_ref().ok().and_then(|facts| facts.consistent_index);
         log.state.beyond(applied.unwrap_or_default())
     }
@@ -225,7 +238,11 @@ impl Report<'_> {
             ("size", self.size_line(size)),
             (
                 "key versions",
-                format!("{} ({} deletions)", grouped(status.records), grouped(status.tombstones)),
+                format!(
+                    "{} ({} deletions)",
+                    group_digits(status.records),
+                    group_digits(status.tombstones)
+                ),
             ),
         ];
         if status.kubernetes.records > 0 {
@@ -234,58 +251,60 @@ impl Report<'_> {
         if let Ok(facts) = self.facts {
             rows.extend(fact_lines(facts));
         }
-        if let Kind::DataDir(log) = &self.source.kind {
-            rows.push(("WAL", self.log_line(log)));
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            rows.push(("WAL", self.wal_line(log)));
         }
         let buckets: Vec<_> = status
             .buckets
             .iter()
             .map(|bucket| {
                 let name = String::from_utf8_lossy(&bucket.name).into_owned();
-                vec![name, grouped(bucket.pairs), output::bytes(bucket.bytes)]
+                vec![name, group_digits(bucket.pairs), output::format_bytes(bucket.bytes)]
             })
             .collect();
         output::table(&header, &[row])
-            + &output::lines(&rows)
+            + &output::key_value_lines(&rows)
             + &output::table(&["BUCKET", "ENTRIES", "SIZE"], &buckets)
     }
 
     fn size_line(&self, size: &str) -> String {
-        if let Kind::Base(base) = &self.source.kind {
-            let bytes = output::bytes(base.size_at_most().1);
-            let at_most = if !base.is_as_saved() { "at most " } else { "" };
+        if let SourceKind::Base(base) = &self.source.kind {
+            let bytes = output::format_bytes(base.max_size().1);
+            let at_most = if !base.is_exactly_base() { "at most " } else { "" };
             return format!("{at_most}{bytes} of key versions");
         }
         let usage = &self.status.report.usage;
         format!(
             "{size}: {} in use, {} free, page size {} bytes",
-            output::bytes(usage.in_use_bytes()),
-            output::bytes(usage.free_bytes()),
+            output::format_bytes(usage.in_use_bytes()),
+            output::format_bytes(usage.free_bytes()),
             usage.page_size
         )
     }
 
     /// The `source` value in output for programs, which must not change.
     fn source_field(&self) -> String {
-        match self.cut {
+        match self.truncation {
             Some(_) => "snapshot or db file that was cut".to_owned(),
             None => self.source.status_field(),
         }
     }
 
     fn source_line(&self) -> String {
-        if self.cut.is_some() {
+        if self.truncation.is_some() {
             return "truncated snapshot or db file".to_owned();
         }
         let digest = match (&self.source.kind, self.digest) {
-            (Kind::Snapshot(_), None) => ", SHA-256 present but not verified (use --verify-hash)",
-            (Kind::Snapshot(_), Some(Ok(_))) => ", SHA-256 verified",
-            (Kind::Snapshot(_), Some(Err(_))) => ", SHA-256 MISMATCH",
-            (Kind::Database, _) => {
+            (SourceKind::Snapshot(_), None) => {
+                ", SHA-256 present but not verified (use --verify-hash)"
+            }
+            (SourceKind::Snapshot(_), Some(Ok(_))) => ", SHA-256 verified",
+            (SourceKind::Snapshot(_), Some(Err(_))) => ", SHA-256 MISMATCH",
+            (SourceKind::Database, _) => {
                 "\nwarning: the integrity of this file cannot be verified; it is not a valid \
                  backup if it was copied while etcd was running"
             }
-            (Kind::DataDir(_) | Kind::Base(_), _) => "",
+            (SourceKind::DataDir(_) | SourceKind::Base(_), _) => "",
         };
         format!("{}{digest}", self.source.describe())
     }
@@ -295,7 +314,7 @@ impl Report<'_> {
         if findings.is_empty() {
             // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
-                (Kind::Snapshot(_), None) => {
+                (SourceKind::Snapshot(_), None) => {
                     "\nthe contents of values are verified only with --verify-hash"
                 }
                 _ => "",
@@ -304,10 +323,10 @@ impl Report<'_> {
                 return "OK: no corruption found in key versions, and all data matches its checksums"
                     .to_owned();
             }
-            return format!("{SOUND}{unproven}");
+            return format!("{INTACT_MESSAGE}{unproven}");
         }
         let shown = 10;
-        let mut lines = vec![format!("CORRUPT: {} problem(s) found", grouped(findings.len()))];
+        let mut lines = vec![format!("CORRUPT: {} problem(s) found", group_digits(findings.len()))];
         lines.extend(findings.iter().take(shown).cloned());
         if findings.len() > shown {
             lines
@@ -327,14 +346,14 @@ impl Report<'_> {
         let records = self.status.records.max(1);
         format!(
             "{} keys, {} key versions ({} %), {}",
-            grouped(share.live_keys.unwrap_or_default()),
-            grouped(share.records),
+            group_digits(share.live_keys.unwrap_or_default()),
+            group_digits(share.records),
             share.records * 100 / records,
-            output::bytes(share.bytes)
+            output::format_bytes(share.bytes)
         )
     }
 
-    fn log_line(&self, log: &Log) -> String {
+    fn wal_line(&self, log: &WalSummary) -> String {
         if log.segments == 0 {
             return "not found in this directory; set --wal-dir".to_owned();
         }
@@ -343,14 +362,14 @@ impl Report<'_> {
             "{} files, term {}, committed up to index {}",
             log.segments, state.hard_state.term, state.hard_state.commit
         );
-        match self.beyond(log) {
+        match self.unapplied_entries(log) {
             0 => line += "; all entries are applied to the database",
             beyond => {
                 line += &format!(
                     "\nwarning: {} WAL entries are not in the database and may include \
                      acknowledged writes; etcd would apply them at startup, but a restore from \
                      this directory would lose them",
-                    grouped(beyond)
+                    group_digits(beyond)
                 );
             }
         }
@@ -367,21 +386,29 @@ fn bucket_json(bucket: &BucketUse) -> Value {
 }
 
 /// The revision, or -1 if there is none, as etcd reports it.
-fn or_minus_one(revision: Option<rekindle_etcd::Revision>) -> i64 {
+fn revision_or_minus_one(revision: Option<rekindle_etcd::Revision>) -> i64 {
     revision.map_or(-1, rekindle_etcd::Revision::get)
 }
 
 fn add_facts(out: &mut Output, facts: &Facts) {
     let compaction = facts.compaction;
-    out.add("compactRevision", "Compact revision", or_minus_one(compaction.revision()));
-    out.add("scheduledCompactRevision", "Scheduled compaction", or_minus_one(compaction.scheduled));
-    out.add("finishedCompactRevision", "Finished compaction", or_minus_one(compaction.finished));
+    out.add("compactRevision", "Compact revision", revision_or_minus_one(compaction.revision()));
+    out.add(
+        "scheduledCompactRevision",
+        "Scheduled compaction",
+        revision_or_minus_one(compaction.scheduled),
+    );
+    out.add(
+        "finishedCompactRevision",
+        "Finished compaction",
+        revision_or_minus_one(compaction.finished),
+    );
     out.add("consistentIndex", "Raft index", facts.consistent_index.map(|index| index.0));
     out.add("term", "Raft term", facts.term.map(|term| term.0));
     let cluster = facts.marks.cluster.map(|version| version.to_string());
     out.add("clusterVersion", "Cluster version", cluster);
     out.add("authEnabled", "Auth enabled", facts.auth.enabled);
-    let boots = LINES.iter().filter(|line| facts.marks.boots_on(**line) == Boots::Yes);
+    let boots = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == Boots::Yes);
     let boots = boots.map(|line| Value::from(line.to_string()));
     out.json.insert("bootsOn".to_owned(), boots.collect());
     let member = |member: &Member| {
@@ -409,9 +436,10 @@ pub(crate) fn alarm_name(kind: AlarmKind) -> String {
 }
 
 /// Describes which etcd version wrote the source, and which versions can start on it.
-pub(crate) fn boots_line(facts: &Facts) -> String {
-    let on = |wanted| {
-        let lines = LINES.iter().filter(|line| facts.marks.boots_on(**line) == wanted);
+pub(crate) fn compatibility_line(facts: &Facts) -> String {
+    let on = |is_requested| {
+        let lines =
+            RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == is_requested);
         lines.map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
     let mut line = format!("written by {}; starts on {}", facts.marks.written_by(), on(Boots::Yes));
@@ -430,7 +458,7 @@ fn fact_lines(facts: &Facts) -> Vec<(&'static str, String)> {
         }
         (Some(compact), _) => format!("up to revision {compact} (unfinished)"),
     };
-    let mut rows = vec![("etcd", boots_line(facts)), ("compacted", compaction)];
+    let mut rows = vec![("etcd", compatibility_line(facts)), ("compacted", compaction)];
     if let Some(index) = facts.consistent_index {
         let term = facts.term.map(|term| format!(", term {term}")).unwrap_or_default();
         rows.push(("raft", format!("index {index}{term}")));

@@ -13,21 +13,21 @@ use tokio::runtime::Runtime;
 pub(crate) use crate::progress::{transferring, watching};
 
 /// Interval for polling the stop flag while waiting.
-const STOP_EVERY: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A flag that SIGINT, SIGTERM and SIGHUP set. A second signal exits the process immediately.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     let own = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     // Under nohup, the command must survive the loss of its terminal.
-    flag_of((!ignores(&own, SIGHUP)).then_some(SIGHUP))
+    register_stop_signals((!ignores_signal(&own, SIGHUP)).then_some(SIGHUP))
 }
 
 /// Like [`stop_flag`], for commands that use SIGHUP for another purpose.
-pub(crate) fn stop_flag_but_hangup() -> Result<Arc<AtomicBool>, Failure> {
-    flag_of(None)
+pub(crate) fn stop_flag_without_sighup() -> Result<Arc<AtomicBool>, Failure> {
+    register_stop_signals(None)
 }
 
-fn flag_of(hangup: Option<i32>) -> Result<Arc<AtomicBool>, Failure> {
+fn register_stop_signals(hangup: Option<i32>) -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
         let code = i32::from(Code::Interrupted as u8);
@@ -41,19 +41,19 @@ fn flag_of(hangup: Option<i32>) -> Result<Arc<AtomicBool>, Failure> {
 }
 
 /// Whether a process ignores a signal, according to its `/proc/PID/status`.
-fn ignores(status: &str, signal: i32) -> bool {
+fn ignores_signal(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
 /// Runs async calls so that the stop flag interrupts them.
-pub(crate) struct Calls {
+pub(crate) struct CallRunner {
     runtime: Runtime,
     stop: Arc<AtomicBool>,
 }
 
-impl Calls {
+impl CallRunner {
     pub(crate) fn new(stop: Arc<AtomicBool>) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {
@@ -70,10 +70,10 @@ impl Calls {
         self.runtime.block_on(async {
             let mut call = pin!(call);
             loop {
-                self.go_on()?;
+                self.check_interrupted()?;
                 tokio::select! {
                     result = &mut call => return result.map_err(Failure::from),
-                    () = tokio::time::sleep(STOP_EVERY) => {}
+                    () = tokio::time::sleep(STOP_POLL_INTERVAL) => {}
                 }
             }
         })
@@ -85,7 +85,7 @@ impl Calls {
     }
 
     /// Fails if the stop flag is set.
-    pub(crate) fn go_on(&self) -> Result<(), Failure> {
+    pub(crate) fn check_interrupted(&self) -> Result<(), Failure> {
         match self.stop.load(Ordering::Relaxed) {
             false => Ok(()),
             true => Err(Failure::interrupted()),
@@ -117,7 +117,7 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
         let _ = to.send(read.map(|_| answer));
     });
     loop {
-        match answer.recv_timeout(STOP_EVERY) {
+        match answer.recv_timeout(STOP_POLL_INTERVAL) {
             Ok(Ok(answer)) if answer.trim() == "yes" => return Ok(()),
             Err(RecvTimeoutError::Timeout) if stop.load(Ordering::Relaxed) => {
                 return Err(Failure::interrupted());
@@ -133,13 +133,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nohup_ignores() {
+    fn detects_signals_ignored_by_nohup() {
         let status =
             |mask: &str| format!("Name:\trekindle\nSigIgn:\t{mask}\nSigCgt:\tffffffffffffffff\n");
-        assert!(ignores(&status("0000000000000001"), SIGHUP));
-        assert!(!ignores(&status("0000000000000001"), SIGTERM));
-        assert!(ignores(&status("0000000000004000"), SIGTERM));
-        assert!(!ignores(&status("0000000000001000"), SIGHUP));
-        assert!(!ignores("", SIGHUP));
+        assert!(ignores_signal(&status("0000000000000001"), SIGHUP));
+        assert!(!ignores_signal(&status("0000000000000001"), SIGTERM));
+        assert!(ignores_signal(&status("0000000000004000"), SIGTERM));
+        assert!(!ignores_signal(&status("0000000000001000"), SIGHUP));
+        assert!(!ignores_signal("", SIGHUP));
     }
 }

@@ -8,7 +8,7 @@ use jiff::{Span, Timestamp, Zoned};
 pub(crate) use rekindle_agent::config::{fill_pattern, parse_duration};
 
 /// The current time as it is written in directory names: `20261120T100000Z`.
-pub(crate) fn for_names() -> String {
+pub(crate) fn filename_timestamp() -> String {
     Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
@@ -33,7 +33,9 @@ fn zone_note(at: &Zoned) -> String {
 
 fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
     let text = text.trim();
-    let parsed = exact(text).or_else(|| calendar(text, now)).or_else(|| age(text, now).map(Ok));
+    let parsed = parse_rfc3339(text)
+        .or_else(|| parse_calendar(text, now))
+        .or_else(|| parse_relative(text, now).map(Ok));
     let cause = match parsed {
         Some(Ok(time)) => return Ok(time),
         Some(Err(cause)) => format!(": {cause}"),
@@ -46,7 +48,7 @@ fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
 }
 
 /// RFC 3339, optionally with a zone name in brackets.
-fn exact(text: &str) -> Option<Result<Timestamp, String>> {
+fn parse_rfc3339(text: &str) -> Option<Result<Timestamp, String>> {
     if let Ok(time) = text.parse() {
         return Some(Ok(time));
     }
@@ -56,7 +58,7 @@ fn exact(text: &str) -> Option<Result<Timestamp, String>> {
 }
 
 /// `now`, `10m`, `10 minutes ago` or `an hour ago`.
-fn age(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn parse_relative(text: &str, now: &Zoned) -> Option<Timestamp> {
     let text = text.to_ascii_lowercase();
     if text == "now" {
         return Some(now.timestamp());
@@ -77,7 +79,7 @@ fn age(text: &str, now: &Zoned) -> Option<Timestamp> {
 
 /// `[WEEKDAY] DAY [TIME] [ZONE]`, as systemd, Go and `date` print it. DAY is a date, `today` or
 /// `yesterday`. A day without a time means its start, as in journalctl.
-fn calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
+fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
     let mut words: Vec<_> = text.split_whitespace().collect();
     if ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(words.first()?) {
         words.remove(0);
@@ -86,9 +88,9 @@ fn calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
     let zone_at = words.iter().skip(1).position(is_zone).map_or(words.len(), |index| index + 1);
     let (zone, named) = match words.split_off(zone_at)[..] {
         [] => (Some(now.time_zone().clone()), None),
-        [name] => (zone_named(name), Some(name)),
+        [name] => (parse_zone(name), Some(name)),
         // Go prints both: "+0100 CET".
-        [offset, _] if offset.starts_with(['+', '-']) => (Some(zone_named(offset)?), None),
+        [offset, _] if offset.starts_with(['+', '-']) => (Some(parse_zone(offset)?), None),
         _ => return None,
     };
     let today = now.with_time_zone(zone.clone().unwrap_or(now.time_zone().clone())).date();
@@ -123,7 +125,7 @@ fn calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
 }
 
 /// `UTC`, an offset such as `+0100`, or an IANA name such as `Europe/Berlin`.
-fn zone_named(name: &str) -> Option<TimeZone> {
+fn parse_zone(name: &str) -> Option<TimeZone> {
     if ["UTC", "GMT", "Z"].iter().any(|utc| name.eq_ignore_ascii_case(utc)) {
         return Some(TimeZone::UTC);
     }
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_and_programs_write_them() {
+    fn parses_common_time_formats() {
         for (expected, texts) in [
             ("2026-07-20T12:00:00Z", &["now", "Now", "2026-07-20 14:00", "today 14:00"][..]),
             ("2026-07-20T11:50:00Z", &["10m", "10 minutes ago", "10m ago", "10 min ago"]),
@@ -198,7 +200,7 @@ mod tests {
             "99999999999 years ago",
         ] {
             let failure = parse(text).unwrap_err();
-            assert!(failure.what.contains("Europe/Berlin (UTC+02:00)"), "{text}: {failure:?}");
+            assert!(failure.message.contains("Europe/Berlin (UTC+02:00)"), "{text}: {failure:?}");
         }
     }
 }

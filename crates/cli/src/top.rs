@@ -6,12 +6,12 @@ use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::output::print;
 use crate::screen::{Screen, quit_flag};
-use crate::terminal::Calls;
+use crate::terminal::CallRunner;
 use crate::time::parse_duration;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::overview::{Standing, headline};
-use rekindle_agent::words::{ago, moment};
+use rekindle_agent::words::{format_age, format_utc};
 use rekindle_browse::printable_text;
 use reqwest::{Certificate, Client, StatusCode};
 use serde::Deserialize;
@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The agent's default address.
-const URL: &str = "http://127.0.0.1:8379";
+const DEFAULT_URL: &str = "http://127.0.0.1:8379";
 /// Environment variable that holds the API token.
-const TOKEN: &str = "REKINDLE_TOKEN";
+const TOKEN_VARIABLE: &str = "REKINDLE_TOKEN";
 /// Request timeout. A healthy agent responds immediately.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Show a live view of an agent's clusters, worst status first
 ///
@@ -52,61 +52,61 @@ pub(crate) struct TopArgs {
 /// The displayed subset of a cluster in the API's response.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Cluster {
+struct ClusterSummary {
     name: String,
     standing: Standing,
     verdict: String,
-    newest: Option<Point>,
-    proofs: Vec<Point>,
+    newest: Option<PointSummary>,
+    proofs: Vec<PointSummary>,
     restore_seconds: Option<f64>,
-    destinations: Vec<Destination>,
-    alarms: Vec<Alarm>,
+    destinations: Vec<DestinationSummary>,
+    alarms: Vec<AlertSummary>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Point {
+struct PointSummary {
     at: Timestamp,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Destination {
+struct DestinationSummary {
     failure: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Alarm {
+struct AlertSummary {
     summary: String,
 }
 
 /// An error response of the API.
 #[derive(Debug, Deserialize)]
-struct Fault {
+struct ApiError {
     error: String,
     remedy: String,
 }
 
 pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> {
-    let agent = Agent::new(args, config)?;
+    let agent = AgentClient::new(args, config)?;
     let quit = quit_flag()?;
-    let calls = Calls::new(Arc::clone(&quit))?;
-    let mut clusters = calls.wait(agent.clusters())?;
+    let calls = CallRunner::new(Arc::clone(&quit))?;
+    let mut clusters = calls.wait(agent.fetch_clusters())?;
     if !color::is_capable(&std::io::stdout()) {
-        let size = Size { columns: usize::MAX, rows: usize::MAX };
-        return print(&(screen(&clusters, Timestamp::now(), size).join("\n") + "\n"));
+        let size = TerminalSize { columns: usize::MAX, rows: usize::MAX };
+        return print(&(render_screen(&clusters, Timestamp::now(), size).join("\n") + "\n"));
     }
     let _screen = Screen::enter(quit)?;
     let mut lost: Option<(Timestamp, Failure)> = None;
     loop {
         let now = Timestamp::now();
-        let mut lines = screen(&clusters, now, Size::of_terminal());
+        let mut lines = render_screen(&clusters, now, TerminalSize::detect());
         if color::is_enabled(&std::io::stdout()) {
             lines = lines.iter().map(|line| highlight(line)).collect();
         }
         if let (Some((since, failure)), Some(first)) = (&lost, lines.first_mut()) {
             *first = format!(
                 "\x1b[7mNo response from the agent since {} UTC: {}\x1b[0m",
-                moment(*since),
-                failure.what
+                format_utc(*since),
+                failure.message
             );
         }
         // Overwriting each line and erasing its remainder avoids flicker.
@@ -114,7 +114,7 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         print(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
         let asked = calls.wait(async {
             tokio::time::sleep(args.every).await;
-            Ok::<_, Failure>(agent.clusters().await)
+            Ok::<_, Failure>(agent.fetch_clusters().await)
         });
         match asked {
             Ok(Ok(found)) => (clusters, lost) = (found, None),
@@ -132,36 +132,36 @@ fn highlight(line: &str) -> String {
         Standing::Warned | Standing::Begins => Tone::Warning,
         Standing::Well => Tone::Good,
     };
-    color::highlight(line, &Standing::ALL.map(|it| (it.word().to_owned(), tone(it))))
+    color::highlight(line, &Standing::ALL.map(|it| (it.label().to_owned(), tone(it))))
 }
 
 /// A client of the agent's API.
-struct Agent {
+struct AgentClient {
     client: Client,
     url: String,
     token: Option<String>,
 }
 
-impl Agent {
+impl AgentClient {
     fn new(args: &TopArgs, config: Option<&Path>) -> Result<Self, Failure> {
         let url = match (&args.url, config) {
             (Some(url), _) => url.clone(),
-            (None, Some(path)) => of_configuration(path)?,
-            (None, None) => URL.to_owned(),
+            (None, Some(path)) => configured_url(path)?,
+            (None, None) => DEFAULT_URL.to_owned(),
         };
         let token = match &args.token_file {
             Some(path) => Some(read_token(path)?),
-            None => std::env::var(TOKEN).ok(),
+            None => std::env::var(TOKEN_VARIABLE).ok(),
         };
         // This fails only if the same provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut client = Client::builder().timeout(ANSWERS_WITHIN);
+        let mut client = Client::builder().timeout(REQUEST_TIMEOUT);
         if let Some(path) = &args.ca {
             let senseless = |_| {
                 Failure::usage(format!("{} is not a valid PEM certificate bundle", path.display()))
             };
             client = client.tls_certs_merge(
-                Certificate::from_pem_bundle(read(path)?.as_bytes()).map_err(senseless)?,
+                Certificate::from_pem_bundle(read_file(path)?.as_bytes()).map_err(senseless)?,
             );
         }
         let client = client.build();
@@ -172,8 +172,8 @@ impl Agent {
         Ok(Self { client, url: url.trim_end_matches('/').to_owned(), token })
     }
 
-    async fn clusters(&self) -> Result<Vec<Cluster>, Failure> {
-        let away = |error: reqwest::Error| {
+    async fn fetch_clusters(&self) -> Result<Vec<ClusterSummary>, Failure> {
+        let unreachable = |error: reqwest::Error| {
             let mut cause: &dyn std::error::Error = &error;
             while let Some(inner) = cause.source() {
                 cause = inner;
@@ -191,18 +191,18 @@ impl Agent {
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
-        let answer = request.send().await.map_err(away)?;
+        let answer = request.send().await.map_err(unreachable)?;
         let status = answer.status();
-        let body = answer.bytes().await.map_err(away)?;
+        let body = answer.bytes().await.map_err(unreachable)?;
         if status == StatusCode::OK
             && let Ok(clusters) = serde_json::from_slice(&body)
         {
             return Ok(clusters);
         }
-        Err(match serde_json::from_slice::<Fault>(&body) {
+        Err(match serde_json::from_slice::<ApiError>(&body) {
             Ok(fault) if status == StatusCode::UNAUTHORIZED => Failure::refused(fault.error)
                 .remedy(format!(
-                    "set {TOKEN} to a valid API token, or specify a token file with --token-file"
+                    "set {TOKEN_VARIABLE} to a valid API token, or specify a token file with --token-file"
                 )),
             Ok(fault) => Failure::refused(fault.error).remedy(fault.remedy),
             Err(_) => Failure::new(
@@ -219,14 +219,14 @@ impl Agent {
 }
 
 /// Reads a text file without its byte order mark.
-fn read(path: &Path) -> Result<String, Failure> {
+fn read_file(path: &Path) -> Result<String, Failure> {
     let text =
         std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {
-    let token = read(path)?;
+    let token = read_file(path)?;
     if token.trim().is_empty() {
         return Err(Failure::usage(format!("token file {} is empty", path.display())));
     }
@@ -234,7 +234,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 }
 
 /// The URL of the local agent, according to its configuration.
-fn of_configuration(path: &Path) -> Result<String, Failure> {
+fn configured_url(path: &Path) -> Result<String, Failure> {
     let config = configured::read(path)?;
     let scheme = if config.http.tls.is_some() { "https" } else { "http" };
     match config.listen().map_err(Failure::usage)? {
@@ -252,13 +252,13 @@ fn of_configuration(path: &Path) -> Result<String, Failure> {
 
 /// Terminal size in characters.
 #[derive(Clone, Copy)]
-struct Size {
+struct TerminalSize {
     columns: usize,
     rows: usize,
 }
 
-impl Size {
-    fn of_terminal() -> Self {
+impl TerminalSize {
+    fn detect() -> Self {
         let found = rustix::termios::tcgetwinsize(std::io::stdout());
         let (columns, rows) = found.map_or((80, 24), |it| (it.ws_col.into(), it.ws_row.into()));
         Self {
@@ -269,7 +269,7 @@ impl Size {
 }
 
 /// Renders the lines of the display.
-fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
+fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize) -> Vec<String> {
     let standings: Vec<_> = clusters.iter().map(|it| it.standing).collect();
     let width = clusters.iter().map(|it| it.name.chars().count()).max().unwrap_or(0).clamp(7, 32);
     let row = |name: &str, state: &str, newest: &str, proven: &str, takes: &str, wrong: &str| {
@@ -280,13 +280,15 @@ fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
         [only] => only.verdict.clone(),
         _ => headline(&standings),
     };
-    let mut lines = vec![verdict, format!("{} UTC", moment(now)), String::new(), head];
+    let mut lines = vec![verdict, format!("{} UTC", format_utc(now)), String::new(), head];
     let room = size.rows.saturating_sub(lines.len() + 1);
     lines.extend(clusters.iter().take(room).map(|it| {
-        let age = |point: Option<&Point>| point.map_or("none".to_owned(), |it| ago(it.at, now));
+        let age = |point: Option<&PointSummary>| {
+            point.map_or("none".to_owned(), |it| format_age(it.at, now))
+        };
         let takes = it.restore_seconds.map_or("-".to_owned(), |time| format!("{time:.1} s"));
         let (newest, proven) = (age(it.newest.as_ref()), age(it.proofs.first()));
-        row(&it.name, it.standing.word(), &newest, &proven, &takes, &it.wrong())
+        row(&it.name, it.standing.label(), &newest, &proven, &takes, &it.worst_problem())
     }));
     if clusters.len() > room {
         lines.push(format!("and {} more", clusters.len() - room));
@@ -296,9 +298,9 @@ fn screen(clusters: &[Cluster], now: Timestamp, size: Size) -> Vec<String> {
     lines.into_iter().map(cut).collect()
 }
 
-impl Cluster {
+impl ClusterSummary {
     /// The cluster's most severe problem, on one line and with control characters escaped.
-    fn wrong(&self) -> String {
+    fn worst_problem(&self) -> String {
         let failure = || self.destinations.iter().find_map(|it| it.failure.as_deref());
         let first = match self.alarms.first() {
             Some(alarm) => &alarm.summary,
@@ -325,13 +327,17 @@ mod tests {
 {"name": "z", "standing": "well", "verdict": "", "newest": {"at": "2026-12-18T10:00:00Z"}, "proofs": [], "restoreSeconds": null,
  "destinations": [], "alarms": []}]"#;
 
-    fn shown(columns: usize, rows: usize) -> Vec<String> {
-        let clusters: Vec<Cluster> = serde_json::from_str(CLUSTERS).unwrap();
-        screen(&clusters, "2026-12-18T10:00:09Z".parse().unwrap(), Size { columns, rows })
+    fn render(columns: usize, rows: usize) -> Vec<String> {
+        let clusters: Vec<ClusterSummary> = serde_json::from_str(CLUSTERS).unwrap();
+        render_screen(
+            &clusters,
+            "2026-12-18T10:00:09Z".parse().unwrap(),
+            TerminalSize { columns, rows },
+        )
     }
 
     #[test]
-    fn the_worst_stands_first() {
+    fn lists_worst_cluster_first() {
         let want = [
             "1 of 3 clusters cannot be restored now.",
             "2026-12-18 10:00:09 UTC",
@@ -341,7 +347,7 @@ mod tests {
             "prod     Warning        9 s ago    2 h ago      6.3 s  one place (and 1 more)",
             "z        Healthy        9 s ago    none             -",
         ];
-        assert_eq!(shown(200, 24), want);
+        assert_eq!(render(200, 24), want);
     }
 
     #[test]
@@ -354,8 +360,8 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_counted() {
-        let shown = shown(20, 6);
+    fn counts_clusters_that_do_not_fit() {
+        let shown = render(20, 6);
         assert_eq!(shown.len(), 6);
         assert_eq!(shown[4..], ["b        No backup", "and 2 more"]);
         assert!(shown.iter().all(|line| line.len() <= 20));

@@ -48,7 +48,7 @@ impl Desk {
 }
 
 #[test]
-fn owners_come_from_a_file_and_are_named() {
+fn recipients_are_read_from_file_and_listed() {
     let desk = Desk::new();
     let (one, other) = (desk.owner("one.txt"), desk.owner("other.txt"));
     let list = format!("# who may read\n{one}\n\n{other}\n{one}\n");
@@ -72,7 +72,7 @@ fn owners_come_from_a_file_and_are_named() {
 
 /// A generated identity is for its owner's eyes, and none is written over another.
 #[test]
-fn a_generated_identity_is_kept_from_others() {
+fn generated_identity_is_private() {
     let desk = Desk::new();
     desk.owner("one.txt");
     let mode = fs::metadata(desk.path("one.txt")).unwrap().permissions().mode();
@@ -113,7 +113,7 @@ fn identities_come_from_the_environment() {
 
 /// One flipped bit of the newest public keys kept everybody from all that the archive has, and its repair from beginning.
 #[test]
-fn public_keys_come_back_from_a_copy() {
+fn public_keys_are_repaired_from_copy() {
     let desk = Desk::new();
     let (one, other) = (desk.owner("one.txt"), desk.owner("other.txt"));
     let identity = [("REKINDLE_IDENTITY", "one.txt")];
@@ -139,7 +139,7 @@ fn public_keys_come_back_from_a_copy() {
 
 /// Nothing opened the archive any more, and so its repair could not even begin.
 #[test]
-fn sealed_keys_that_are_gone_come_back_from_a_copy() {
+fn missing_encrypted_keys_are_repaired_from_copy() {
     let desk = Desk::new();
     let (one, identity) = (desk.owner("one.txt"), [("REKINDLE_IDENTITY", "one.txt")]);
     desk.run(0, &["archive", "init", "a", "--recipient", &one], &[]);

@@ -94,7 +94,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn what_is_no_database_is_said_to_be_what_it_is() {
+fn non_database_input_is_identified() {
     let scene = Scene::new();
     let gzip = [&[0x1f, 0x8b, 8, 0][..], &[7; 5000]].concat();
     for (bytes, want) in [
@@ -118,7 +118,7 @@ fn what_is_no_database_is_said_to_be_what_it_is() {
 }
 
 #[test]
-fn a_file_that_was_cut_is_refused_wherever_that_was() {
+fn rejects_file_truncated_at_any_offset() {
     let scene = Scene::new();
     let whole = a_database();
     // The last page lists free pages and holds no content.
@@ -151,7 +151,7 @@ fn a_leaf(whole: &[u8]) -> usize {
 }
 
 #[test]
-fn a_damaged_page_is_named_and_restored_by_nothing() {
+fn corrupt_page_is_reported_and_never_restored() {
     let scene = Scene::new();
     let mut bytes = a_database();
     let at = a_leaf(&bytes);
@@ -198,7 +198,7 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
 }
 
 #[test]
-fn a_snapshot_that_was_cut_within_its_digest_is_named_so() {
+fn reports_snapshot_truncated_within_digest() {
     let scene = Scene::new();
     let whole = a_database();
     // As many bytes of its 32, and one that leaves them 32 behind a sector but not behind a page.
@@ -221,7 +221,7 @@ fn a_snapshot_that_was_cut_within_its_digest_is_named_so() {
 }
 
 #[test]
-fn of_a_raft_log_that_lies_elsewhere_nothing_is_claimed() {
+fn external_wal_is_reported_as_unchecked() {
     let scene = Scene::new();
     let database = scene.dir.path().join("data/member/snap/db");
     fs::write(database, a_database()).unwrap();
@@ -268,7 +268,7 @@ fn a_database_that_is_locked_is_not_read() {
 }
 
 #[test]
-fn a_bit_that_was_turned_is_found_or_does_no_harm() {
+fn bit_flip_is_detected_or_harmless() {
     let whole = a_database();
     let mut refused = 0;
     for at in (0..whole.len()).step_by(331) {
@@ -291,7 +291,7 @@ fn a_bit_that_was_turned_is_found_or_does_no_harm() {
 }
 
 #[test]
-fn a_capture_that_makes_no_sense_is_refused() {
+fn rejects_invalid_capture_flags() {
     let spool = tempfile::tempdir().unwrap();
     let archive = spool.path().join("none").display().to_string();
     for (flag, value, want) in [
@@ -323,7 +323,7 @@ fn a_spool_within_the_archive_is_refused() {
 
 /// Paths were compared as they were spelt.
 #[test]
-fn a_spool_within_the_archive_is_refused_behind_a_link_too() {
+fn rejects_spool_symlinked_into_archive() {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("archive")).unwrap();
     fs::write(folder.path().join("archive/archive.json"), "{}").unwrap();
@@ -339,7 +339,7 @@ fn a_spool_within_the_archive_is_refused_behind_a_link_too() {
 
 /// Each once wrote a plain file, or said to do what could not be done.
 #[test]
-fn names_that_cannot_mean_an_archive_are_told_apart() {
+fn invalid_archive_names_get_distinct_errors() {
     let directory = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
@@ -367,7 +367,7 @@ fn names_that_cannot_mean_an_archive_are_told_apart() {
 
 /// `rekindle ... 2>&1 | head`: what is being done goes on, and ends as it would.
 #[test]
-fn who_reads_no_more_ends_nothing() {
+fn closed_output_pipe_does_not_abort_command() {
     let (out, reader) = std::os::unix::net::UnixStream::pair().unwrap();
     drop(reader);
     let out = || Stdio::from(std::os::fd::OwnedFd::from(out.try_clone().unwrap()));

@@ -110,7 +110,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn status_says_what_etcdutl_says() {
+fn status_matches_etcdutl() {
     let databases = databases();
     on_all(&databases.cases, |case| {
         let ours = rekindle(&["status", text(&case.source), "-w", "json"]);
@@ -138,7 +138,7 @@ fn status_says_what_etcdutl_says() {
 }
 
 #[test]
-fn hashkv_is_what_etcdutl_computes() {
+fn hashkv_matches_etcdutl() {
     let databases = databases();
     on_all(&databases.cases, |case| {
         if !case.has("key") {
@@ -197,7 +197,7 @@ fn restore(case: &Case) -> Option<(PathBuf, PathBuf)> {
 }
 
 #[test]
-fn restored_content_is_what_etcdutl_restores() {
+fn restored_content_matches_etcdutl() {
     let databases = databases();
     let restored = Mutex::new(Vec::new());
     on_all(&databases.cases, |case| {

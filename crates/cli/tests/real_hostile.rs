@@ -88,7 +88,7 @@ fn is_sound(bytes: &Vec<u8>) -> bool {
 }
 
 #[test]
-fn what_bbolt_rejects_is_rejected() {
+fn rejects_files_that_bbolt_rejects() {
     let directory = TempDir::new().unwrap();
     let (mut rejected, mut ours_only) = (0, 0);
     for seed in 0..BASES {

@@ -150,7 +150,7 @@ fn check_raised(plan: &str, by: &str) {
 }
 
 #[test]
-fn a_backup_that_is_restored_again_comes_out_above_what_was_seen() {
+fn second_restore_bumps_above_served_revisions() {
     let host = Host::new();
     check_raised(&host.restore(0, "saved.db", &[]), "1,000,000,000");
     // No client has seen the restored data yet, so a repeated restore uses the same bump.
@@ -167,7 +167,7 @@ fn a_backup_that_is_restored_again_comes_out_above_what_was_seen() {
 
 /// Otherwise, each host would compute a different bump from its own disk.
 #[test]
-fn hosts_that_restore_separately_are_told_by_how_much() {
+fn separately_restored_hosts_are_given_the_bump_amount() {
     let host = Host::new();
     let members = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
     host.restore(0, "saved.db", &[members]);
@@ -179,7 +179,7 @@ fn hosts_that_restore_separately_are_told_by_how_much() {
 }
 
 #[test]
-fn an_archive_knows_what_was_seen_where_the_disk_is_lost() {
+fn archive_supplies_highest_revision_if_disk_is_lost() {
     let host = Host::new();
     // The restored cluster has a new cluster ID.
     host.archive(&[(1, 1, SAVED, &[]), (0, 2, SEEN, &[])]);
@@ -200,7 +200,7 @@ fn an_archive_knows_what_was_seen_where_the_disk_is_lost() {
 /// Users are also compared with those of successor clusters, so a user who was removed after a
 /// restore is not silently reinstated.
 #[test]
-fn a_user_who_was_removed_after_a_restore_does_not_come_back() {
+fn user_removed_after_restore_is_not_restored() {
     let host = Host::new();
     let both: &[&str] = &["mallory", "root"];
     host.archive(&[(9, 1, 40, both), (8, 1, 50, both), (3, 2, 60, both), (2, 2, 70, &["root"])]);
@@ -219,7 +219,7 @@ fn a_user_who_was_removed_after_a_restore_does_not_come_back() {
 
 /// An etcd that is started on an empty directory also counts as a new cluster.
 #[test]
-fn a_later_cluster_without_passwords_does_not_turn_them_off() {
+fn successor_without_auth_does_not_disable_auth() {
     let host = Host::new();
     let both: &[&str] = &["mallory", "root"];
     host.archive(&[(9, 1, 40, both), (8, 1, 50, &["root"]), (3, 2, 60, &[])]);
@@ -231,7 +231,7 @@ fn a_later_cluster_without_passwords_does_not_turn_them_off() {
 
 /// An abandoned restore must not make the archive's default cluster ambiguous forever.
 #[test]
-fn after_a_rollback_the_first_cluster_is_meant_again() {
+fn selects_original_cluster_after_rollback() {
     let host = Host::new();
     host.archive(&[(240, 1, 40, &[]), (120, 2, SEEN, &[]), (24, 1, 50, &[])]);
     for point in ["", "@10m", "@200h"] {
@@ -242,7 +242,7 @@ fn after_a_rollback_the_first_cluster_is_meant_again() {
 
 /// A time of day such as `16:06` parses as CLUSTER:REVISION, so the error must explain both.
 #[test]
-fn a_time_without_its_date_is_no_cluster() {
+fn time_without_date_is_not_parsed_as_cluster_id() {
     let host = Host::new();
     host.archive(&[(24, 1, 50, &[])]);
     let told = host.restore(6, "archive@16:06", &["--dry-run"]);
@@ -255,7 +255,7 @@ fn a_time_without_its_date_is_no_cluster() {
 /// If the backups from the requested time were pruned, the predecessor cluster must not be restored
 /// instead.
 #[test]
-fn a_time_of_which_nothing_is_left_means_no_other_cluster() {
+fn pruned_time_does_not_select_another_cluster() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
     let began = jiff::Timestamp::try_from(before(48)).unwrap();
@@ -274,7 +274,7 @@ fn a_time_of_which_nothing_is_left_means_no_other_cluster() {
 /// A time before a successor's first base backup may already belong to the successor, so the user
 /// is warned.
 #[test]
-fn of_a_time_between_two_clusters_it_is_told_what_the_later_one_may_have_of_it() {
+fn time_between_clusters_notes_possible_successor_data() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (48, 2, 60, &[])]);
     let told = host.restore(0, "archive@49h", &["--dry-run"]);
@@ -287,7 +287,7 @@ fn of_a_time_between_two_clusters_it_is_told_what_the_later_one_may_have_of_it()
 
 /// The plan must mention later clusters, not only later revisions of the same cluster.
 #[test]
-fn a_plan_tells_that_a_later_cluster_is_left_out() {
+fn plan_reports_omitted_successor_cluster() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
     let later = "all data of the later cluster 2, whose newest base backup is from ";
@@ -301,7 +301,7 @@ fn a_plan_tells_that_a_later_cluster_is_left_out() {
 
 /// The time of such a revision is unknown, so the plan shows neither an estimate nor a duration.
 #[test]
-fn of_a_revision_before_the_first_base_no_time_is_told() {
+fn revision_before_first_base_has_no_time() {
     let host = Host::new();
     host.archive(&[(1, 1, 40, &[])]);
     let told = host.restore(0, "archive@39", &["--dry-run"]);

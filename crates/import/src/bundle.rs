@@ -1,19 +1,19 @@
 //! Selects and extracts one database from a tar or zip file, which may contain several.
 
-use crate::packing::{Packing, UnpackFault, copy, is_database, peek};
+use crate::packing::{Codec, UnpackError, copy_limited, is_database, peek};
 use rekindle_etcd::digest::has_digest;
 use std::io::{self, BufReader, Read, Seek, Write};
 
 /// The first bytes of gzip, zstd, zip, xz, bzip2 and age files.
-const PACKED: [&[u8]; 6] =
+const PACKED_MAGICS: [&[u8]; 6] =
     [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04", b"\xfd7zXZ", b"BZh", b"age-encryption.org/"];
 
 /// The container format of a bundle.
 #[derive(Clone, Copy)]
-pub(crate) enum Format {
+pub(crate) enum BundleFormat {
     Zip,
     /// A tar file, with the compression around it.
-    Tar(Packing),
+    Tar(Codec),
 }
 
 /// An entry of a bundle that begins like a bbolt database.
@@ -37,20 +37,20 @@ impl Database {
 
 /// The entry that was extracted from a bundle, and what was left in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selection {
+pub struct BundleSelection {
     /// The extracted database.
-    pub used: Database,
+    pub extracted: Database,
     /// The other databases.
     pub others: Vec<Database>,
     /// Whether the extracted database belongs to a data directory whose WAL is in the bundle, too.
     pub has_wal: bool,
     /// The names of compressed or encrypted entries. They may contain snapshots, and are not opened.
-    pub packed: Vec<String>,
+    pub packed_entries: Vec<String>,
 }
 
 /// Why no database of a bundle was selected.
 #[derive(Debug, thiserror::Error)]
-pub enum SelectFault {
+pub enum SelectError {
     /// Several databases are equally suitable.
     #[error("the file contains more than one etcd database")]
     Ambiguous,
@@ -64,70 +64,78 @@ pub enum SelectFault {
 
 /// The result of one pass over a bundle.
 #[derive(Default)]
-struct Contents {
+struct BundleContents {
     databases: Vec<Database>,
     /// The directories that contain `wal/*.wal`, each with a trailing slash or empty.
     wal_parents: Vec<String>,
-    packed: Vec<String>,
+    packed_entries: Vec<String>,
     /// The position of the entry that is in the output, if it was copied completely.
     extracted: Option<usize>,
     /// The first read error.
-    damage: Option<io::Error>,
+    read_error: Option<io::Error>,
 }
 
 /// Writes the database called `entry` to `out`. Without a name it is the only database, or else the only complete
 /// snapshot.
 pub(crate) fn extract(
     mut input: impl Read + Seek + Send,
-    format: Format,
+    format: BundleFormat,
     entry: Option<&str>,
     out: &mut (impl Write + Seek),
-    most: u64,
-) -> Result<Selection, UnpackFault> {
+    max_bytes: u64,
+) -> Result<BundleSelection, UnpackError> {
     let entry = entry.map(|name| name.trim_start_matches("./"));
     // The first candidate is extracted during the listing, so the usual bundle is decompressed only once.
     let is_candidate =
-        |found: &Database| entry.is_none_or(|name| name == found.name) && found.bytes <= most;
+        |found: &Database| entry.is_none_or(|name| name == found.name) && found.bytes <= max_bytes;
     let mut contents = scan(&mut input, format, is_candidate, out)?;
     let used = contents.select(entry)?;
-    if used.bytes > most {
-        return Err(UnpackFault::TooLarge { most });
+    if used.bytes > max_bytes {
+        return Err(UnpackError::TooLarge { most: max_bytes });
     }
     if contents.extracted != Some(used.position) {
         out.rewind()?;
         let again = scan(&mut input, format, |found| *found == used, out)?;
         if again.extracted.is_none() {
-            return Err(again.damage.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into()).into());
+            return Err(again
+                .read_error
+                .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
+                .into());
         }
     }
     let member = used.name.strip_suffix("snap/db");
     let has_wal = contents.wal_parents.iter().any(|parent| Some(parent.as_str()) == member);
     contents.databases.retain(|other| *other != used);
-    Ok(Selection { used, others: contents.databases, has_wal, packed: contents.packed })
+    Ok(BundleSelection {
+        extracted: used,
+        others: contents.databases,
+        has_wal,
+        packed_entries: contents.packed_entries,
+    })
 }
 
-impl Contents {
-    fn select(&mut self, entry: Option<&str>) -> Result<Database, UnpackFault> {
+impl BundleContents {
+    fn select(&mut self, entry: Option<&str>) -> Result<Database, UnpackError> {
         let all = &self.databases;
         if let Some(named) = all.iter().find(|found| Some(found.name.as_str()) == entry) {
             return Ok(named.clone());
         }
         let snapshots: Vec<_> = all.iter().filter(|found| found.is_snapshot()).collect();
-        let fault = match (self.damage.take(), all.as_slice(), snapshots.as_slice()) {
+        let fault = match (self.read_error.take(), all.as_slice(), snapshots.as_slice()) {
             (Some(damage), [], _) => return Err(damage.into()),
-            (None, [], _) => return Err(UnpackFault::NoSnapshot),
-            (Some(damage), ..) => SelectFault::Incomplete(damage),
-            _ if entry.is_some() => SelectFault::NoSuchEntry,
+            (None, [], _) => return Err(UnpackError::NoSnapshot),
+            (Some(damage), ..) => SelectError::Incomplete(damage),
+            _ if entry.is_some() => SelectError::NoSuchEntry,
             (None, [only], _) | (None, _, &[only]) => return Ok(only.clone()),
-            _ => SelectFault::Ambiguous,
+            _ => SelectError::Ambiguous,
         };
-        Err(UnpackFault::NotSelected { fault, databases: all.clone() })
+        Err(UnpackError::NotSelected { fault, databases: all.clone() })
     }
 }
 
 /// One pass over a bundle. It extracts the first database that `is_wanted` accepts.
-struct Scan<'a, F, W> {
-    contents: Contents,
+struct BundleScan<'a, F, W> {
+    contents: BundleContents,
     is_wanted: F,
     /// `None` once an extraction has started.
     out: Option<&'a mut W>,
@@ -135,23 +143,23 @@ struct Scan<'a, F, W> {
 
 fn scan<W: Write>(
     mut input: impl Read + Seek + Send,
-    format: Format,
+    format: BundleFormat,
     is_wanted: impl Fn(&Database) -> bool,
     out: &mut W,
-) -> Result<Contents, UnpackFault> {
+) -> Result<BundleContents, UnpackError> {
     input.rewind()?;
     let input = BufReader::new(input);
-    let mut scan = Scan { contents: Contents::default(), is_wanted, out: Some(out) };
+    let mut scan = BundleScan { contents: BundleContents::default(), is_wanted, out: Some(out) };
     let result = match format {
-        Format::Zip => scan.zip(input),
-        Format::Tar(packing) => scan.tar(packing.open(input)?),
+        BundleFormat::Zip => scan.scan_zip(input),
+        BundleFormat::Tar(packing) => scan.scan_tar(packing.decompress(input)?),
     };
-    scan.note_damage(result)?;
+    scan.record_read_error(result)?;
     Ok(scan.contents)
 }
 
-impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
-    fn zip(&mut self, input: impl Read + Seek) -> Result<(), UnpackFault> {
+impl<F: Fn(&Database) -> bool, W: Write> BundleScan<'_, F, W> {
+    fn scan_zip(&mut self, input: impl Read + Seek) -> Result<(), UnpackError> {
         let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let mut archive = zip::ZipArchive::new(input).map_err(damaged)?;
         for position in 0..archive.len() {
@@ -160,19 +168,19 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
                 Err(error) => Err(damaged(error).into()),
             };
             // Entries of a zip file are independent, so the later ones may still be readable.
-            self.note_damage(result)?;
+            self.record_read_error(result)?;
         }
         Ok(())
     }
 
-    fn tar(&mut self, input: impl Read) -> Result<(), UnpackFault> {
+    fn scan_tar(&mut self, input: impl Read) -> Result<(), UnpackError> {
         for (position, file) in tar::Archive::new(input).entries()?.enumerate() {
             let file = file?;
             let path = file.path_bytes();
             let is_velero =
                 path.starts_with(b"metadata/version") || path.starts_with(b"resources/");
             if is_velero && self.contents.databases.is_empty() {
-                return Err(UnpackFault::Other {
+                return Err(UnpackError::Unsupported {
                     what: "a Velero backup, which contains Kubernetes objects as JSON and no etcd \
                            database",
                     remedy: "restore this backup with Velero",
@@ -190,14 +198,14 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
         name: String,
         bytes: u64,
         mut content: impl Read,
-    ) -> Result<(), UnpackFault> {
+    ) -> Result<(), UnpackError> {
         if let Some((parent, _)) = name.rsplit_once("wal/").filter(|_| name.ends_with(".wal")) {
             self.contents.wal_parents.push(parent.to_owned());
         }
         let head = peek(&mut content)?;
         if !is_database(&head) {
-            if PACKED.iter().any(|magic| head.starts_with(magic)) {
-                self.contents.packed.push(name);
+            if PACKED_MAGICS.iter().any(|magic| head.starts_with(magic)) {
+                self.contents.packed_entries.push(name);
             }
             return Ok(());
         }
@@ -206,9 +214,9 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
         self.contents.databases.retain(|earlier| earlier.name != found.name);
         self.contents.databases.push(found.clone());
         let Some(out) = self.out.take_if(|_| (self.is_wanted)(&found)) else { return Ok(()) };
-        match copy(head.as_slice().chain(content), out, bytes) {
+        match copy_limited(head.as_slice().chain(content), out, bytes) {
             Ok(copied) if copied == bytes => self.contents.extracted = Some(position),
-            Ok(_) | Err(UnpackFault::TooLarge { .. }) => {
+            Ok(_) | Err(UnpackError::TooLarge { .. }) => {
                 let what = format!(
                     "size mismatch: {} should have {bytes} bytes, but has a different size",
                     found.name
@@ -221,10 +229,10 @@ impl<F: Fn(&Database) -> bool, W: Write> Scan<'_, F, W> {
     }
 
     /// Records a read error, which does not prevent the extraction of an entry that is selected by name.
-    fn note_damage(&mut self, result: Result<(), UnpackFault>) -> Result<(), UnpackFault> {
+    fn record_read_error(&mut self, result: Result<(), UnpackError>) -> Result<(), UnpackError> {
         match result {
-            Err(UnpackFault::Io(error)) if error.kind() != io::ErrorKind::StorageFull => {
-                self.contents.damage.get_or_insert(error);
+            Err(UnpackError::Io(error)) if error.kind() != io::ErrorKind::StorageFull => {
+                self.contents.read_error.get_or_insert(error);
                 Ok(())
             }
             result => result,

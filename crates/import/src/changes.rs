@@ -18,15 +18,15 @@ use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::io::{self, Read};
 
-const DIGEST: usize = 32;
+const DIGEST_BYTES: usize = 32;
 /// Number of bytes to read at once.
-const PIECE: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 /// Maximum size of one change in bytes. etcd's default request limit is 1.5 MiB.
-const CHANGE_MAX: usize = 256 << 20;
+const CHANGE_BYTES_MAX: usize = 256 << 20;
 
 /// One change of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct DeltaChange {
     /// The key.
     pub key: Vec<u8>,
     /// The new value. Empty for a delete.
@@ -42,10 +42,10 @@ pub struct Change {
     /// Whether the change deletes the key.
     pub is_delete: bool,
     /// Time at which etcdbrctl received the change, in milliseconds since 1970.
-    pub at: i64,
+    pub received_ms: i64,
 }
 
-impl Change {
+impl DeltaChange {
     /// Returns the change as an etcd key-value record.
     #[must_use]
     pub fn kv(&self) -> KeyValue<'_> {
@@ -63,7 +63,7 @@ impl Change {
 /// An error in reading a delta snapshot.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum ChangesFault {
+pub enum DeltaError {
     /// Reading or decompressing the input failed.
     #[error("{0}")]
     Read(#[from] io::Error),
@@ -77,7 +77,7 @@ pub enum ChangesFault {
     },
     /// A change has an invalid field: bad base64, an invalid time or a negative number.
     #[error("change {number} has an invalid {what}")]
-    Senseless {
+    InvalidField {
         /// Position of the change in the list, starting at 1.
         number: u64,
         /// Name of the invalid field.
@@ -85,27 +85,27 @@ pub enum ChangesFault {
     },
     /// The trailing SHA-256 does not match the contents.
     #[error("SHA-256 checksum mismatch: the delta snapshot is corrupt or truncated")]
-    Digest,
+    ChecksumMismatch,
 }
 
 #[derive(Deserialize)]
-struct Line<'a> {
+struct RawEntry<'a> {
     #[serde(borrow, rename = "etcdEvent")]
-    event: Event<'a>,
+    event: RawEvent<'a>,
     #[serde(borrow)]
     time: Cow<'a, str>,
 }
 
 #[derive(Deserialize)]
-struct Event<'a> {
+struct RawEvent<'a> {
     #[serde(default, rename = "type")]
     kind: i32,
     #[serde(borrow)]
-    kv: Kv<'a>,
+    kv: RawKeyValue<'a>,
 }
 
 #[derive(Deserialize)]
-struct Kv<'a> {
+struct RawKeyValue<'a> {
     #[serde(borrow, default)]
     key: Cow<'a, str>,
     #[serde(default)]
@@ -121,68 +121,77 @@ struct Kv<'a> {
 }
 
 /// A streaming reader for the changes in a delta snapshot.
-pub struct Changes<R> {
+pub struct DeltaReader<R> {
     input: R,
     /// Buffered input. Its last 32 bytes may be the digest.
     buffer: Vec<u8>,
-    at: usize,
-    has_ended: bool,
+    position: usize,
+    is_eof: bool,
     digest: Sha256,
     /// Number of changes read so far.
-    number: u64,
-    state: State,
+    count: u64,
+    state: ReaderState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Begin,
+enum ReaderState {
+    Start,
     /// At least one change has been read.
-    Between,
+    InList,
     End,
 }
 
-impl<R: Read> Changes<R> {
+impl<R: Read> DeltaReader<R> {
     /// Creates a reader for decompressed `input`.
     pub fn new(input: R) -> Self {
         let (buffer, digest) = (Vec::new(), Sha256::new());
-        Self { input, buffer, at: 0, has_ended: false, digest, number: 0, state: State::Begin }
+        Self {
+            input,
+            buffer,
+            position: 0,
+            is_eof: false,
+            digest,
+            count: 0,
+            state: ReaderState::Start,
+        }
     }
 
     /// Returns the next change, or `None` after the end of the list and a successful checksum
     /// check.
     ///
     /// # Errors
-    /// Returns a [`ChangesFault`] if the input is unreadable, malformed or corrupt.
-    pub fn next_change(&mut self) -> Result<Option<Change>, ChangesFault> {
-        if self.state == State::End {
+    /// Returns a [`DeltaError`] if the input is unreadable, malformed or corrupt.
+    pub fn next_change(&mut self) -> Result<Option<DeltaChange>, DeltaError> {
+        if self.state == ReaderState::End {
             return Ok(None);
         }
-        let sign = self.sign()?;
+        let sign = self.peek_byte()?;
         match (self.state, sign) {
             // An empty delta snapshot is `[]`, or `null`, which is how Go encodes a nil slice.
-            (State::Begin, Some(b'[')) => self.at += 1,
-            (State::Between, Some(b',')) => self.at += 1,
-            (State::Between, Some(b']')) => return self.end(1),
-            (State::Begin, Some(b'n')) => return self.end(4),
-            _ => return Err(self.fault("expected a JSON list of changes")),
+            (ReaderState::Start, Some(b'[')) => self.position += 1,
+            (ReaderState::InList, Some(b',')) => self.position += 1,
+            (ReaderState::InList, Some(b']')) => return self.finish(1),
+            (ReaderState::Start, Some(b'n')) => return self.finish(4),
+            _ => return Err(self.parse_error("expected a JSON list of changes")),
         }
-        if self.state == State::Begin && self.sign()? == Some(b']') {
-            return self.end(1);
+        if self.state == ReaderState::Start && self.peek_byte()? == Some(b']') {
+            return self.finish(1);
         }
-        self.state = State::Between;
-        self.number += 1;
+        self.state = ReaderState::InList;
+        self.count += 1;
         loop {
-            let content = self.buffer.get(self.at..self.content_end()).unwrap_or_default();
-            let mut lines = serde_json::Deserializer::from_slice(content).into_iter::<Line<'_>>();
+            let content = self.buffer.get(self.position..self.content_end()).unwrap_or_default();
+            let mut lines =
+                serde_json::Deserializer::from_slice(content).into_iter::<RawEntry<'_>>();
             let fault = match lines.next() {
                 Some(Ok(line)) => {
-                    let change = change_of(&line, self.number)?;
-                    self.at += lines.byte_offset();
+                    let change = decode_change(&line, self.count)?;
+                    self.position += lines.byte_offset();
                     return Ok(Some(change));
                 }
                 Some(Err(error)) if !error.is_eof() => error.to_string(),
-                _ if self.has_ended => "the delta snapshot is truncated".to_owned(),
-                _ if content.len() > CHANGE_MAX => {
+                _ if self.is_eof => "the delta snapshot is truncated".to_owned(),
+                _ if content.len() > CHANGE_BYTES_MAX => {
                     "the change exceeds the size limit of 256 MiB".to_owned()
                 }
                 _ => {
@@ -190,20 +199,20 @@ impl<R: Read> Changes<R> {
                     continue;
                 }
             };
-            return Err(self.fault(&fault));
+            return Err(self.parse_error(&fault));
         }
     }
 
     /// Skips whitespace and returns the next byte without consuming it.
-    fn sign(&mut self) -> Result<Option<u8>, ChangesFault> {
+    fn peek_byte(&mut self) -> Result<Option<u8>, DeltaError> {
         loop {
-            let content = self.buffer.get(self.at..self.content_end()).unwrap_or_default();
+            let content = self.buffer.get(self.position..self.content_end()).unwrap_or_default();
             match content.iter().position(|byte| !byte.is_ascii_whitespace()) {
                 Some(spaces) => {
-                    self.at += spaces;
-                    return Ok(self.buffer.get(self.at).copied());
+                    self.position += spaces;
+                    return Ok(self.buffer.get(self.position).copied());
                 }
-                None if self.has_ended => return Ok(None),
+                None if self.is_eof => return Ok(None),
                 None => self.fill()?,
             }
         }
@@ -211,48 +220,48 @@ impl<R: Read> Changes<R> {
 
     /// Returns the length of the buffer's part that cannot be the digest.
     fn content_end(&self) -> usize {
-        self.buffer.len().saturating_sub(DIGEST)
+        self.buffer.len().saturating_sub(DIGEST_BYTES)
     }
 
-    fn fill(&mut self) -> Result<(), ChangesFault> {
-        self.buffer.drain(..self.at.min(self.buffer.len()));
-        self.at = 0;
+    fn fill(&mut self) -> Result<(), DeltaError> {
+        self.buffer.drain(..self.position.min(self.buffer.len()));
+        self.position = 0;
         let known = self.content_end();
         // Double the buffer each time, so that a long change is not parsed again for every read.
-        let more = PIECE.max(self.buffer.len());
+        let more = READ_BYTES.max(self.buffer.len());
         let got = self.input.by_ref().take(more as u64).read_to_end(&mut self.buffer)?;
-        self.has_ended = got < more;
+        self.is_eof = got < more;
         let new = self.buffer.get(known..self.content_end()).unwrap_or_default();
         self.digest.update(new);
         Ok(())
     }
 
     /// Consumes the last `bytes` bytes of the list, and checks that only a matching digest follows.
-    fn end(&mut self, bytes: usize) -> Result<Option<Change>, ChangesFault> {
-        self.at += bytes;
-        while !self.has_ended {
+    fn finish(&mut self, bytes: usize) -> Result<Option<DeltaChange>, DeltaError> {
+        self.position += bytes;
+        while !self.is_eof {
             self.fill()?;
         }
-        self.state = State::End;
+        self.state = ReaderState::End;
         let digest = std::mem::take(&mut self.digest).finalize();
-        let is_all = self.sign()?.is_none();
+        let is_all = self.peek_byte()?.is_none();
         match self.buffer.get(self.content_end()..) {
             Some(stated) if is_all && stated == digest.as_slice() => Ok(None),
-            _ => Err(ChangesFault::Digest),
+            _ => Err(DeltaError::ChecksumMismatch),
         }
     }
 
-    fn fault(&self, fault: &str) -> ChangesFault {
-        ChangesFault::Json { number: self.number.max(1), fault: fault.to_owned() }
+    fn parse_error(&self, fault: &str) -> DeltaError {
+        DeltaError::Json { number: self.count.max(1), fault: fault.to_owned() }
     }
 }
 
-fn change_of(line: &Line<'_>, number: u64) -> Result<Change, ChangesFault> {
-    let senseless = |what| ChangesFault::Senseless { number, what };
-    let Event { kind, kv } = &line.event;
-    let decode = |text: &str, what| STANDARD.decode(text).map_err(|_| senseless(what));
-    let at = line.time.parse::<Timestamp>().map_err(|_| senseless("time"))?;
-    let change = Change {
+fn decode_change(line: &RawEntry<'_>, number: u64) -> Result<DeltaChange, DeltaError> {
+    let invalid_field = |what| DeltaError::InvalidField { number, what };
+    let RawEvent { kind, kv } = &line.event;
+    let decode = |text: &str, what| STANDARD.decode(text).map_err(|_| invalid_field(what));
+    let at = line.time.parse::<Timestamp>().map_err(|_| invalid_field("time"))?;
+    let change = DeltaChange {
         key: decode(&kv.key, "key")?,
         value: decode(&kv.value, "value")?,
         create_revision: kv.create_revision,
@@ -260,14 +269,14 @@ fn change_of(line: &Line<'_>, number: u64) -> Result<Change, ChangesFault> {
         version: kv.version,
         lease: kv.lease,
         is_delete: *kind == 1,
-        at: at.as_millisecond(),
+        received_ms: at.as_millisecond(),
     };
     let is_known = (0..=1).contains(kind);
     let numbers = [change.create_revision, change.version];
     match change.revision > 0 && is_known && numbers.iter().all(|number| *number >= 0) {
         true if !change.key.is_empty() => Ok(change),
-        true => Err(senseless("key")),
-        false => Err(senseless("type or revision")),
+        true => Err(invalid_field("key")),
+        false => Err(invalid_field("type or revision")),
     }
 }
 
@@ -276,14 +285,14 @@ mod tests {
     use super::*;
 
     /// Builds a delta snapshot as etcdbrctl writes it.
-    fn object(json: &str) -> Vec<u8> {
+    fn delta_snapshot(json: &str) -> Vec<u8> {
         let mut bytes = json.as_bytes().to_vec();
         bytes.extend_from_slice(&Sha256::digest(json.as_bytes()));
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Result<Vec<Change>, ChangesFault> {
-        let (mut changes, mut found) = (Changes::new(bytes), Vec::new());
+    fn read_all(bytes: &[u8]) -> Result<Vec<DeltaChange>, DeltaError> {
+        let (mut changes, mut found) = (DeltaReader::new(bytes), Vec::new());
         while let Some(change) = changes.next_change()? {
             found.push(change);
         }
@@ -298,49 +307,59 @@ mod tests {
     }
 
     #[test]
-    fn changes_as_etcdbrctl_writes_them() {
+    fn parses_etcdbrctl_delta() {
         let delete = r#"{"etcdEvent":{"type":1,"kv":{"key":"YQ==","mod_revision":8}},"time":"2026-11-20T10:00:01Z"}"#;
-        let found = read(&object(&format!("[{},{delete}]", put("a", 7, b"v")))).unwrap();
-        let want = Change {
+        let found =
+            read_all(&delta_snapshot(&format!("[{},{delete}]", put("a", 7, b"v")))).unwrap();
+        let want = DeltaChange {
             key: b"a".to_vec(),
             value: b"v".to_vec(),
             create_revision: 2,
             revision: 7,
             version: 1,
-            at: 1_795_165_200_123,
-            ..Change::default()
+            received_ms: 1_795_165_200_123,
+            ..DeltaChange::default()
         };
         assert_eq!(found[0], want);
         let (key, at) = (b"a".to_vec(), 1_795_168_801_000);
-        assert_eq!(found[1], Change { key, revision: 8, is_delete: true, at, ..Change::default() });
-        assert_eq!(read(&object("[]")).unwrap(), []);
-        assert_eq!(read(&object("null")).unwrap(), []);
+        assert_eq!(
+            found[1],
+            DeltaChange {
+                key,
+                revision: 8,
+                is_delete: true,
+                received_ms: at,
+                ..DeltaChange::default()
+            }
+        );
+        assert_eq!(read_all(&delta_snapshot("[]")).unwrap(), []);
+        assert_eq!(read_all(&delta_snapshot("null")).unwrap(), []);
     }
 
     /// A read can end in the middle of a change.
     #[test]
-    fn long_changes_come_whole() {
+    fn reads_changes_across_buffer_boundaries() {
         let value = vec![7; 3 << 20];
         let changes: Vec<_> = (2..5).map(|revision| put("k", revision, &value)).collect();
-        let found = read(&object(&format!("[{}]", changes.join(",")))).unwrap();
+        let found = read_all(&delta_snapshot(&format!("[{}]", changes.join(",")))).unwrap();
         assert!(found.iter().all(|change| change.value == value));
         assert_eq!(found.len(), 3);
     }
 
     #[test]
-    fn what_is_no_such_object_is_refused() {
-        let good = object(&format!("[{}]", put("a", 7, b"v")));
+    fn rejects_malformed_delta() {
+        let good = delta_snapshot(&format!("[{}]", put("a", 7, b"v")));
         for length in 0..good.len() {
-            assert!(read(&good[..length]).is_err(), "cut at {length}");
+            assert!(read_all(&good[..length]).is_err(), "cut at {length}");
         }
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1;
-            assert!(read(&bad).is_err(), "changed at {at}");
+            assert!(read_all(&bad).is_err(), "changed at {at}");
         }
         let check = |json: &str, want: &str| {
-            let said = read(&object(json)).unwrap_err().to_string();
-            assert!(said.contains(want), "{said}");
+            let message = read_all(&delta_snapshot(json)).unwrap_err().to_string();
+            assert!(message.contains(want), "{message}");
         };
         check("{}", "list of changes");
         check("[1]", "cannot parse change 1");

@@ -1,10 +1,10 @@
 //! Readers for the backups and settings of other tools.
 //!
-//! - [`SetName`], [`Set`]: the full and delta snapshots of etcdbrctl (Gardener's
+//! - [`SnapshotName`], [`SnapshotChain`]: the full and delta snapshots of etcdbrctl (Gardener's
 //!   etcd-backup-restore), identified by object name.
-//! - [`Changes`]: a streaming reader for a delta snapshot.
+//! - [`DeltaReader`]: a streaming reader for a delta snapshot.
 //! - [`unpack`]: extracts a snapshot from a compressed, tar or zip file.
-//! - [`time_of_name`]: a snapshot's time from its file name, for files whose timestamp is lost.
+//! - [`time_from_name`]: a snapshot's time from its file name, for files whose timestamp is lost.
 //! - [`untar`]: the host files that OpenShift stores next to its snapshot.
 //! - [`convert`]: translates another tool's settings into a Rekindle configuration.
 //!
@@ -24,10 +24,10 @@ mod resources;
 mod set;
 mod settings;
 
-pub use bundle::{Database, SelectFault, Selection};
-pub use changes::{Change, Changes, ChangesFault};
-pub use named::time_of_name;
-pub use packing::{Packing, UnpackFault, Unpacked, is_packed, unpack};
-pub use resources::{TarEntry, TarKind, Untarred, untar};
-pub use set::{Kind, Set, SetFault, SetName};
-pub use settings::{ConvertFault, Form, convert};
+pub use bundle::{BundleSelection, Database, SelectError};
+pub use changes::{DeltaChange, DeltaError, DeltaReader};
+pub use named::time_from_name;
+pub use packing::{Codec, UnpackError, Unpacked, is_packed, unpack};
+pub use resources::{TarContents, TarEntry, TarKind, untar};
+pub use set::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};
+pub use settings::{ConvertError, OutputForm, convert};

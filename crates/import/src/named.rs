@@ -10,7 +10,7 @@ const UNIX_DIGITS: usize = 10;
 /// timestamp (`etcd-snapshot-n1-1700000000`). OpenShift, Talos and scripts use a date with an
 /// optional time, which is read as UTC and may therefore be off by half a day.
 #[must_use]
-pub fn time_of_name(name: &str) -> Option<i64> {
+pub fn time_from_name(name: &str) -> Option<i64> {
     let own = name.rsplit('/').next()?;
     let mut numbers = own.split(|c: char| !c.is_ascii_digit());
     if let Some(seconds) = numbers.find(|it| it.len() == UNIX_DIGITS && it.starts_with('1')) {
@@ -19,7 +19,7 @@ pub fn time_of_name(name: &str) -> Option<i64> {
     let mut rest = own;
     while let Some(begins) = rest.find(|c: char| c.is_ascii_digit()) {
         rest = rest.get(begins..)?;
-        if let Some(time) = date(rest) {
+        if let Some(time) = parse_date(rest) {
             return Some(time);
         }
         rest = rest.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -28,9 +28,9 @@ pub fn time_of_name(name: &str) -> Option<i64> {
 }
 
 /// Parses a date at the start of `text`, in the order of `20260102030405` with optional separators.
-fn date(text: &str) -> Option<i64> {
-    let is_between = |c: char| "-_:.T".contains(c);
-    let own = text.chars().take_while(|c| c.is_ascii_digit() || is_between(*c));
+fn parse_date(text: &str) -> Option<i64> {
+    let is_separator = |c: char| "-_:.T".contains(c);
+    let own = text.chars().take_while(|c| c.is_ascii_digit() || is_separator(*c));
     let digits: String = own.filter(char::is_ascii_digit).collect();
     let part = |from: usize, to: usize| digits.get(from..to)?.parse::<i8>().ok();
     let year: i16 = digits.get(..4).filter(|it| it.starts_with("20"))?.parse().ok()?;
@@ -47,7 +47,8 @@ mod tests {
     #[test]
     fn times_are_found_in_names() {
         let check = |name: &str, want: &str| {
-            let time = time_of_name(name).map(|it| jiff::Timestamp::from_millisecond(it).unwrap());
+            let time =
+                time_from_name(name).map(|it| jiff::Timestamp::from_millisecond(it).unwrap());
             assert_eq!(time.map_or("none".to_owned(), |it| it.to_string()), want, "{name}");
         };
         check("a/etcd-snapshot-ip-20-23-10-11-1700000000.zip", "2023-11-14T22:13:20Z");

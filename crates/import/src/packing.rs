@@ -1,13 +1,13 @@
 //! Detects a backup's compression or container format from its first bytes, and unpacks it.
 
-use crate::bundle::{self, Database, Format, SelectFault, Selection};
+use crate::bundle::{self, BundleFormat, BundleSelection, Database, SelectError};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use weezl::BitOrder;
 
 /// A compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packing {
+pub enum Codec {
     /// No compression.
     Plain,
     /// gzip (RFC 1952).
@@ -20,10 +20,10 @@ pub enum Packing {
     Zstd,
 }
 
-impl Packing {
+impl Codec {
     /// Splits an etcdbrctl object name into its stem and the compression that its extension
     /// indicates.
-    pub(crate) fn of_name(name: &str) -> Option<(&str, Self)> {
+    pub(crate) fn split_extension(name: &str) -> Option<(&str, Self)> {
         let Some((stem, end)) = name.split_once('.') else { return Some((name, Self::Plain)) };
         match end {
             "gz" => Some((stem, Self::Gzip)),
@@ -37,7 +37,7 @@ impl Packing {
     ///
     /// # Errors
     /// Fails if the decoder cannot be allocated.
-    pub fn open<'a>(
+    pub fn decompress<'a>(
         self,
         input: impl BufRead + Send + 'a,
     ) -> io::Result<Box<dyn Read + Send + 'a>> {
@@ -55,24 +55,24 @@ impl Packing {
 struct Lzw<R> {
     input: R,
     decoder: weezl::decode::Decoder,
-    has_ended: bool,
+    is_eof: bool,
 }
 
 impl<R: BufRead> Lzw<R> {
     fn new(input: R) -> Self {
-        Self { input, decoder: weezl::decode::Decoder::new(BitOrder::Lsb, 8), has_ended: false }
+        Self { input, decoder: weezl::decode::Decoder::new(BitOrder::Lsb, 8), is_eof: false }
     }
 }
 
 impl<R: BufRead> Read for Lzw<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !self.has_ended && !buffer.is_empty() {
+        while !self.is_eof && !buffer.is_empty() {
             let available = self.input.fill_buf()?;
             let is_last = available.is_empty();
             let done = self.decoder.decode_bytes(available, buffer);
             self.input.consume(done.consumed_in);
             match done.status {
-                Ok(weezl::LzwStatus::Done) => self.has_ended = true,
+                Ok(weezl::LzwStatus::Done) => self.is_eof = true,
                 Ok(_) if done.consumed_out == 0 && is_last => {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
@@ -99,20 +99,20 @@ pub enum Unpacked {
         /// Size of the snapshot in bytes.
         bytes: u64,
         /// The selected entry, if the file is a tar or zip.
-        selection: Option<Selection>,
+        selection: Option<BundleSelection>,
     },
 }
 
 /// The reason why a file could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum UnpackFault {
+pub enum UnpackError {
     /// Reading or writing failed, or the input is corrupt.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The file is in a recognised format that cannot be unpacked to an etcd snapshot.
     #[error("the file is {what}")]
-    Other {
+    Unsupported {
         /// Description of the format, to follow "the file is".
         what: &'static str,
         /// Advice for the user.
@@ -125,7 +125,7 @@ pub enum UnpackFault {
     #[error("{fault}")]
     NotSelected {
         /// The reason why no database was selected.
-        fault: SelectFault,
+        fault: SelectError,
         /// The databases that can be selected by name.
         databases: Vec<Database>,
     },
@@ -139,17 +139,17 @@ pub enum UnpackFault {
 
 /// bbolt's magic number and its offset in the first page (bbolt `db.go`).
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-const BOLT_MAGIC_AT: usize = 16;
+const BOLT_MAGIC_OFFSET: usize = 16;
 /// Number of bytes needed to detect a format. The tar magic is at offset 257.
-const HEAD: usize = 512;
+const HEADER_BYTES: usize = 512;
 
 /// Whether a file is compressed, a tar or a zip.
 ///
 /// # Errors
-/// Returns an [`UnpackFault`] if the file is unreadable or encrypted.
-pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackFault> {
+/// Returns an [`UnpackError`] if the file is unreadable or encrypted.
+pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackError> {
     input.rewind()?;
-    Ok(Packed::of(&peek(&mut input)?)?.is_some())
+    Ok(OuterFormat::detect(&peek(&mut input)?)?.is_some())
 }
 
 /// Extracts the snapshot from a gzip, zstd, zlib or zip file, or from a tar that may be compressed.
@@ -160,57 +160,57 @@ pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackFault> {
 /// a longer entry may have been written first.
 ///
 /// # Errors
-/// Returns an [`UnpackFault`], after which the contents of `out` are not a valid snapshot.
+/// Returns an [`UnpackError`], after which the contents of `out` are not a valid snapshot.
 pub fn unpack<R: Read + Seek + Send>(
     mut input: R,
     entry: Option<&str>,
     out: &mut (impl Write + Seek),
     most: u64,
-) -> Result<Unpacked, UnpackFault> {
+) -> Result<Unpacked, UnpackError> {
     input.rewind()?;
-    let Some(packed) = Packed::of(&peek(&mut input)?)? else { return Ok(Unpacked::Plain) };
+    let Some(packed) = OuterFormat::detect(&peek(&mut input)?)? else { return Ok(Unpacked::Plain) };
     let format = match packed {
-        Packed::Zip => Format::Zip,
-        Packed::Tar => Format::Tar(Packing::Plain),
-        Packed::Stream(packing) => {
+        OuterFormat::Zip => BundleFormat::Zip,
+        OuterFormat::Tar => BundleFormat::Tar(Codec::Plain),
+        OuterFormat::Stream(packing) => {
             input.rewind()?;
-            let mut stream = packing.open(BufReader::new(&mut input))?;
+            let mut stream = packing.decompress(BufReader::new(&mut input))?;
             let head = peek(&mut stream)?;
             // A tar is the only format that is unpacked from inside a compressed stream.
-            if !matches!(Packed::of(&head)?, Some(Packed::Tar)) {
-                let bytes = copy(head.as_slice().chain(stream), out, most)?;
+            if !matches!(OuterFormat::detect(&head)?, Some(OuterFormat::Tar)) {
+                let bytes = copy_limited(head.as_slice().chain(stream), out, most)?;
                 return Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: None });
             }
-            Format::Tar(packing)
+            BundleFormat::Tar(packing)
         }
     };
     let selection = bundle::extract(input, format, entry, out, most)?;
-    let bytes = selection.used.bytes;
+    let bytes = selection.extracted.bytes;
     Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: Some(selection) })
 }
 
 /// The outer format of a file, as detected from its first bytes.
 #[derive(Clone, Copy)]
-enum Packed {
+enum OuterFormat {
     Zip,
     Tar,
-    Stream(Packing),
+    Stream(Codec),
 }
 
-impl Packed {
-    fn of(head: &[u8]) -> Result<Option<Self>, UnpackFault> {
-        if head.get(BOLT_MAGIC_AT..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC)) {
+impl OuterFormat {
+    fn detect(head: &[u8]) -> Result<Option<Self>, UnpackError> {
+        if head.get(BOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC)) {
             return Ok(None);
         }
         if head.starts_with(b"age-encryption.org/v1") {
             let remedy = "decrypt the file first: age --decrypt --identity KEY FILE > snapshot.db";
-            return Err(UnpackFault::Other { what: "encrypted with age", remedy });
+            return Err(UnpackError::Unsupported { what: "encrypted with age", remedy });
         }
         Ok(match head {
-            [0x1f, 0x8b, ..] => Some(Self::Stream(Packing::Gzip)),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Stream(Packing::Zstd)),
+            [0x1f, 0x8b, ..] => Some(Self::Stream(Codec::Gzip)),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Stream(Codec::Zstd)),
             [b'P', b'K', 3, 4, ..] => Some(Self::Zip),
-            [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => Some(Self::Stream(Packing::Zlib)),
+            [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => Some(Self::Stream(Codec::Zlib)),
             _ if head.get(257..262) == Some(b"ustar") => Some(Self::Tar),
             _ => None,
         })
@@ -220,11 +220,11 @@ impl Packed {
         match self {
             Self::Zip => "zip",
             Self::Tar => "tar",
-            Self::Stream(Packing::Gzip) => "gzip",
-            Self::Stream(Packing::Zstd) => "zstd",
-            Self::Stream(Packing::Zlib) => "zlib",
-            Self::Stream(Packing::Lzw) => "lzw",
-            Self::Stream(Packing::Plain) => "nothing",
+            Self::Stream(Codec::Gzip) => "gzip",
+            Self::Stream(Codec::Zstd) => "zstd",
+            Self::Stream(Codec::Zlib) => "zlib",
+            Self::Stream(Codec::Lzw) => "lzw",
+            Self::Stream(Codec::Plain) => "nothing",
         }
     }
 }
@@ -232,17 +232,21 @@ impl Packed {
 /// Reads the first bytes of a stream, enough to recognise its format.
 pub(crate) fn peek(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
-    stream.take(HEAD as u64).read_to_end(&mut head)?;
+    stream.take(HEADER_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
 }
 
 pub(crate) fn is_database(head: &[u8]) -> bool {
-    head.get(BOLT_MAGIC_AT..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC))
+    head.get(BOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC))
 }
 
-pub(crate) fn copy(input: impl Read, out: &mut impl Write, most: u64) -> Result<u64, UnpackFault> {
+pub(crate) fn copy_limited(
+    input: impl Read,
+    out: &mut impl Write,
+    most: u64,
+) -> Result<u64, UnpackError> {
     let copied = io::copy(&mut input.take(most.saturating_add(1)), out)?;
-    if copied > most { Err(UnpackFault::TooLarge { most }) } else { Ok(copied) }
+    if copied > most { Err(UnpackError::TooLarge { most }) } else { Ok(copied) }
 }
 
 #[cfg(test)]
@@ -253,9 +257,9 @@ mod tests {
     type Bundler = fn(&[(&str, &[u8])]) -> Vec<u8>;
 
     /// Returns bytes that start like a bbolt database.
-    fn a_database() -> Vec<u8> {
+    fn fake_database() -> Vec<u8> {
         let mut bytes = vec![0; 100_000];
-        bytes[BOLT_MAGIC_AT..BOLT_MAGIC_AT + 4].copy_from_slice(&BOLT_MAGIC);
+        bytes[BOLT_MAGIC_OFFSET..BOLT_MAGIC_OFFSET + 4].copy_from_slice(&BOLT_MAGIC);
         bytes.iter_mut().skip(64).zip(0..).for_each(|(byte, at)| *byte = (at % 251) as u8);
         bytes
     }
@@ -266,7 +270,7 @@ mod tests {
         packer.finish().unwrap()
     }
 
-    fn a_tar(files: &[(&str, &[u8])]) -> Vec<u8> {
+    fn make_tar(files: &[(&str, &[u8])]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());
         for (name, bytes) in files {
             let mut header = tar::Header::new_ustar();
@@ -279,7 +283,7 @@ mod tests {
         archive.into_inner().unwrap()
     }
 
-    fn a_zip(files: &[(&str, &[u8])]) -> Vec<u8> {
+    fn make_zip(files: &[(&str, &[u8])]) -> Vec<u8> {
         let mut archive = zip::ZipWriter::new(Cursor::new(Vec::new()));
         for (name, bytes) in files {
             archive.start_file(*name, zip::write::SimpleFileOptions::default()).unwrap();
@@ -288,109 +292,116 @@ mod tests {
         archive.finish().unwrap().into_inner()
     }
 
-    fn unpacked(bytes: &[u8], most: u64) -> Result<(Unpacked, Vec<u8>), UnpackFault> {
-        unpacked_entry(bytes, None, most)
+    fn unpack_bytes(bytes: &[u8], most: u64) -> Result<(Unpacked, Vec<u8>), UnpackError> {
+        unpack_entry(bytes, None, most)
     }
 
-    fn unpacked_entry(
+    fn unpack_entry(
         bytes: &[u8],
         entry: Option<&str>,
         most: u64,
-    ) -> Result<(Unpacked, Vec<u8>), UnpackFault> {
+    ) -> Result<(Unpacked, Vec<u8>), UnpackError> {
         let mut out = Cursor::new(Vec::new());
         unpack(Cursor::new(bytes), entry, &mut out, most).map(|found| (found, out.into_inner()))
     }
 
     #[track_caller]
-    fn check_found(bytes: &[u8], name: &'static str) {
-        let (found, out) = unpacked(bytes, 1 << 20).unwrap();
+    fn check_unpacks(bytes: &[u8], name: &'static str) {
+        let (found, out) = unpack_bytes(bytes, 1 << 20).unwrap();
         assert!(
             matches!(found, Unpacked::Snapshot { packed, bytes: 100_000, .. } if packed == name)
         );
-        assert!(out == a_database());
+        assert!(out == fake_database());
     }
 
     /// A database of `sectors` times 512 bytes, plus `extra`, that ends with the byte `mark`.
-    fn marked(sectors: usize, extra: usize, mark: u8) -> Vec<u8> {
-        [&a_database()[..sectors * 512 + extra - 1], &[mark]].concat()
+    fn marked_database(sectors: usize, extra: usize, mark: u8) -> Vec<u8> {
+        [&fake_database()[..sectors * 512 + extra - 1], &[mark]].concat()
     }
 
     /// The selection from a bundle and the last byte of the extracted database, or the reason for selecting none.
-    fn selected(bundle: &[u8], entry: Option<&str>) -> Result<(Selection, u8), SelectFault> {
-        match unpacked_entry(bundle, entry, 1 << 20) {
+    fn select_entry(
+        bundle: &[u8],
+        entry: Option<&str>,
+    ) -> Result<(BundleSelection, u8), SelectError> {
+        match unpack_entry(bundle, entry, 1 << 20) {
             Ok((Unpacked::Snapshot { bytes, selection: Some(selection), .. }, out)) => {
                 Ok((selection, out[bytes as usize - 1]))
             }
-            Err(UnpackFault::NotSelected { fault, .. }) => Err(fault),
+            Err(UnpackError::NotSelected { fault, .. }) => Err(fault),
             other => panic!("{:?}", other.map(|(found, _)| found)),
         }
     }
 
     #[test]
     fn a_bundle_yields_the_named_database_or_the_only_suitable_one() {
-        let (bare, old, new) = (marked(20, 0, 1), marked(8, 32, 2), marked(9, 32, 3));
-        let formats: [Bundler; 3] = [a_tar, a_zip, |it| gzip(&a_tar(it))];
+        let (bare, old, new) =
+            (marked_database(20, 0, 1), marked_database(8, 32, 2), marked_database(9, 32, 3));
+        let formats: [Bundler; 3] = [make_tar, make_zip, |it| gzip(&make_tar(it))];
         for bundle in formats {
             let mixed = bundle(&[("m/snap/db", &bare), ("m/wal/0.wal", b"x"), ("./new.db", &new)]);
-            let (found, mark) = selected(&mixed, None).unwrap();
+            let (found, mark) = select_entry(&mixed, None).unwrap();
             assert_eq!(
-                (&*found.used.name, found.others.len(), found.has_wal),
+                (&*found.extracted.name, found.others.len(), found.has_wal),
                 ("new.db", 1, false)
             );
             assert_eq!(mark, 3);
-            let (found, mark) = selected(&mixed, Some("./m/snap/db")).unwrap();
+            let (found, mark) = select_entry(&mixed, Some("./m/snap/db")).unwrap();
             assert_eq!((found.has_wal, mark), (true, 1));
 
             let nested = bundle(&[("old.db", &old), ("new.db.gz", &gzip(&new))]);
-            assert_eq!(selected(&nested, None).unwrap().0.packed, ["new.db.gz"]);
+            assert_eq!(select_entry(&nested, None).unwrap().0.packed_entries, ["new.db.gz"]);
 
             let nightly = bundle(&[("old.db", &old), ("new.db", &new)]);
-            assert!(matches!(selected(&nightly, None), Err(SelectFault::Ambiguous)));
-            assert!(matches!(selected(&nightly, Some("x")), Err(SelectFault::NoSuchEntry)));
-            assert_eq!(selected(&nightly, Some("new.db")).unwrap().1, 3);
+            assert!(matches!(select_entry(&nightly, None), Err(SelectError::Ambiguous)));
+            assert!(matches!(select_entry(&nightly, Some("x")), Err(SelectError::NoSuchEntry)));
+            assert_eq!(select_entry(&nightly, Some("new.db")).unwrap().1, 3);
             let members = bundle(&[("a/db", &bare), ("b/db", &bare)]);
-            assert!(matches!(selected(&members, None), Err(SelectFault::Ambiguous)));
+            assert!(matches!(select_entry(&members, None), Err(SelectError::Ambiguous)));
         }
-        let appended = a_tar(&[("s.db", &old), ("s.db", &new)]);
-        assert_eq!(selected(&appended, None).unwrap().1, 3);
+        let appended = make_tar(&[("s.db", &old), ("s.db", &new)]);
+        assert_eq!(select_entry(&appended, None).unwrap().1, 3);
     }
 
     #[test]
     fn a_truncated_bundle_yields_only_an_intact_entry_by_name() {
-        let whole = a_tar(&[("old.db", &marked(8, 32, 2)), ("new.db", &marked(20, 32, 3))]);
+        let whole = make_tar(&[
+            ("old.db", &marked_database(8, 32, 2)),
+            ("new.db", &marked_database(20, 32, 3)),
+        ]);
         let truncated = &whole[..whole.len() - 4096];
-        assert!(matches!(selected(truncated, None), Err(SelectFault::Incomplete(_))));
-        assert_eq!(selected(truncated, Some("old.db")).unwrap().1, 2);
-        let cut = unpacked_entry(truncated, Some("new.db"), 1 << 20);
-        assert!(matches!(cut, Err(UnpackFault::Io(_))));
+        assert!(matches!(select_entry(truncated, None), Err(SelectError::Incomplete(_))));
+        assert_eq!(select_entry(truncated, Some("old.db")).unwrap().1, 2);
+        let cut = unpack_entry(truncated, Some("new.db"), 1 << 20);
+        assert!(matches!(cut, Err(UnpackError::Io(_))));
     }
 
     #[test]
-    fn snapshots_are_found_however_they_are_packed() {
-        let db = a_database();
-        assert_eq!(unpacked(&db, 0).unwrap().0, Unpacked::Plain);
-        assert_eq!(unpacked(b"", 0).unwrap().0, Unpacked::Plain);
-        check_found(&gzip(&db), "gzip");
-        check_found(&zstd::encode_all(&*db, 1).unwrap(), "zstd");
+    fn unpacks_every_supported_format() {
+        let db = fake_database();
+        assert_eq!(unpack_bytes(&db, 0).unwrap().0, Unpacked::Plain);
+        assert_eq!(unpack_bytes(b"", 0).unwrap().0, Unpacked::Plain);
+        check_unpacks(&gzip(&db), "gzip");
+        check_unpacks(&zstd::encode_all(&*db, 1).unwrap(), "zstd");
         let files: &[(&str, &[u8])] = &[("notes", b"none"), ("../../etc/snapshot.db", &db)];
-        check_found(&a_zip(files), "zip");
-        check_found(&a_tar(files), "tar");
-        check_found(&gzip(&a_tar(files)), "gzip");
+        check_unpacks(&make_zip(files), "zip");
+        check_unpacks(&make_tar(files), "tar");
+        check_unpacks(&gzip(&make_tar(files)), "gzip");
     }
 
     #[test]
-    fn what_holds_none_says_so() {
+    fn reports_files_without_a_snapshot() {
         let check = |bytes: &[u8], most, want: &str| {
-            let said = unpacked(bytes, most).unwrap_err().to_string();
-            assert!(said.contains(want), "{said}");
+            let message = unpack_bytes(bytes, most).unwrap_err().to_string();
+            assert!(message.contains(want), "{message}");
         };
-        check(&a_zip(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
-        check(&a_tar(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
-        check(&gzip(&a_tar(&[("metadata/version", b"1")])), 1 << 20, "Velero");
+        check(&make_zip(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
+        check(&make_tar(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
+        check(&gzip(&make_tar(&[("metadata/version", b"1")])), 1 << 20, "Velero");
         check(b"age-encryption.org/v1\n-> X25519", 1 << 20, "encrypted with age");
         // A megabyte of zeros compresses to very few bytes.
         check(&gzip(&vec![0; 1 << 20]), 1000, "more than 1000 bytes");
-        check(&gzip(&a_database())[..500], 1 << 20, "");
+        check(&gzip(&fake_database())[..500], 1 << 20, "");
     }
 
     #[test]
@@ -398,9 +409,9 @@ mod tests {
         let text = b"etcd etcd etcd etcd".repeat(1000);
         let packed = weezl::encode::Encoder::new(BitOrder::Lsb, 8).encode(&text).unwrap();
         let mut out = Vec::new();
-        Packing::Lzw.open(&*packed).unwrap().read_to_end(&mut out).unwrap();
+        Codec::Lzw.decompress(&*packed).unwrap().read_to_end(&mut out).unwrap();
         assert_eq!(out, text);
         let cut = &packed[..packed.len() / 2];
-        assert!(Packing::Lzw.open(cut).unwrap().read_to_end(&mut Vec::new()).is_err());
+        assert!(Codec::Lzw.decompress(cut).unwrap().read_to_end(&mut Vec::new()).is_err());
     }
 }

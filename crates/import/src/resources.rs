@@ -11,11 +11,11 @@ const PATH_MAX: usize = 4096;
 
 /// The contents of a tar file. Every kept path is relative and stays inside the root.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Untarred {
+pub struct TarContents {
     /// The kept entries, by path.
     pub entries: BTreeMap<String, TarEntry>,
     /// Paths of the skipped entries: devices, sockets and paths outside the root.
-    pub left_out: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 /// One entry of a tar file.
@@ -24,11 +24,11 @@ pub struct TarEntry {
     /// Permissions, with set-id and sticky bits.
     pub mode: u32,
     /// User ID of the owner.
-    pub owner: u32,
+    pub uid: u32,
     /// Group ID of the owner.
-    pub group: u32,
+    pub gid: u32,
     /// Type and contents of the entry.
-    pub what: TarKind,
+    pub kind: TarKind,
 }
 
 /// Type and contents of a tar entry.
@@ -46,8 +46,8 @@ pub enum TarKind {
 ///
 /// # Errors
 /// Fails if the input is unreadable or corrupt, or if its files total more than `most` bytes.
-pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
-    let (mut found, mut left) = (Untarred::default(), most);
+pub fn untar(input: impl Read, max_bytes: u64) -> io::Result<TarContents> {
+    let (mut found, mut left) = (TarContents::default(), max_bytes);
     for entry in tar::Archive::new(input).entries()? {
         let mut entry = entry?;
         let named = entry.path_bytes().into_owned();
@@ -62,7 +62,7 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
         let mut charge = |bytes: usize| {
             let rest = left.checked_sub(bytes as u64);
             left = rest.ok_or_else(|| {
-                io::Error::other(format!("the tar file contains more than {most} bytes"))
+                io::Error::other(format!("the tar file contains more than {max_bytes} bytes"))
             })?;
             Ok::<_, io::Error>(())
         };
@@ -71,8 +71,8 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
             EntryType::Symlink => target().map(TarKind::Link),
             // A hard link becomes a copy of its target.
             EntryType::Link => {
-                let first = target().and_then(|it| within(it.as_bytes()));
-                let what = first.and_then(|it| Some(found.entries.get(&it)?.what.clone()));
+                let first = target().and_then(|it| safe_relative_path(it.as_bytes()));
+                let what = first.and_then(|it| Some(found.entries.get(&it)?.kind.clone()));
                 if let Some(TarKind::File(bytes)) = &what {
                     charge(bytes.len())?;
                 }
@@ -80,19 +80,19 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
             }
             EntryType::Regular | EntryType::Continuous => {
                 let mut bytes = Vec::new();
-                entry.by_ref().take(most.saturating_add(1)).read_to_end(&mut bytes)?;
+                entry.by_ref().take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
                 charge(bytes.len())?;
                 Some(TarKind::File(bytes))
             }
             _ => None,
         };
-        match within(&named).zip(what) {
+        match safe_relative_path(&named).zip(what) {
             // Skip the root directory.
             Some((path, _)) if path.is_empty() => {}
             Some((path, what)) => {
-                found.entries.insert(path, TarEntry { mode, owner, group, what });
+                found.entries.insert(path, TarEntry { mode, uid: owner, gid: group, kind: what });
             }
-            None => found.left_out.push(String::from_utf8_lossy(&named).into_owned()),
+            None => found.skipped.push(String::from_utf8_lossy(&named).into_owned()),
         }
     }
     Ok(found)
@@ -100,7 +100,7 @@ pub fn untar(input: impl Read, most: u64) -> io::Result<Untarred> {
 
 /// Normalises a relative path. Returns `None` if it is absolute, contains `..`, is too long or is
 /// not UTF-8.
-fn within(path: &[u8]) -> Option<String> {
+fn safe_relative_path(path: &[u8]) -> Option<String> {
     let mut parts = Vec::new();
     for part in Path::new(std::str::from_utf8(path).ok()?).components() {
         match part {
@@ -116,7 +116,7 @@ fn within(path: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn tar_of(entries: &[(&str, EntryType, &[u8])]) -> Vec<u8> {
+    fn make_tar(entries: &[(&str, EntryType, &[u8])]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());
         for (name, kind, bytes) in entries {
             let mut header = tar::Header::new_gnu();
@@ -138,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn files_and_links_are_read_and_nothing_leads_out() {
-        let tar = tar_of(&[
+    fn reads_files_and_links_and_skips_escaping_paths() {
+        let tar = make_tar(&[
             ("./pods/", EntryType::Directory, b""),
             ("./pods/a.yaml", EntryType::Regular, b"kind: Pod"),
             ("pods/b.yaml", EntryType::Symlink, b"a.yaml"),
@@ -151,8 +151,8 @@ mod tests {
         let found = untar(&*tar, 100).unwrap();
         let names: Vec<_> = found.entries.keys().map(String::as_str).collect();
         assert_eq!(names, ["pods", "pods/a.yaml", "pods/b.yaml", "pods/c.yaml"]);
-        assert_eq!(found.entries["pods/c.yaml"].what, TarKind::File(b"kind: Pod".to_vec()));
-        assert_eq!(found.left_out, ["../etc/passwd", "/etc/passwd", "pods/device"]);
+        assert_eq!(found.entries["pods/c.yaml"].kind, TarKind::File(b"kind: Pod".to_vec()));
+        assert_eq!(found.skipped, ["../etc/passwd", "/etc/passwd", "pods/device"]);
         assert!(untar(&*tar, 10).unwrap_err().to_string().contains("more than 10 bytes"));
         assert!(untar(&tar[..600], 100).is_err());
     }

@@ -8,12 +8,12 @@
 //! `pkg/snapstore/snapshot.go` in Gardener's etcd-backup-restore). A full snapshot may contain
 //! later revisions than its name says, because the revision is read before the snapshot is taken.
 
-use crate::packing::Packing;
+use crate::packing::Codec;
 use rekindle_etcd::Revision;
 
 /// The type of an etcdbrctl object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum SnapshotKind {
     /// A full snapshot.
     Full,
     /// A delta snapshot: the changes between two revisions.
@@ -22,32 +22,32 @@ pub enum Kind {
 
 /// The parsed name of an etcdbrctl object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SetName {
+pub struct SnapshotName {
     /// The full object name, including directories.
     pub name: String,
     /// Whether the object is a full or a delta snapshot.
-    pub kind: Kind,
+    pub kind: SnapshotKind,
     /// First revision of a delta snapshot. 0 for a full snapshot.
     pub first: Revision,
     /// Last revision according to the name.
     pub last: Revision,
     /// Creation time in seconds since 1970.
-    pub made: i64,
+    pub created_secs: i64,
     /// Compression of the object.
-    pub packing: Packing,
+    pub codec: Codec,
 }
 
-impl SetName {
+impl SnapshotName {
     /// Parses an object name, with or without leading directories.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        let own = name.rsplit('/').next()?;
-        let own = own.strip_suffix(".final").unwrap_or(own);
-        let (stem, packing) = Packing::of_name(own)?;
+        let file_name = name.rsplit('/').next()?;
+        let file_name = file_name.strip_suffix(".final").unwrap_or(file_name);
+        let (stem, packing) = Codec::split_extension(file_name)?;
         let mut parts = stem.split('-');
         let kind = match parts.next()? {
-            "Full" => Kind::Full,
-            "Incr" => Kind::Delta,
+            "Full" => SnapshotKind::Full,
+            "Incr" => SnapshotKind::Delta,
             _ => return None,
         };
         let mut number = || {
@@ -56,29 +56,36 @@ impl SetName {
         };
         let (first, last) = (Revision::new(number()?)?, Revision::new(number()?)?);
         let made = number()?;
-        let is_whole = parts.next().is_none() && first <= last;
-        is_whole.then(|| Self { name: name.to_owned(), kind, first, last, made, packing })
+        let is_valid = parts.next().is_none() && first <= last;
+        is_valid.then(|| Self {
+            name: name.to_owned(),
+            kind,
+            first,
+            last,
+            created_secs: made,
+            codec: packing,
+        })
     }
 }
 
 /// A restorable chain: a full snapshot and the delta snapshots that follow it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Set {
+pub struct SnapshotChain {
     /// The full snapshot that the chain starts with.
-    pub full: SetName,
+    pub full: SnapshotName,
     /// The delta snapshots in order. They may overlap each other and the full snapshot.
-    pub deltas: Vec<SetName>,
+    pub deltas: Vec<SnapshotName>,
     /// Delta snapshots that cannot be applied, because an earlier one is missing.
-    pub unreachable: Vec<SetName>,
+    pub unreachable: Vec<SnapshotName>,
 }
 
 /// The reason why no restorable chain exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum SetFault {
+pub enum ChainError {
     /// There is no full snapshot.
     #[error("found delta snapshots, but no full snapshot to apply them to")]
-    NoFull,
+    NoFullSnapshot,
     /// Every full snapshot is newer than the requested revision.
     #[error(
         "no full snapshot exists at or before revision {wanted}: the oldest is at revision \
@@ -103,22 +110,23 @@ pub enum SetFault {
     },
 }
 
-impl Set {
+impl SnapshotChain {
     /// Selects the chain that reaches revision `to`, or the newest chain if `to` is `None`.
     ///
     /// # Errors
-    /// Returns a [`SetFault`] if no chain reaches the revision.
-    pub fn choose(objects: &[SetName], to: Option<Revision>) -> Result<Self, SetFault> {
+    /// Returns a [`ChainError`] if no chain reaches the revision.
+    pub fn choose(objects: &[SnapshotName], to: Option<Revision>) -> Result<Self, ChainError> {
         let before = to.unwrap_or(Revision::MAX);
-        let fulls = || objects.iter().filter(|it| it.kind == Kind::Full);
-        let first = fulls().map(|it| it.last).min().ok_or(SetFault::NoFull)?;
-        let full = fulls().filter(|it| it.last <= before).max_by_key(|it| (it.last, it.made));
-        let full = full.ok_or(SetFault::TooEarly { wanted: before, first })?;
-        let set = Self::behind(full, objects, before);
+        let fulls = || objects.iter().filter(|it| it.kind == SnapshotKind::Full);
+        let first = fulls().map(|it| it.last).min().ok_or(ChainError::NoFullSnapshot)?;
+        let full =
+            fulls().filter(|it| it.last <= before).max_by_key(|it| (it.last, it.created_secs));
+        let full = full.ok_or(ChainError::TooEarly { wanted: before, first })?;
+        let set = Self::starting_at(full, objects, before);
         match to {
-            Some(to) if to > set.last() => {
-                let missing = set.last().later(1).unwrap_or(to);
-                Err(SetFault::Gap { missing, to })
+            Some(to) if to > set.last_revision() => {
+                let missing = set.last_revision().later(1).unwrap_or(to);
+                Err(ChainError::Gap { missing, to })
             }
             _ => Ok(set),
         }
@@ -127,26 +135,28 @@ impl Set {
     /// Covers all objects with as few chains as the gaps allow, oldest first. A full snapshot that
     /// an earlier chain already reaches is omitted.
     #[must_use]
-    pub fn all(objects: &[SetName]) -> Vec<Self> {
-        let mut fulls: Vec<_> = objects.iter().filter(|it| it.kind == Kind::Full).collect();
-        fulls.sort_by_key(|it| (it.last, it.made));
+    pub fn all(objects: &[SnapshotName]) -> Vec<Self> {
+        let mut fulls: Vec<_> = objects.iter().filter(|it| it.kind == SnapshotKind::Full).collect();
+        fulls.sort_by_key(|it| (it.last, it.created_secs));
         let mut sets: Vec<Self> = Vec::new();
         for full in fulls {
-            if sets.last().is_none_or(|set| full.last > set.last()) {
-                sets.push(Self::behind(full, objects, Revision::MAX));
+            if sets.last().is_none_or(|set| full.last > set.last_revision()) {
+                sets.push(Self::starting_at(full, objects, Revision::MAX));
             }
         }
         sets
     }
 
     /// Builds the chain from `full` up to revision `before`.
-    fn behind(full: &SetName, objects: &[SetName], before: Revision) -> Self {
+    fn starting_at(full: &SnapshotName, objects: &[SnapshotName], before: Revision) -> Self {
         let mut later: Vec<_> = objects
             .iter()
-            .filter(|it| it.kind == Kind::Delta && it.last > full.last && it.first <= before)
+            .filter(|it| {
+                it.kind == SnapshotKind::Delta && it.last > full.last && it.first <= before
+            })
             .collect();
         // Of two deltas with the same first revision, prefer the longer.
-        later.sort_by_key(|it| (it.first, std::cmp::Reverse(it.last), it.made));
+        later.sort_by_key(|it| (it.first, std::cmp::Reverse(it.last), it.created_secs));
         let (mut deltas, mut unreachable, mut reached) = (Vec::new(), Vec::new(), full.last);
         for delta in later {
             let joins = reached.later(1).is_some_and(|next| delta.first <= next);
@@ -164,7 +174,7 @@ impl Set {
 
     /// Returns the chain's last revision according to the object names.
     #[must_use]
-    pub fn last(&self) -> Revision {
+    pub fn last_revision(&self) -> Revision {
         self.deltas.last().map_or(self.full.last, |delta| delta.last)
     }
 }
@@ -178,21 +188,21 @@ mod tests {
     }
 
     #[test]
-    fn names_as_etcdbrctl_makes_them() {
+    fn parses_etcdbrctl_object_names() {
         let parse = |name: &str| {
-            SetName::parse(name)
-                .map(|it| (it.kind, it.first.get(), it.last.get(), it.made, it.packing))
+            SnapshotName::parse(name)
+                .map(|it| (it.kind, it.first.get(), it.last.get(), it.created_secs, it.codec))
         };
         assert_eq!(
             parse("v2/Full-00000000-00004711-1786000000.gz"),
-            Some((Kind::Full, 0, 4711, 1_786_000_000, Packing::Gzip))
+            Some((SnapshotKind::Full, 0, 4711, 1_786_000_000, Codec::Gzip))
         );
         assert_eq!(
             parse("Backup-1786000000/Incr-00004712-100004800-1786000060"),
-            Some((Kind::Delta, 4712, 100_004_800, 1_786_000_060, Packing::Plain))
+            Some((SnapshotKind::Delta, 4712, 100_004_800, 1_786_000_060, Codec::Plain))
         );
-        assert_eq!(parse("Full-00000000-00000001-1.Z.final").map(|it| it.4), Some(Packing::Lzw));
-        assert_eq!(parse("Full-00000000-00000001-1.zlib").map(|it| it.4), Some(Packing::Zlib));
+        assert_eq!(parse("Full-00000000-00000001-1.Z.final").map(|it| it.4), Some(Codec::Lzw));
+        assert_eq!(parse("Full-00000000-00000001-1.zlib").map(|it| it.4), Some(Codec::Zlib));
         for other in [
             "",
             "Full",
@@ -215,27 +225,27 @@ mod tests {
         let object = |text: &str| {
             let (kind, range) = text.split_at(1);
             let kind = if kind == "F" { "Full" } else { "Incr" };
-            SetName::parse(&format!("{kind}-{range}-1")).unwrap()
+            SnapshotName::parse(&format!("{kind}-{range}-1")).unwrap()
         };
         let objects: Vec<_> = objects.split(' ').map(object).collect();
         let to = (to > 0).then(|| revision(to));
-        let found = match Set::choose(&objects, to) {
+        let found = match SnapshotChain::choose(&objects, to) {
             Ok(set) => {
                 let deltas = set.deltas.iter().map(|it| format!(" {}-{}", it.first, it.last));
                 let lost =
                     set.unreachable.iter().map(|it| format!(" lost {}-{}", it.first, it.last));
                 format!("{}{}", set.full.last, deltas.chain(lost).collect::<String>())
             }
-            Err(SetFault::NoFull) => "no full".to_owned(),
-            Err(SetFault::TooEarly { first, .. }) => format!("only from {first}"),
-            Err(SetFault::Gap { missing, .. }) => format!("gap at {missing}"),
+            Err(ChainError::NoFullSnapshot) => "no full".to_owned(),
+            Err(ChainError::TooEarly { first, .. }) => format!("only from {first}"),
+            Err(ChainError::Gap { missing, .. }) => format!("gap at {missing}"),
         };
         assert_eq!(found, want);
     }
 
     #[test]
-    fn all_is_taken_once() {
-        let object = |name: &str| SetName::parse(name).unwrap();
+    fn chains_cover_each_object_once() {
+        let object = |name: &str| SnapshotName::parse(name).unwrap();
         let objects = [
             "Full-0-10-1",
             "Incr-11-20-2",
@@ -244,14 +254,16 @@ mod tests {
             "Incr-41-50-5",
             "Full-0-45-4",
         ];
-        let sets = Set::all(&objects.map(object));
-        let pieces: Vec<_> =
-            sets.iter().map(|it| (it.full.last.get(), it.deltas.len(), it.last().get())).collect();
+        let sets = SnapshotChain::all(&objects.map(object));
+        let pieces: Vec<_> = sets
+            .iter()
+            .map(|it| (it.full.last.get(), it.deltas.len(), it.last_revision().get()))
+            .collect();
         assert_eq!(pieces, [(10, 2, 30), (45, 1, 50)]);
     }
 
     #[test]
-    fn the_shortest_way_without_a_gap_is_taken() {
+    fn chooses_shortest_chain_without_gap() {
         check_choice("F0-10 I11-20 I21-30", 0, "10 11-20 21-30");
         check_choice("F0-10 I11-20 F0-20 I21-30", 0, "20 21-30");
         check_choice("F0-10 I11-20 F0-20 I21-30", 15, "10 11-20");

@@ -5,7 +5,7 @@
 //! processes. An invalid configuration does not affect the others, and its last valid version stays
 //! in effect.
 
-use crate::orders::{Archive, Fault, GIVEN, Orders, STATE, Secrets};
+use crate::orders::{Archive, CONFIG_DIR, ClusterPlan, FieldError, STATE_DIR, Secrets};
 use crate::resources::EtcdBackupConfiguration;
 use crate::workloads::{self, Volumes};
 use k8s_openapi::api::core::v1::Secret;
@@ -17,20 +17,20 @@ use std::sync::Arc;
 /// Name of the DaemonSet and the Secret of the agents on control-plane nodes.
 pub const CONTROL_PLANE: &str = "rekindle-control-plane";
 /// Name prefix of the agents for external clusters. A number follows it.
-pub const FLEET: &str = "rekindle-fleet-";
+pub const FLEET_PREFIX: &str = "rekindle-fleet-";
 /// Maximum number of clusters per agent, chosen so that their files fit in its Secret.
-const PACKED_MAX: usize = 20;
+const CLUSTERS_PER_AGENT_MAX: usize = 20;
 /// Maximum total bytes of files in an agent's Secret. Kubernetes limits a Secret to 1 MiB.
-const FILES_MAX: usize = 700_000;
+const FILE_BYTES_MAX: usize = 700_000;
 /// Host name in the agents' TLS certificate, which the operator uses in its requests.
 pub const AGENT: &str = "rekindle-agent";
 /// Port of the agents' HTTP API.
 pub const PORT: u16 = 8379;
 
 /// Key of the agent configuration in an agent's Secret.
-pub const CONFIG: &str = "config.json";
+pub const CONFIG_KEY: &str = "config.json";
 /// Key of the [`Archive`] list in an agent's Secret.
-pub const ARCHIVES: &str = "archives.json";
+pub const ARCHIVES_KEY: &str = "archives.json";
 
 /// Credentials for the agents' API: the keys `tls.crt`, `tls.key` and `token` of a Secret that the
 /// operator creates once.
@@ -45,7 +45,7 @@ pub struct Settings {
     pub image: String,
     /// Whether the first operator in the namespace creates the default configuration,
     /// [`first`](crate::resources::first).
-    pub begins: bool,
+    pub creates_default: bool,
     /// Volume for the state of each agent of external clusters. If `None`, the state is lost with
     /// the pod.
     pub volume: Option<Volume>,
@@ -62,7 +62,7 @@ pub struct Volume {
 
 /// The current state of the namespace: the input of [`desired`].
 #[derive(Clone, Debug, Default)]
-pub struct World {
+pub struct CurrentState {
     /// All configurations in the namespace.
     pub configurations: Vec<Arc<EtcdBackupConfiguration>>,
     /// All Secrets in the namespace, including those of the agents.
@@ -73,7 +73,7 @@ pub struct World {
 
 /// The desired state of the namespace: the result of [`desired`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Desired {
+pub struct DesiredState {
     /// Kubernetes objects to apply.
     pub objects: Vec<Value>,
     /// Validation result of each configuration, by name.
@@ -84,65 +84,65 @@ pub struct Desired {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verdict {
     /// Name of the workload whose agents run the configuration.
-    pub agents: Option<String>,
+    pub workload: Option<String>,
     /// The cluster's entry in the agent configuration.
     pub cluster: Value,
     /// Errors for which the configuration was rejected. Its last valid version, if any, stays in
     /// effect.
-    pub faults: Vec<Fault>,
+    pub errors: Vec<FieldError>,
     /// Errors that affect only a part of the configuration. The rest runs.
-    pub lacks: Vec<Fault>,
+    pub partial_errors: Vec<FieldError>,
 }
 
 /// Computes the objects that should exist, and a verdict for each configuration.
 #[must_use]
-pub fn desired(world: &World, settings: &Settings) -> Desired {
-    let before = Before::of(&world.secrets);
-    let mut configurations = world.configurations.clone();
+pub fn desired(current: &CurrentState, settings: &Settings) -> DesiredState {
+    let before = Deployed::from_secrets(&current.secrets);
+    let mut configurations = current.configurations.clone();
     configurations.sort_by_key(|it| it.name_any());
-    let mut groups: BTreeMap<String, Vec<Orders>> = BTreeMap::new();
-    let mut result = Desired::default();
-    let mut places = Places::new(&configurations, &before);
+    let mut groups: BTreeMap<String, Vec<ClusterPlan>> = BTreeMap::new();
+    let mut result = DesiredState::default();
+    let mut places = Assignments::new(&configurations, &before);
     let mut owners = BTreeMap::new();
     // Configurations that are already deployed take precedence in a conflict over snapshot names.
     let (known, new): (Vec<_>, Vec<_>) =
-        configurations.iter().partition(|it| before.orders.contains_key(&it.name_any()));
+        configurations.iter().partition(|it| before.plans.contains_key(&it.name_any()));
     for configuration in known.into_iter().chain(new) {
         let name = configuration.name_any();
         let mut verdict = Verdict::default();
-        let known = before.orders(&name);
-        let orders = Orders::of(configuration, &world.secrets, known.as_ref());
+        let known = before.plans(&name);
+        let orders = ClusterPlan::build(configuration, &current.secrets, known.as_ref());
         let orders = orders.and_then(|orders| {
-            orders.check_names(&owners)?;
-            let group = places.of(&name, configuration.spec.etcd.is_none());
-            check_room(groups.get(&group).into_iter().flatten(), &orders)?;
+            orders.ensure_unique_patterns(&owners)?;
+            let group = places.assign(&name, configuration.spec.etcd.is_none());
+            ensure_secret_fits(groups.get(&group).into_iter().flatten(), &orders)?;
             Ok((group, orders))
         });
         let orders = orders.or_else(|faults| {
-            verdict.faults = faults;
-            before.orders.get(&name).cloned().ok_or(())
+            verdict.errors = faults;
+            before.plans.get(&name).cloned().ok_or(())
         });
         if let Ok((group, orders)) = orders {
-            owners.extend(orders.names().map(|place| (place, name.clone())));
+            owners.extend(orders.snapshot_patterns().map(|place| (place, name.clone())));
             verdict.cluster = orders.cluster.clone();
-            verdict.lacks = orders.lacks.clone();
-            verdict.agents = Some(group.clone());
+            verdict.partial_errors = orders.partial_errors.clone();
+            verdict.workload = Some(group.clone());
             groups.entry(group).or_default().push(orders);
         }
         result.verdicts.insert(name, verdict);
     }
     for (group, orders) in &mut groups {
         orders.sort_by(|one, other| one.name().cmp(other.name()));
-        result.objects.push(secret(group, orders, world, settings));
+        result.objects.push(agent_secret(group, orders, current, settings));
         result.objects.push(match &**group {
             CONTROL_PLANE => {
-                let keeps_files = orders.iter().any(Orders::keeps_files);
-                workloads::control_plane(settings, &volumes(orders), keeps_files)
+                let keeps_files = orders.iter().any(ClusterPlan::has_host_files);
+                workloads::control_plane_daemon_set(settings, &host_volumes(orders), keeps_files)
             }
-            _ => workloads::fleet(group, settings),
+            _ => workloads::fleet_deployment(group, settings),
         });
         if let Some(volume) = settings.volume.as_ref().filter(|_| *group != CONTROL_PLANE) {
-            result.objects.push(workloads::claim(group, volume, settings));
+            result.objects.push(workloads::volume_claim(group, volume, settings));
         }
     }
     result
@@ -150,22 +150,26 @@ pub fn desired(world: &World, settings: &Settings) -> Desired {
 
 /// Rejects `new` if its files do not fit in the group's shared Secret. The configurations that were
 /// already accepted keep running.
-fn check_room<'a>(told: impl Iterator<Item = &'a Orders>, new: &Orders) -> Result<(), Vec<Fault>> {
-    let bytes = |orders: &Orders| orders.files.values().map(Vec::len).sum::<usize>();
-    match told.map(bytes).sum::<usize>() + bytes(new) > FILES_MAX {
+fn ensure_secret_fits<'a>(
+    accepted: impl Iterator<Item = &'a ClusterPlan>,
+    new: &ClusterPlan,
+) -> Result<(), Vec<FieldError>> {
+    let bytes = |orders: &ClusterPlan| orders.files.values().map(Vec::len).sum::<usize>();
+    match accepted.map(bytes).sum::<usize>() + bytes(new) > FILE_BYTES_MAX {
         false => Ok(()),
-        true => Err(vec![Fault {
+        true => Err(vec![FieldError {
             field: "remoteStorage".to_owned(),
-            what: "the referenced Secrets are too large to copy into the agent's Secret, which is \
+            message:
+                "the referenced Secrets are too large to copy into the agent's Secret, which is \
                    shared with other configurations. Put only the storage server's CA certificate \
                    in caSecretRef"
-                .to_owned(),
+                    .to_owned(),
         }]),
     }
 }
 
 /// Returns the host directories that backups are written to.
-fn volumes(orders: &[Orders]) -> Volumes {
+fn host_volumes(orders: &[ClusterPlan]) -> Volumes {
     let places = orders.iter().flat_map(|orders| {
         let snapshots = orders.cluster["snapshots"].as_array().into_iter().flatten();
         let snapshots = snapshots.filter_map(|job| job["to"][0].as_str());
@@ -176,26 +180,31 @@ fn volumes(orders: &[Orders]) -> Volumes {
 }
 
 /// Builds the Secret with the configuration and files for one workload's agents.
-fn secret(group: &str, orders: &[Orders], world: &World, settings: &Settings) -> Value {
+fn agent_secret(
+    group: &str,
+    orders: &[ClusterPlan],
+    current: &CurrentState,
+    settings: &Settings,
+) -> Value {
     let clusters: Vec<_> = orders.iter().map(|orders| &orders.cluster).collect();
     let archives: Vec<&Archive> = orders.iter().flat_map(|orders| &orders.archives).collect();
     let config = json!({
-        "state": STATE,
+        "state": STATE_DIR,
         "listen": format!("0.0.0.0:{PORT}"),
         "http": {
-            "tls": {"cert": format!("{GIVEN}/tls.crt"), "key": format!("{GIVEN}/tls.key")},
+            "tls": {"cert": format!("{CONFIG_DIR}/tls.crt"), "key": format!("{CONFIG_DIR}/tls.key")},
             "hosts": [AGENT, "${POD_IP}"],
             "access": [{
-                "name": "operator", "token": format!("file:{GIVEN}/token"), "roles": ["view", "operate"],
+                "name": "operator", "token": format!("file:{CONFIG_DIR}/token"), "roles": ["view", "operate"],
             }],
         },
         "clusters": clusters,
     });
     let pretty = |value: &Value| serde_json::to_vec_pretty(value).unwrap_or_default();
-    let mut files = world.access.clone();
+    let mut files = current.access.clone();
     files.extend(orders.iter().flat_map(|orders| orders.files.clone()));
-    files.insert(CONFIG.to_owned(), pretty(&config));
-    files.insert(ARCHIVES.to_owned(), pretty(&json!(archives)));
+    files.insert(CONFIG_KEY.to_owned(), pretty(&config));
+    files.insert(ARCHIVES_KEY.to_owned(), pretty(&json!(archives)));
     let data = files.into_iter().map(|(name, value)| (name, k8s_openapi::ByteString(value)));
     json!({
         "apiVersion": "v1", "kind": "Secret",
@@ -205,84 +214,87 @@ fn secret(group: &str, orders: &[Orders], world: &World, settings: &Settings) ->
 }
 
 /// The agent configurations that are currently deployed.
-struct Before {
+struct Deployed {
     /// The workload and the deployed settings, by configuration name.
-    orders: BTreeMap<String, (String, Orders)>,
+    plans: BTreeMap<String, (String, ClusterPlan)>,
 }
 
-impl Before {
-    fn of(secrets: &Secrets) -> Self {
+impl Deployed {
+    fn from_secrets(secrets: &Secrets) -> Self {
         let mut orders = BTreeMap::new();
         for (group, secret) in secrets {
-            if group == CONTROL_PLANE || group.starts_with(FLEET) {
-                for found in of_secret(secret) {
+            if group == CONTROL_PLANE || group.starts_with(FLEET_PREFIX) {
+                for found in plans_from_secret(secret) {
                     let name = found.cluster["name"].as_str().unwrap_or_default().to_owned();
                     orders.insert(name, (group.clone(), found));
                 }
             }
         }
-        Self { orders }
+        Self { plans: orders }
     }
 
-    fn orders(&self, name: &str) -> Option<Orders> {
-        self.orders.get(name).map(|(_, orders)| orders.clone())
+    fn plans(&self, name: &str) -> Option<ClusterPlan> {
+        self.plans.get(name).map(|(_, orders)| orders.clone())
     }
 
-    fn group(&self, name: &str) -> Option<&str> {
-        self.orders.get(name).map(|(group, _)| &**group)
+    fn workload(&self, name: &str) -> Option<&str> {
+        self.plans.get(name).map(|(group, _)| &**group)
     }
 }
 
 /// Reads each cluster's deployed settings back from an agent Secret.
-fn of_secret(secret: &Secret) -> Vec<Orders> {
+fn plans_from_secret(secret: &Secret) -> Vec<ClusterPlan> {
     let empty = BTreeMap::new();
     let data = secret.data.as_ref().unwrap_or(&empty);
     let read = |name: &str| {
         let value = data.get(name).map(|bytes| serde_json::from_slice(&bytes.0));
         value.and_then(Result::ok).unwrap_or(Value::Null)
     };
-    let archives: Vec<Archive> = serde_json::from_value(read(ARCHIVES)).unwrap_or_default();
-    let clusters = read(CONFIG)["clusters"].take();
+    let archives: Vec<Archive> = serde_json::from_value(read(ARCHIVES_KEY)).unwrap_or_default();
+    let clusters = read(CONFIG_KEY)["clusters"].take();
     let clusters = clusters.as_array().cloned().unwrap_or_default();
     let of_cluster = |cluster: Value| {
         let name = cluster["name"].as_str().unwrap_or_default().to_owned();
         let own = data.iter().filter(|(file, _)| file.starts_with(&format!("{name}.")));
         let files = own.map(|(file, bytes)| (file.clone(), bytes.0.clone())).collect();
         let archives = archives.iter().filter(|it| it.cluster == name).cloned().collect();
-        Orders { cluster, files, archives, lacks: Vec::new() }
+        ClusterPlan { cluster, files, archives, partial_errors: Vec::new() }
     };
     clusters.into_iter().map(of_cluster).collect()
 }
 
 /// Assignment of configurations to agents. An assignment is stable, because moving a cluster loses
 /// the agent's state for it.
-struct Places {
+struct Assignments {
     groups: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Places {
-    fn new(configurations: &[Arc<EtcdBackupConfiguration>], before: &Before) -> Self {
+impl Assignments {
+    fn new(configurations: &[Arc<EtcdBackupConfiguration>], before: &Deployed) -> Self {
         let mut groups: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for configuration in configurations.iter().filter(|it| it.spec.etcd.is_some()) {
             let name = configuration.name_any();
-            if let Some(group) = before.group(&name).filter(|group| group.starts_with(FLEET)) {
+            if let Some(group) =
+                before.workload(&name).filter(|group| group.starts_with(FLEET_PREFIX))
+            {
                 groups.entry(group.to_owned()).or_default().insert(name);
             }
         }
         Self { groups }
     }
 
-    fn of(&mut self, name: &str, is_here: bool) -> String {
-        if is_here {
+    fn assign(&mut self, name: &str, is_control_plane: bool) -> String {
+        if is_control_plane {
             return CONTROL_PLANE.to_owned();
         }
         if let Some((group, _)) = self.groups.iter().find(|(_, names)| names.contains(name)) {
             return group.clone();
         }
-        let mut names = (0..).map(|number| format!("{FLEET}{number}"));
-        let has_room =
-            |group: &String| self.groups.get(group).is_none_or(|names| names.len() < PACKED_MAX);
-        let group = names.find(has_room).unwrap_or_else(|| format!("{FLEET}0"));
+        let mut names = (0..).map(|number| format!("{FLEET_PREFIX}{number}"));
+        let has_room = |group: &String| {
+            self.groups.get(group).is_none_or(|names| names.len() < CLUSTERS_PER_AGENT_MAX)
+        };
+        let group = names.find(has_room).unwrap_or_else(|| format!("{FLEET_PREFIX}0"));
         self.groups.entry(group.clone()).or_default().insert(name.to_owned());
         group
     }

@@ -7,33 +7,33 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Each agent's status as of its last poll, keyed by node or pod name.
-pub type Heard = BTreeMap<String, Agent>;
+pub type AgentStatuses = BTreeMap<String, AgentStatus>;
 
 /// Last known status of one agent.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Agent {
+pub struct AgentStatus {
     /// Name of the workload that the agent belongs to.
-    pub group: String,
+    pub workload: String,
     /// The last error, if the agent is unreachable.
-    pub silent: Option<String>,
+    pub poll_error: Option<String>,
     /// The agent's clusters, by name.
-    pub clusters: BTreeMap<String, Cluster>,
+    pub clusters: BTreeMap<String, ClusterReport>,
 }
 
 /// One agent's report on one cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Cluster {
+pub struct ClusterReport {
     /// Summary of the cluster's backups.
     pub view: ClusterView,
     /// Recent job runs, newest first.
-    pub records: Vec<Record>,
+    pub records: Vec<JobRecord>,
     /// Time of the oldest restore point in any archive.
-    pub oldest: Option<Timestamp>,
+    pub oldest_point: Option<Timestamp>,
 }
 
 /// One job run, as returned by `GET /api/v1/clusters/{cluster}/records`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub struct Record {
+pub struct JobRecord {
     /// Name of the job.
     pub job: String,
     /// Start time of the run.
@@ -48,7 +48,7 @@ pub struct Record {
     pub output: Option<Value>,
 }
 
-impl Record {
+impl JobRecord {
     /// Whether the run succeeded.
     #[must_use]
     pub fn is_done(&self) -> bool {

@@ -9,8 +9,8 @@ use crate::resources::{GROUP, definitions};
 use crate::workloads::MANAGER;
 use serde_json::{Value, json};
 
-const RULES: &str = include_str!("../../../dist/prometheus/rekindle.rules.yaml");
-const CHARTS: &str = include_str!("../../../dist/grafana/rekindle.json");
+const ALERT_RULES: &str = include_str!("../../../dist/prometheus/rekindle.rules.yaml");
+const GRAFANA_DASHBOARD: &str = include_str!("../../../dist/grafana/rekindle.json");
 
 /// Returns all installation manifests, in the order in which they must be applied.
 #[must_use]
@@ -33,7 +33,7 @@ pub fn manifests(settings: &Settings) -> Vec<Value> {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": MANAGER},
         "subjects": [{"kind": "ServiceAccount", "name": MANAGER, "namespace": settings.namespace}],
     });
-    let rest = [account, role(settings), binding, deployment(settings), policy(settings)];
+    let rest = [account, role(settings), binding, deployment(settings), network_policy(settings)];
     std::iter::once(namespace).chain(definitions).chain(rest).collect()
 }
 
@@ -42,7 +42,7 @@ pub fn manifests(settings: &Settings) -> Vec<Value> {
 #[must_use]
 pub fn monitoring(settings: &Settings) -> Vec<Value> {
     // The rules are compiled in, and tests check that they parse.
-    let rules: Value = serde_saphyr::from_str(RULES).unwrap_or_default();
+    let rules: Value = serde_saphyr::from_str(ALERT_RULES).unwrap_or_default();
     let labels = json!({"app.kubernetes.io/name": MANAGER});
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": metadata(settings, MANAGER),
@@ -63,7 +63,7 @@ pub fn monitoring(settings: &Settings) -> Vec<Value> {
     charts["labels"]["grafana_dashboard"] = "1".into();
     let charts = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": charts,
-        "data": {"rekindle.json": CHARTS},
+        "data": {"rekindle.json": GRAFANA_DASHBOARD},
     });
     let monitor = of_prometheus("ServiceMonitor", monitor);
     vec![service, charts, monitor, of_prometheus("PrometheusRule", rules)]
@@ -81,7 +81,7 @@ fn role(settings: &Settings) -> Value {
     let mut lease = rule("coordination.k8s.io", &["leases"], &["get", "update"]);
     lease["resourceNames"] = json!([MANAGER]);
     let mut configurations = vec!["list", "watch", "patch"];
-    if settings.begins {
+    if settings.creates_default {
         configurations.push("create");
     }
     let claims = rule("", &["persistentvolumeclaims"], &["create", "patch"]);
@@ -110,7 +110,7 @@ fn deployment(settings: &Settings) -> Value {
     let labels = json!({"app.kubernetes.io/name": MANAGER});
     let of_pod = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let mut args = vec!["operator".to_owned(), format!("--listen=0.0.0.0:{PORT}")];
-    if settings.begins {
+    if settings.creates_default {
         args.push("--first-configuration".to_owned());
     }
     if let Some(Volume { size, class }) = &settings.volume {
@@ -163,7 +163,7 @@ fn deployment(settings: &Settings) -> Value {
 
 /// Builds the NetworkPolicy that blocks cloud metadata services for agents of external clusters.
 /// DNS stays allowed, because a name server may be link-local.
-fn policy(settings: &Settings) -> Value {
+fn network_policy(settings: &Settings) -> Value {
     let dns = [json!({"protocol": "UDP", "port": 53}), json!({"protocol": "TCP", "port": 53})];
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",

@@ -12,14 +12,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
 const METADATA_V6: [u16; 2] = [0xfd00, 0xec2];
 /// Host names of cloud metadata services.
-const METADATA: [&str; 4] =
+const METADATA_HOSTS: [&str; 4] =
     ["metadata", "metadata.google.internal", "instance-data", "instance-data.ec2.internal"];
 
 /// Checks that agents are allowed to connect to `url`.
 ///
 /// # Errors
 /// Returns the reason why the URL is invalid or forbidden.
-pub fn check(url: &str) -> Result<(), String> {
+pub fn check_url(url: &str) -> Result<(), String> {
     let parsed = Url::parse(url).map_err(|error| format!("invalid URL {url}: {error}"))?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
         return Err(
@@ -31,14 +31,14 @@ pub fn check(url: &str) -> Result<(), String> {
     let bare = host.trim_matches(['[', ']']);
     match bare.parse() {
         Ok(address) => check_address(address),
-        Err(_) => check_name(bare),
+        Err(_) => check_host_name(bare),
     }
     .map_err(|why| format!("{url}: {why}"))
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn check_host_name(name: &str) -> Result<(), String> {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
-    if METADATA.contains(&&*name) {
+    if METADATA_HOSTS.contains(&&*name) {
         return Err(
             "cloud metadata services are not allowed, because they expose credentials".to_owned()
         );
@@ -56,7 +56,7 @@ fn check_address(address: IpAddr) -> Result<(), String> {
     // ::ffff:169.254.169.254 is 169.254.169.254.
     let is_secret = match address.to_canonical() {
         IpAddr::V4(v4) => v4.is_link_local() || v4 == METADATA_V4,
-        IpAddr::V6(v6) => is_secret_v6(v6),
+        IpAddr::V6(v6) => is_metadata_v6(v6),
     };
     let canonical = address.to_canonical();
     if is_secret {
@@ -71,7 +71,7 @@ fn check_address(address: IpAddr) -> Result<(), String> {
     }
 }
 
-fn is_secret_v6(address: Ipv6Addr) -> bool {
+fn is_metadata_v6(address: Ipv6Addr) -> bool {
     address.is_unicast_link_local() || address.segments().starts_with(&METADATA_V6)
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stores_and_clusters_are_elsewhere() {
+    fn accepts_remote_urls() {
         for good in [
             "https://minio.example:9000",
             "http://10.0.0.1:9000/",
@@ -88,13 +88,13 @@ mod tests {
             "https://metadata.example",
             "https://169.example",
         ] {
-            assert_eq!(check(good), Ok(()), "{good}");
+            assert_eq!(check_url(good), Ok(()), "{good}");
         }
     }
 
     /// Covers alternative spellings of each forbidden address.
     #[test]
-    fn nobody_is_sent_to_metadata_or_to_the_agent() {
+    fn rejects_metadata_and_loopback_addresses() {
         for bad in [
             "http://169.254.169.254/latest",
             "http://2852039166",
@@ -119,7 +119,7 @@ mod tests {
             "not a URL",
             "http://",
         ] {
-            assert!(check(bad).is_err(), "{bad}");
+            assert!(check_url(bad).is_err(), "{bad}");
         }
     }
 }

@@ -4,14 +4,14 @@
 //! created. Progress is derived only from these records, so an operator that restarts does not
 //! trigger a second backup once the first is recorded.
 
-use crate::heard::{Cluster, Heard};
-use crate::report::{cut, run};
+use crate::heard::{AgentStatuses, ClusterReport};
+use crate::report::{to_run, truncate_message};
 use crate::resources::{Phase, RunStatus};
 use k8s_openapi::jiff::Timestamp;
 
 /// A job that must still be requested from an agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ask {
+pub struct JobTrigger {
     /// Node or pod name of the agent.
     pub agent: String,
     /// Name of the cluster.
@@ -22,22 +22,22 @@ pub struct Ask {
 
 /// An on-demand request for some jobs of one cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted<'a> {
+pub struct RunRequest<'a> {
     /// Name of the cluster.
     pub cluster: &'a str,
     /// Name of the workload whose agents back up the cluster.
-    pub agents: Option<&'a str>,
+    pub workload: Option<&'a str>,
     /// Names of the jobs to run. Empty if the configuration has no job of the requested kind.
     pub jobs: &'a [String],
     /// Creation time of the request. Earlier runs do not count.
-    pub since: Timestamp,
+    pub first_run_since: Timestamp,
 }
 
 /// Returns the status of a request, and the jobs that have not run yet.
 #[must_use]
-pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
+pub fn progress(request: RunRequest<'_>, statuses: &AgentStatuses) -> (RunStatus, Vec<JobTrigger>) {
     let waits = |message: &str| RunStatus { message: message.to_owned(), ..RunStatus::default() };
-    let Some(group) = wanted.agents else {
+    let Some(group) = request.workload else {
         return (
             waits(
                 "no agent runs this configuration; check the conditions of the \
@@ -46,28 +46,28 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
             Vec::new(),
         );
     };
-    if wanted.jobs.is_empty() {
+    if request.jobs.is_empty() {
         let message = "the EtcdBackupConfiguration defines no job of this kind".to_owned();
-        let completion_time = Some(wanted.since);
+        let completion_time = Some(request.first_run_since);
         let phase = Phase::Failed;
         return (RunStatus { phase, message, completion_time, records: Vec::new() }, Vec::new());
     }
-    let of_group = || heard.iter().filter(|(_, agent)| agent.group == group);
+    let of_group = || statuses.iter().filter(|(_, agent)| agent.workload == group);
     // Agents that have not reported on the cluster may also have jobs to run.
-    let unheard = of_group().filter(|(_, it)| !it.clusters.contains_key(wanted.cluster)).count();
+    let unheard = of_group().filter(|(_, it)| !it.clusters.contains_key(request.cluster)).count();
     let clusters =
-        of_group().filter_map(|(node, it)| Some((node, it.clusters.get(wanted.cluster)?)));
+        of_group().filter_map(|(node, it)| Some((node, it.clusters.get(request.cluster)?)));
     let (mut records, mut asks, mut failed, mut ended) = (Vec::new(), Vec::new(), 0, None);
     for (node, cluster) in clusters {
-        for job in wanted.jobs {
-            let Some(record) = since(cluster, job, wanted.since) else {
-                let (agent, cluster) = (node.clone(), wanted.cluster.to_owned());
-                asks.push(Ask { agent, cluster, job: job.clone() });
+        for job in request.jobs {
+            let Some(record) = first_run_since(cluster, job, request.first_run_since) else {
+                let (agent, cluster) = (node.clone(), request.cluster.to_owned());
+                asks.push(JobTrigger { agent, cluster, job: job.clone() });
                 continue;
             };
             failed += usize::from(!record.is_done());
             ended = ended.max(Some(record.ended));
-            records.push(run(node, record));
+            records.push(to_run(node, record));
         }
     }
     let all = records.len() + asks.len();
@@ -79,7 +79,7 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
         (_, 0, 0) => (Phase::Done, format!("{all} of {all} jobs done")),
         (_, 0, _) => {
             let why = records.iter().find_map(|record| record.reason.clone()).unwrap_or_default();
-            (Phase::Failed, cut(&format!("{failed} of {all} jobs failed: {why}")))
+            (Phase::Failed, truncate_message(&format!("{failed} of {all} jobs failed: {why}")))
         }
         (_, left, _) => (Phase::Running, format!("{} of {all} jobs done", all - left)),
     };
@@ -88,11 +88,11 @@ pub fn progress(wanted: Wanted<'_>, heard: &Heard) -> (RunStatus, Vec<Ask>) {
 }
 
 /// Returns the first run of `job` that started at or after `since`.
-fn since<'a>(
-    cluster: &'a Cluster,
+fn first_run_since<'a>(
+    cluster: &'a ClusterReport,
     job: &str,
     since: Timestamp,
-) -> Option<&'a crate::heard::Record> {
+) -> Option<&'a crate::heard::JobRecord> {
     let runs = cluster.records.iter().filter(|it| it.job == job && it.began >= since);
     runs.min_by_key(|it| it.began)
 }

@@ -2,8 +2,8 @@
 //! I/O.
 
 use crate::desired::Verdict;
-use crate::heard::{Agent, Cluster, Heard, Record};
-use crate::orders::told;
+use crate::heard::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
+use crate::orders::join_errors;
 use crate::resources::{
     Condition, ConfigurationStatus, EtcdBackupConfiguration, RestorePoints, Run,
 };
@@ -16,61 +16,70 @@ use std::collections::BTreeMap;
 /// Maximum number of job runs in a status.
 const RECORDS_MAX: usize = 20;
 /// Maximum length of a message, in characters.
-const TEXT_MAX: usize = 1000;
+const MESSAGE_CHARS_MAX: usize = 1000;
 /// Minimum interval between status updates that only advance the restore points.
-const TOLD_EVERY: SignedDuration = SignedDuration::from_secs(120);
+const STATUS_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(120);
 /// Alerts that mean that continuous backup is not reaching an archive.
-const BEHIND: [&str; 3] = ["NotFollowed", "ArchiveBehind", "NotGuarded"];
+const CAPTURE_ALERTS: [&str; 3] = ["NotFollowed", "ArchiveBehind", "NotGuarded"];
 
 /// Computes the status of a configuration. `before` is its previous status.
 #[must_use]
-pub fn status(
+pub fn compute_status(
     configuration: &EtcdBackupConfiguration,
     before: ConfigurationStatus,
     verdict: &Verdict,
-    heard: &Heard,
+    statuses: &AgentStatuses,
     now: Timestamp,
 ) -> ConfigurationStatus {
     let name = configuration.name_any();
-    let is_of = |agent: &&Agent| Some(&agent.group) == verdict.agents.as_ref();
+    let is_of = |agent: &&AgentStatus| Some(&agent.workload) == verdict.workload.as_ref();
     let told = |(node, agent)| {
-        let agent: &Agent = agent;
+        let agent: &AgentStatus = agent;
         Some((node, agent.clusters.get(&name)?))
     };
-    let clusters: BTreeMap<&String, &Cluster> =
-        heard.iter().filter(|(_, agent)| is_of(agent)).filter_map(told).collect();
+    let clusters: BTreeMap<&String, &ClusterReport> =
+        statuses.iter().filter(|(_, agent)| is_of(agent)).filter_map(told).collect();
     let generation = configuration.metadata.generation;
-    let judge = Judge { configuration, verdict, clusters: &clusters, heard };
-    let conditions = judge.all().into_iter().map(|(type_, state)| {
-        let old =
-            before.conditions.iter().find(|it| it.type_ == type_ && it.status == state.status);
+    let judge = ConditionEvaluator { configuration, verdict, clusters: &clusters, statuses };
+    let conditions = judge.conditions().into_iter().map(|(type_, state)| {
+        let old = before
+            .conditions
+            .iter()
+            .find(|it| it.type_ == type_ && it.status == state.compute_status);
         Condition {
             type_: type_.to_owned(),
-            status: state.status.to_owned(),
+            status: state.compute_status.to_owned(),
             reason: state.reason.to_owned(),
-            message: cut(&state.message),
+            message: truncate_message(&state.message),
             last_transition_time: old.map_or(now, |old| old.last_transition_time),
             observed_generation: generation,
         }
     });
     let records = records(&clusters);
     let newest = clusters.values().filter_map(|it| Some(it.view.newest.as_ref()?.at)).max();
-    let oldest = clusters.values().filter_map(|it| it.oldest).min();
+    let oldest = clusters.values().filter_map(|it| it.oldest_point).min();
     let done = records.iter().filter(|(_, record)| record.is_done() && record.is_backup());
-    let seconds = clusters.values().filter_map(|it| it.view.restore_seconds).fold(None, longest);
+    let seconds =
+        clusters.values().filter_map(|it| it.view.restore_seconds).fold(None, max_seconds);
     ConfigurationStatus {
         observed_generation: generation,
-        agents: verdict.agents.clone(),
+        agents: verdict.workload.clone(),
         conditions: conditions.collect(),
-        last_success: done.map(|(_, record)| second(record.ended)).max().or(before.last_success),
+        last_success: done
+            .map(|(_, record)| truncate_to_second(record.ended))
+            .max()
+            .or(before.last_success),
         restore_points: (newest.is_some() || oldest.is_some())
-            .then(|| RestorePoints { oldest: oldest.map(second), newest: newest.map(second) })
+            .then(|| RestorePoints {
+                oldest: oldest.map(truncate_to_second),
+                newest: newest.map(truncate_to_second),
+            })
             .or(before.restore_points),
         estimated_restore_seconds: seconds.or(before.estimated_restore_seconds),
         records: match records.is_empty() {
             // Keep the previous job runs while no agent responds.
             true => before.records,
-            false => records.iter().take(RECORDS_MAX).map(|(node, it)| run(node, it)).collect(),
+            false => records.iter().take(RECORDS_MAX).map(|(node, it)| to_run(node, it)).collect(),
         },
     }
 }
@@ -78,13 +87,13 @@ pub fn status(
 /// Whether the new status must be written. Changes to the restore points alone are written at most
 /// every two minutes.
 #[must_use]
-pub fn differs(
+pub fn needs_update(
     old: &ConfigurationStatus,
     new: &ConfigurationStatus,
     written: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
-    if written.is_none_or(|written| now.duration_since(written) >= TOLD_EVERY) {
+    if written.is_none_or(|written| now.duration_since(written) >= STATUS_UPDATE_INTERVAL) {
         return old != new;
     }
     let newest = |status: &ConfigurationStatus| status.restore_points.as_ref()?.newest;
@@ -96,26 +105,28 @@ pub fn differs(
 }
 
 /// Truncates a time to whole seconds.
-fn second(at: Timestamp) -> Timestamp {
+fn truncate_to_second(at: Timestamp) -> Timestamp {
     Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
 
-fn longest(one: Option<i64>, seconds: f64) -> Option<i64> {
+fn max_seconds(one: Option<i64>, seconds: f64) -> Option<i64> {
     one.max(Some(seconds.ceil() as i64))
 }
 
 /// Collapses `text` to one line and truncates it to 1,000 characters.
-pub fn cut(text: &str) -> String {
+pub fn truncate_message(text: &str) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match text.char_indices().nth(TEXT_MAX) {
+    match text.char_indices().nth(MESSAGE_CHARS_MAX) {
         Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
         None => text,
     }
 }
 
 /// Returns the job runs of all agents, newest first.
-fn records<'a>(clusters: &BTreeMap<&'a String, &'a Cluster>) -> Vec<(&'a String, &'a Record)> {
-    let of = |(node, cluster): (&&'a String, &&'a Cluster)| {
+fn records<'a>(
+    clusters: &BTreeMap<&'a String, &'a ClusterReport>,
+) -> Vec<(&'a String, &'a JobRecord)> {
+    let of = |(node, cluster): (&&'a String, &&'a ClusterReport)| {
         let node = *node;
         cluster.records.iter().map(move |record| (node, record))
     };
@@ -126,7 +137,7 @@ fn records<'a>(clusters: &BTreeMap<&'a String, &'a Cluster>) -> Vec<(&'a String,
 
 /// Converts an agent's job record to an entry of the resource's status.
 #[must_use]
-pub fn run(node: &str, record: &Record) -> Run {
+pub fn to_run(node: &str, record: &JobRecord) -> Run {
     let output = |name: &str| record.output.as_ref().and_then(|output| output.get(name));
     let number = |name: &str| output(name).and_then(serde_json::Value::as_i64);
     let file = output("file").and_then(|file| file.as_str());
@@ -135,10 +146,10 @@ pub fn run(node: &str, record: &Record) -> Run {
         first.make_ascii_uppercase();
     }
     Run {
-        backup_timestamp: second(record.began),
+        backup_timestamp: truncate_to_second(record.began),
         job: record.job.clone(),
         result,
-        reason: record.reason.as_deref().map(cut),
+        reason: record.reason.as_deref().map(truncate_message),
         file_name: file.map(|file| file.rsplit('/').next().unwrap_or(file).to_owned()),
         revision: number("revision"),
         size: number("newBytes").or_else(|| number("fileSize")),
@@ -147,64 +158,64 @@ pub fn run(node: &str, record: &Record) -> Run {
 }
 
 /// Status, reason and message of a condition.
-struct State {
-    status: &'static str,
+struct ConditionState {
+    compute_status: &'static str,
     reason: &'static str,
     message: String,
 }
 
-fn state(status: &'static str, reason: &'static str, message: impl Into<String>) -> State {
-    State { status, reason, message: message.into() }
+fn state(status: &'static str, reason: &'static str, message: impl Into<String>) -> ConditionState {
+    ConditionState { compute_status: status, reason, message: message.into() }
 }
 
-struct Judge<'a> {
+struct ConditionEvaluator<'a> {
     configuration: &'a EtcdBackupConfiguration,
     verdict: &'a Verdict,
-    clusters: &'a BTreeMap<&'a String, &'a Cluster>,
-    heard: &'a Heard,
+    clusters: &'a BTreeMap<&'a String, &'a ClusterReport>,
+    statuses: &'a AgentStatuses,
 }
 
-impl Judge<'_> {
-    fn all(&self) -> Vec<(&'static str, State)> {
+impl ConditionEvaluator<'_> {
+    fn conditions(&self) -> Vec<(&'static str, ConditionState)> {
         let spec = &self.configuration.spec;
         let mut all = vec![("Ready", self.ready())];
         if spec.remote_storage.is_some() || !spec.more_remote_storage.is_empty() {
-            all.push(("RemoteReachable", self.remote()));
+            all.push(("RemoteReachable", self.remote_reachable()));
         }
         if spec.capture.is_some() {
             all.push(("Capturing", self.capturing()));
             all.push((
                 "Proven",
-                self.proven(&[How::Drilled, How::Proven, How::Compared], "verify-", "NotProven"),
+                self.verified(&[How::Drilled, How::Proven, How::Compared], "verify-", "NotProven"),
             ));
         }
         if spec.drill.is_some() {
             all.push((
                 "Drilled",
-                self.proven(&[How::Drilled, How::Proven], "drill-", "NotDrilled"),
+                self.verified(&[How::Drilled, How::Proven], "drill-", "NotDrilled"),
             ));
         }
         all
     }
 
-    fn ready(&self) -> State {
-        if !self.verdict.faults.is_empty() {
-            let before = match self.verdict.agents {
+    fn ready(&self) -> ConditionState {
+        if !self.verdict.errors.is_empty() {
+            let before = match self.verdict.workload {
                 Some(_) => " The previous configuration stays in effect.",
                 None => " No backups are being taken.",
             };
-            let message = format!("{}.{before}", told(&self.verdict.faults));
+            let message = format!("{}.{before}", join_errors(&self.verdict.errors));
             return state("False", "Refused", message);
         }
-        let Some(group) = &self.verdict.agents else {
+        let Some(group) = &self.verdict.workload else {
             return state(
                 "False",
                 "NotGuarded",
                 "The configuration is not assigned to an agent yet.",
             );
         };
-        let mut of_group = self.heard.iter().filter(|(_, agent)| agent.group == *group);
-        let silent = of_group.find_map(|(node, agent)| Some((node, agent.silent.as_ref()?)));
+        let mut of_group = self.statuses.iter().filter(|(_, agent)| agent.workload == *group);
+        let silent = of_group.find_map(|(node, agent)| Some((node, agent.poll_error.as_ref()?)));
         if let Some((node, why)) = silent {
             let message = format!("Cannot reach the agent on {node}: {why}.");
             return state("Unknown", "AgentSilent", message);
@@ -232,18 +243,22 @@ impl Judge<'_> {
                 let message = format!("{node}: {}. {}", alarm.summary, alarm.remedy);
                 state("False", "Alarm", message)
             }
-            None => state("True", "Guarded", self.verdict_of_agents()),
+            None => state("True", "Guarded", self.agent_summary()),
         }
     }
 
-    fn verdict_of_agents(&self) -> String {
+    fn agent_summary(&self) -> String {
         let mut verdicts = self.clusters.values().map(|it| it.view.verdict.clone());
         verdicts.next().unwrap_or_default()
     }
 
-    fn remote(&self) -> State {
-        if !self.verdict.lacks.is_empty() {
-            return state("False", "Lacking", format!("{}.", told(&self.verdict.lacks)));
+    fn remote_reachable(&self) -> ConditionState {
+        if !self.verdict.partial_errors.is_empty() {
+            return state(
+                "False",
+                "Lacking",
+                format!("{}.", join_errors(&self.verdict.partial_errors)),
+            );
         }
         let remotes = || {
             let all = self.clusters.iter().flat_map(|(node, cluster)| {
@@ -281,9 +296,9 @@ impl Judge<'_> {
         }
     }
 
-    fn capturing(&self) -> State {
+    fn capturing(&self) -> ConditionState {
         let behind = self.clusters.iter().find_map(|(node, cluster)| {
-            let behind = |alarm: &&Alarm| BEHIND.contains(&alarm.name);
+            let behind = |alarm: &&Alarm| CAPTURE_ALERTS.contains(&alarm.name);
             cluster.view.alarms.iter().find(behind).map(|alarm| (node, alarm))
         });
         if let Some((node, alarm)) = behind {
@@ -307,20 +322,20 @@ impl Judge<'_> {
 
     /// Returns True if a check of a kind in `hows` has passed. A failing `job` makes the condition
     /// False, regardless of earlier successes.
-    fn proven(&self, hows: &[How], job: &str, not: &'static str) -> State {
+    fn verified(&self, methods: &[How], job: &str, not: &'static str) -> ConditionState {
         let mut alarms = self.clusters.values().flat_map(|it| &it.view.alarms);
         let fails = |it: &&Alarm| it.name.starts_with("Job") && it.subject.starts_with(job);
         if let Some(Alarm { subject, summary, remedy, .. }) = alarms.find(fails) {
             return state("False", "Failed", format!("{subject}: {summary}. {remedy}"));
         }
         let proofs = self.clusters.values().flat_map(|it| &it.view.proofs);
-        let newest = proofs.filter(|it| hows.contains(&it.how)).max_by_key(|it| it.at);
+        let newest = proofs.filter(|it| methods.contains(&it.how)).max_by_key(|it| it.at);
         match newest {
             Some(proof) => {
-                let message = format!("{}, at {}.", proof.words, second(proof.at));
+                let message = format!("{}, at {}.", proof.words, truncate_to_second(proof.at));
                 state("True", "Seen", message)
             }
-            None if self.is_closed() => {
+            None if self.lacks_private_key() => {
                 let what = "The archives are not verified or pruned, because they are encrypted and no \
                      private key is configured. Set encryption.identitySecretRef, or verify and \
                      prune them from another host.";
@@ -331,7 +346,7 @@ impl Judge<'_> {
     }
 
     /// Whether the archives are encrypted and the agents have no private key.
-    fn is_closed(&self) -> bool {
+    fn lacks_private_key(&self) -> bool {
         let encryption = self.configuration.spec.encryption.as_ref();
         encryption.is_some_and(|it| !it.recipients.is_empty() && it.identity_secret_ref.is_none())
     }

@@ -1,19 +1,19 @@
 //! The agents' DaemonSet and Deployments, with their volumes and security settings.
 
 use crate::desired::{AGENT, PORT, Settings, Volume};
-use crate::orders::{NODE_FILES, STATE};
+use crate::orders::{NODE_FILES_DIR, STATE_DIR};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The operator's name as field manager and in the `managed-by` label.
 pub const MANAGER: &str = "rekindle-operator";
 /// Mount path of the agent's Secret in its pod.
-pub const MOUNTED: &str = "/etc/rekindle/given";
+pub const SECRET_MOUNT_PATH: &str = "/etc/rekindle/given";
 /// Host directories with etcd's manifest and certificates, in kubeadm's layout.
-const OF_ETCD: &[(&str, &str)] =
+const ETCD_HOST_DIRS: &[(&str, &str)] =
     &[("manifests", "/etc/kubernetes/manifests"), ("pki", "/etc/kubernetes/pki/etcd")];
 /// Host directory to mount instead if the node's files are backed up too.
-const OF_NODE: &[(&str, &str)] = &[("kubernetes", NODE_FILES)];
+const NODE_HOST_DIRS: &[(&str, &str)] = &[("kubernetes", NODE_FILES_DIR)];
 
 /// A set of host directories to mount.
 pub type Volumes = BTreeSet<String>;
@@ -39,14 +39,18 @@ fn selector(name: &str) -> Value {
 /// The agent uses the host network, where etcd listens, and runs as root, because only root can
 /// read etcd's keys. It has no capabilities, and sees only the host directories that are mounted
 /// here.
-pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool) -> Value {
+pub fn control_plane_daemon_set(
+    settings: &Settings,
+    storages: &Volumes,
+    has_host_files: bool,
+) -> Value {
     let mut volumes = vec![
-        given(crate::desired::CONTROL_PLANE),
-        json!({"name": "state", "hostPath": {"path": STATE, "type": "DirectoryOrCreate"}}),
+        secret_volume(crate::desired::CONTROL_PLANE),
+        json!({"name": "state", "hostPath": {"path": STATE_DIR, "type": "DirectoryOrCreate"}}),
         json!({"name": "tmp", "emptyDir": {}}),
     ];
-    let mut mounts = mounts();
-    for (name, path) in if keeps_files { OF_NODE } else { OF_ETCD } {
+    let mut mounts = common_mounts();
+    for (name, path) in if has_host_files { NODE_HOST_DIRS } else { ETCD_HOST_DIRS } {
         volumes.push(json!({"name": name, "hostPath": {"path": path, "type": "Directory"}}));
         mounts.push(json!({"name": name, "mountPath": path, "readOnly": true}));
     }
@@ -88,7 +92,7 @@ pub fn control_plane(settings: &Settings, storages: &Volumes, keeps_files: bool)
 /// Builds the PersistentVolumeClaim for an agent of external clusters. The volume holds changes
 /// that no archive has yet, and the state for incremental base backups. The operator never deletes
 /// it.
-pub fn claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
+pub fn volume_claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": volume.size}},
     });
@@ -97,23 +101,23 @@ pub fn claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
     }
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": metadata(&claim_of(name), settings), "spec": spec,
+        "metadata": metadata(&claim_name(name), settings), "spec": spec,
     })
 }
 
-fn claim_of(name: &str) -> String {
+fn claim_name(name: &str) -> String {
     format!("{name}-state")
 }
 
 /// Builds the Deployment of an agent for external clusters.
-pub fn fleet(name: &str, settings: &Settings) -> Value {
+pub fn fleet_deployment(name: &str, settings: &Settings) -> Value {
     let state = match settings.volume {
         Some(_) => {
-            json!({"name": "state", "persistentVolumeClaim": {"claimName": claim_of(name)}})
+            json!({"name": "state", "persistentVolumeClaim": {"claimName": claim_name(name)}})
         }
         None => json!({"name": "state", "emptyDir": {}}),
     };
-    let volumes = [given(name), state, json!({"name": "tmp", "emptyDir": {}})];
+    let volumes = [secret_volume(name), state, json!({"name": "tmp", "emptyDir": {}})];
     let user = json!({"runAsNonRoot": true, "runAsUser": 65532, "runAsGroup": 65532});
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
@@ -130,7 +134,7 @@ pub fn fleet(name: &str, settings: &Settings) -> Value {
                     "automountServiceAccountToken": false,
                     "enableServiceLinks": false,
                     "securityContext": {"fsGroup": 65532},
-                    "containers": [container(settings, mounts(), &user)],
+                    "containers": [container(settings, common_mounts(), &user)],
                     "volumes": volumes,
                 },
             },
@@ -138,14 +142,14 @@ pub fn fleet(name: &str, settings: &Settings) -> Value {
     })
 }
 
-fn given(secret: &str) -> Value {
+fn secret_volume(secret: &str) -> Value {
     json!({"name": "given", "secret": {"secretName": secret, "defaultMode": 0o440}})
 }
 
-fn mounts() -> Vec<Value> {
+fn common_mounts() -> Vec<Value> {
     vec![
-        json!({"name": "given", "mountPath": MOUNTED, "readOnly": true}),
-        json!({"name": "state", "mountPath": STATE}),
+        json!({"name": "given", "mountPath": SECRET_MOUNT_PATH, "readOnly": true}),
+        json!({"name": "state", "mountPath": STATE_DIR}),
         json!({"name": "tmp", "mountPath": "/tmp"}),
     ]
 }

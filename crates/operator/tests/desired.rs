@@ -4,7 +4,9 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rekindle_agent::config::Config;
-use rekindle_operator::desired::{Access, CONFIG, Desired, Settings, Volume, World, desired};
+use rekindle_operator::desired::{
+    Access, CONFIG_KEY, CurrentState, DesiredState, Settings, Volume, desired,
+};
 use rekindle_operator::manifests::monitoring;
 use rekindle_operator::resources::{EtcdBackupConfiguration, FurtherStorage, HostFiles, S3};
 use serde_json::{Value, json};
@@ -39,8 +41,8 @@ fn a_secret(name: &str, keys: &[&str]) -> (String, Arc<Secret>) {
     (name.to_owned(), Arc::new(secret))
 }
 
-fn a_world(configurations: impl IntoIterator<Item = EtcdBackupConfiguration>) -> World {
-    World {
+fn a_world(configurations: impl IntoIterator<Item = EtcdBackupConfiguration>) -> CurrentState {
+    CurrentState {
         configurations: configurations.into_iter().map(Arc::new).collect(),
         secrets: BTreeMap::from([
             a_secret("s3", &["ACCESS_KEY", "SECRET_KEY", "ca.crt"]),
@@ -50,9 +52,9 @@ fn a_world(configurations: impl IntoIterator<Item = EtcdBackupConfiguration>) ->
     }
 }
 
-fn wanted(world: &World) -> Desired {
+fn wanted(world: &CurrentState) -> DesiredState {
     let (namespace, image) = ("rekindle".to_owned(), "rekindle:1".to_owned());
-    let settings = Settings { namespace, image, begins: false, volume: None };
+    let settings = Settings { namespace, image, creates_default: false, volume: None };
     let wanted = desired(world, &settings);
     wanted.objects.iter().for_each(assert_read_by_agents);
     wanted
@@ -62,7 +64,7 @@ fn wanted(world: &World) -> Desired {
 fn assert_read_by_agents(object: &Value) {
     if object["kind"] == "Secret" {
         let files = data(object);
-        Config::parse(&files[CONFIG].replace("${NODE_IP}", "10.0.0.1")).unwrap();
+        Config::parse(&files[CONFIG_KEY].replace("${NODE_IP}", "10.0.0.1")).unwrap();
     }
 }
 
@@ -73,14 +75,14 @@ fn data(secret: &Value) -> BTreeMap<String, String> {
 }
 
 /// What was applied is there when it is looked at next.
-fn apply(world: &mut World, wanted: &Desired) {
+fn apply(world: &mut CurrentState, wanted: &DesiredState) {
     for object in wanted.objects.iter().filter(|it| it["kind"] == "Secret") {
         let secret: Secret = serde_json::from_value(object.clone()).unwrap();
         world.secrets.insert(secret.name_any(), Arc::new(secret));
     }
 }
 
-fn names(wanted: &Desired) -> Vec<String> {
+fn names(wanted: &DesiredState) -> Vec<String> {
     let name = |object: &Value| {
         format!("{} {}", object["kind"], object["metadata"]["name"]).replace('"', "")
     };
@@ -88,11 +90,11 @@ fn names(wanted: &Desired) -> Vec<String> {
 }
 
 #[test]
-fn all_objects_of_a_control_plane() {
+fn builds_all_control_plane_objects() {
     let mut wanted = wanted(&a_world([a_configuration(KUBEADM)])).objects;
     for object in wanted.iter_mut().filter(|it| it["kind"] == "Secret") {
         let mut files = json!(data(object));
-        for file in [CONFIG, "archives.json"] {
+        for file in [CONFIG_KEY, "archives.json"] {
             let text = files[file].as_str().unwrap().to_owned();
             files[file] = serde_json::from_str(&text).unwrap();
         }
@@ -118,22 +120,22 @@ fn many_clusters_share_an_agent_and_stay_with_it() {
         "Deployment rekindle-fleet-1",
     ];
     assert_eq!(names(&first), of_fleet);
-    assert_eq!(first.verdicts["c20"].agents.as_deref(), Some("rekindle-fleet-1"));
+    assert_eq!(first.verdicts["c20"].workload.as_deref(), Some("rekindle-fleet-1"));
     apply(&mut world, &first);
     world.configurations.remove(3);
     let then = wanted(&world);
-    assert_eq!(then.verdicts["c20"].agents.as_deref(), Some("rekindle-fleet-1"), "it was moved");
+    assert_eq!(then.verdicts["c20"].workload.as_deref(), Some("rekindle-fleet-1"), "it was moved");
     world.configurations.push(Arc::new(another("a-new-one")));
     let then = wanted(&world);
-    assert_eq!(then.verdicts["a-new-one"].agents.as_deref(), Some("rekindle-fleet-0"));
+    assert_eq!(then.verdicts["a-new-one"].workload.as_deref(), Some("rekindle-fleet-0"));
 }
 
 /// What an agent of theirs had followed once went with its pod, and in a sealed archive the next one began another history.
 #[test]
-fn agents_of_other_clusters_may_have_volumes() {
+fn external_cluster_agents_may_have_volumes() {
     let volume = Some(Volume { size: "20Gi".to_owned(), class: Some("fast".to_owned()) });
     let (namespace, image) = ("rekindle".to_owned(), "rekindle:1".to_owned());
-    let settings = Settings { namespace, image, begins: false, volume };
+    let settings = Settings { namespace, image, creates_default: false, volume };
     let wanted = desired(&a_world([another("a"), a_configuration(KUBEADM)]), &settings);
     let claims: Vec<_> =
         wanted.objects.iter().filter(|it| it["kind"] == "PersistentVolumeClaim").collect();
@@ -147,35 +149,35 @@ fn agents_of_other_clusters_may_have_volumes() {
 
 /// Each would remove the other's by its retention.
 #[test]
-fn two_that_would_write_the_same_names_are_not_both_taken() {
+fn rejects_second_configuration_with_same_snapshot_names() {
     let named =
         |name: &str| a_configuration(&KUBEADM.replace("name: etcd,", &format!("name: {name},")));
     let mut world = a_world([named("b")]);
     let first = wanted(&world);
-    assert!(first.verdicts["b"].faults.is_empty(), "{:?}", first.verdicts["b"].faults);
+    assert!(first.verdicts["b"].errors.is_empty(), "{:?}", first.verdicts["b"].errors);
     apply(&mut world, &first);
     world.configurations.push(Arc::new(named("a")));
     let then = wanted(&world);
     assert_eq!(then.objects, first.objects);
-    let why = then.verdicts["a"].faults[0].to_string();
+    let why = then.verdicts["a"].errors[0].to_string();
     assert!(why.contains("configuration b already writes snapshots"), "{why}");
 }
 
 /// What was told of a Secret holds when it is gone.
 #[test]
-fn a_secret_that_goes_ends_no_copies() {
+fn deleted_secret_does_not_stop_backups() {
     let mut world = a_world([a_configuration(KUBEADM)]);
     let first = wanted(&world);
     apply(&mut world, &first);
     world.secrets.remove("s3");
     let then = wanted(&world);
     assert_eq!(then.objects, first.objects);
-    assert!(then.verdicts["etcd"].lacks[0].to_string().contains("Secret s3 not found"));
+    assert!(then.verdicts["etcd"].partial_errors[0].to_string().contains("Secret s3 not found"));
 }
 
 /// Somebody mistypes, and backups go on.
 #[test]
-fn what_is_not_good_any_more_changes_nothing() {
+fn invalid_update_keeps_last_valid_configuration() {
     let mut world = a_world([another("a"), another("b")]);
     let good = wanted(&world);
     apply(&mut world, &good);
@@ -184,12 +186,12 @@ fn what_is_not_good_any_more_changes_nothing() {
     world.configurations[0] = Arc::new(bad.clone());
     let then = wanted(&world);
     assert_eq!(then.objects, good.objects);
-    let faults: Vec<_> = then.verdicts["a"].faults.iter().map(ToString::to_string).collect();
+    let faults: Vec<_> = then.verdicts["a"].errors.iter().map(ToString::to_string).collect();
     assert!(faults[0].starts_with("spec.schedule: invalid schedule \"61 * * * *\""), "{faults:?}");
-    assert!(then.verdicts["b"].faults.is_empty());
+    assert!(then.verdicts["b"].errors.is_empty());
     // One that never was good is told to nobody.
     let fresh = wanted(&a_world([bad, another("b")]));
-    assert_eq!(fresh.verdicts["a"].agents, None);
+    assert_eq!(fresh.verdicts["a"].workload, None);
     assert_eq!(names(&fresh), ["Secret rekindle-fleet-0", "Deployment rekindle-fleet-0"]);
 }
 
@@ -199,14 +201,15 @@ fn check_lacks(secret: Option<&[&str]>, want: &str) {
     world.secrets.remove("s3");
     world.secrets.extend(secret.map(|keys| a_secret("s3", keys)));
     let wanted = wanted(&world);
-    let lacks: Vec<_> = wanted.verdicts["etcd"].lacks.iter().map(ToString::to_string).collect();
-    assert_eq!(lacks, [want], "{:?}", wanted.verdicts["etcd"].faults);
+    let lacks: Vec<_> =
+        wanted.verdicts["etcd"].partial_errors.iter().map(ToString::to_string).collect();
+    assert_eq!(lacks, [want], "{:?}", wanted.verdicts["etcd"].errors);
     let jobs = &wanted.verdicts["etcd"].cluster["snapshots"];
     assert_eq!(jobs.as_array().unwrap().len(), 1, "the local copy is made");
 }
 
 #[test]
-fn a_store_without_its_secret_keeps_no_local_copy_from_being_made() {
+fn missing_storage_secret_does_not_block_local_backups() {
     let field = "spec.remoteStorage.s3.secretRef";
     check_lacks(
         None,
@@ -231,14 +234,14 @@ fn check_refused(change: impl FnOnce(&mut EtcdBackupConfiguration), want: &str) 
     let wanted = wanted(&a_world([configuration]));
     let verdict = &wanted.verdicts["a"];
     let faults: Vec<_> =
-        verdict.faults.iter().chain(&verdict.lacks).map(ToString::to_string).collect();
+        verdict.errors.iter().chain(&verdict.partial_errors).map(ToString::to_string).collect();
     assert!(faults.iter().any(|fault| fault.contains(want)), "{faults:?}");
     assert!(wanted.objects.is_empty());
 }
 
 /// What a schema cannot see.
 #[test]
-fn hostile_values_are_refused_with_the_field_that_has_them() {
+fn rejects_hostile_values_and_names_the_field() {
     let metadata = "link-local and cloud metadata addresses are not allowed";
     check_refused(
         |it| it.spec.etcd.as_mut().unwrap().endpoints = vec!["http://2852039166:80".into()],
@@ -262,7 +265,7 @@ fn hostile_values_are_refused_with_the_field_that_has_them() {
 
 /// A second bucket has its own copies and its own keys; what is of nodes is seen by agents only where it is wanted.
 #[test]
-fn further_stores_and_files_of_nodes() {
+fn configures_additional_storage_and_host_files() {
     let mut configuration = a_configuration(KUBEADM);
     let first = configuration.spec.remote_storage.clone().unwrap().s3.unwrap();
     let s3 =
@@ -272,7 +275,7 @@ fn further_stores_and_files_of_nodes() {
     configuration.spec.host_files = Some(HostFiles::default());
     let wanted = wanted(&a_world([configuration]));
     let verdict = &wanted.verdicts["etcd"];
-    assert!(verdict.faults.is_empty() && verdict.lacks.is_empty(), "{verdict:?}");
+    assert!(verdict.errors.is_empty() && verdict.partial_errors.is_empty(), "{verdict:?}");
     let archive = &verdict.cluster["archives"][2];
     assert_eq!(archive["place"], "s3://far/prod/archive-etcd");
     assert_eq!(archive["store"]["skipTlsVerify"], true);
@@ -301,7 +304,7 @@ fn remote_snapshots_are_encrypted_unless_the_field_opts_out() {
     assert_eq!(encrypted(&format!("recipients: [{KEY}]")), [false, true]);
     assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: All")), [true, true]);
     assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: None")), [false, false]);
-    assert_eq!(verdict("recipients: [age1typo]").faults[0].field, "encryption.recipients");
+    assert_eq!(verdict("recipients: [age1typo]").errors[0].field, "encryption.recipients");
     // Unlike the agent's own rules, `retention: {daily: 7}` keeps the default log window.
     assert_eq!(verdict("unencrypted: true").cluster["archives"][1]["prune"]["keep"]["log"], "7d");
 }
@@ -310,7 +313,7 @@ fn remote_snapshots_are_encrypted_unless_the_field_opts_out() {
 #[test]
 fn monitoring_has_the_rules_and_the_dashboard() {
     let (namespace, image) = ("rekindle".to_owned(), "rekindle:1".to_owned());
-    let objects = monitoring(&Settings { namespace, image, begins: false, volume: None });
+    let objects = monitoring(&Settings { namespace, image, creates_default: false, volume: None });
     let kinds: Vec<_> = objects.iter().map(|it| it["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["Service", "ConfigMap", "ServiceMonitor", "PrometheusRule"]);
     assert_eq!(objects[3]["spec"]["groups"][0]["name"], "rekindle");

@@ -3,13 +3,13 @@
 //! Invariant: etcd never bootstraps from an empty directory if a cluster existed before. With the
 //! same flags, it would form a healthy, empty cluster with the same IDs.
 
-use crate::replace::Listed;
+use crate::replace::ListedMember;
 
 /// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Local {
+pub enum LocalData {
     /// No member data.
-    Nothing,
+    Empty,
     /// A member's data.
     Member {
         /// The cluster ID in the WAL.
@@ -27,29 +27,29 @@ pub enum Local {
 
 /// The result of querying the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ClusterAnswer {
     /// No member is available.
-    Nobody,
+    Unavailable,
     /// The cluster is available.
-    Serves {
+    Serving {
         /// The cluster ID.
         cluster: u64,
         /// The current revision. `None` if the user may not query it.
         revision: Option<i64>,
         /// The member list.
-        members: Vec<Listed>,
+        members: Vec<ListedMember>,
     },
 }
 
 /// The archives' knowledge of an earlier cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum ArchiveState {
     /// No archive is configured.
     NoArchive,
     /// An archive is unreachable or unreadable, for this reason.
-    Away(String),
+    Unreachable(String),
     /// The archives are empty, so no cluster existed before.
-    Nothing,
+    Empty,
     /// An archive holds the cluster.
     Cluster {
         /// Number of hosts that have reported their data as lost.
@@ -61,9 +61,9 @@ pub enum Known {
 
 /// The decision on how etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StartDecision {
     /// Bootstrap a new, empty cluster.
-    Fresh,
+    Bootstrap,
     /// Start with the existing data.
     Restart,
     /// Join the running cluster as a new member.
@@ -76,10 +76,10 @@ pub enum Start {
     Refuse(String, &'static str),
 }
 
-const REPLACE: &str = "run `rekindle replace` on this host";
-const RECOVER: &str = "run `rekindle recover` to recover the cluster";
+const REPLACE_REMEDY: &str = "run `rekindle replace` on this host";
+const RECOVER_REMEDY: &str = "run `rekindle recover` to recover the cluster";
 /// Remedy for data that is ahead of the running cluster, and so may be the only copy left.
-pub(crate) const KEEP: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
+pub(crate) const KEEP_DATA_REMEDY: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
      `rekindle recover COPY --allow-healthy-cluster` with all hosts to restore the cluster from \
      that copy";
 
@@ -87,7 +87,7 @@ pub(crate) const KEEP: &str = "do not replace or start this member. Copy its dat
 /// cluster was then started empty or from older data, and the member would stay inconsistent with
 /// it forever.
 #[must_use]
-pub fn ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
+pub fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
     Some(format!(
         "the member's data is at revision {own}, but the running cluster is only at revision \
@@ -98,94 +98,102 @@ pub fn ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
 /// Decides how the member with these peer URLs starts. `allow_fresh` is the user's assurance that
 /// no cluster existed, and applies only without an archive.
 #[must_use]
-pub fn reconfigure(
-    local: &Local,
-    answer: &Answer,
-    known: &Known,
+pub fn decide_start(
+    local: &LocalData,
+    answer: &ClusterAnswer,
+    archives: &ArchiveState,
     peer_urls: &[String],
     allow_fresh: bool,
-) -> Start {
+) -> StartDecision {
     match (local, answer) {
-        (Local::Fenced(id), _) => Start::Refuse(
+        (LocalData::Fenced(id), _) => StartDecision::Refuse(
             format!("the data directory is fenced by operation {id}"),
             "finish or roll back that operation",
         ),
         (
-            Local::Member { cluster, id, revision },
-            Answer::Serves { cluster: theirs, revision: serving, members },
-        ) => match ahead(*revision, *serving).filter(|_| cluster == theirs) {
-            Some(why) => Start::Refuse(why, KEEP),
-            None => of_member((*cluster, *id), *theirs, members),
+            LocalData::Member { cluster, id, revision },
+            ClusterAnswer::Serving { cluster: theirs, revision: serving, members },
+        ) => match describe_if_ahead(*revision, *serving).filter(|_| cluster == theirs) {
+            Some(why) => StartDecision::Refuse(why, KEEP_DATA_REMEDY),
+            None => decide_with_data((*cluster, *id), *theirs, members),
         },
-        (Local::Member { .. }, Answer::Nobody) => Start::Restart,
-        (Local::Unreadable, Answer::Serves { .. }) => Start::Refuse(
+        (LocalData::Member { .. }, ClusterAnswer::Unavailable) => StartDecision::Restart,
+        (LocalData::Unreadable, ClusterAnswer::Serving { .. }) => StartDecision::Refuse(
             "the data directory is unreadable, but the other members are available".to_owned(),
-            REPLACE,
+            REPLACE_REMEDY,
         ),
-        (Local::Unreadable, Answer::Nobody) => Start::Refuse(
+        (LocalData::Unreadable, ClusterAnswer::Unavailable) => StartDecision::Refuse(
             "the data directory is unreadable, and no other member is available".to_owned(),
-            RECOVER,
+            RECOVER_REMEDY,
         ),
-        (Local::Nothing, Answer::Serves { members, .. }) => of_nothing(members, peer_urls),
-        (Local::Nothing, Answer::Nobody) => alone(known, allow_fresh),
+        (LocalData::Empty, ClusterAnswer::Serving { members, .. }) => {
+            decide_without_data(members, peer_urls)
+        }
+        (LocalData::Empty, ClusterAnswer::Unavailable) => {
+            decide_without_cluster(archives, allow_fresh)
+        }
     }
 }
 
-fn of_member((cluster, id): (u64, u64), theirs: u64, members: &[Listed]) -> Start {
+fn decide_with_data(
+    (cluster, id): (u64, u64),
+    theirs: u64,
+    members: &[ListedMember],
+) -> StartDecision {
     if cluster != theirs {
         let why = format!(
             "cluster ID mismatch: the member's data belongs to cluster {cluster:x}, but the \
              running cluster is {theirs:x}"
         );
-        return Start::Refuse(
+        return StartDecision::Refuse(
             why,
             "find out which cluster is correct, then run `rekindle replace` on the hosts of the \
              other cluster",
         );
     }
     match members.iter().any(|member| member.id == id) {
-        true => Start::Restart,
+        true => StartDecision::Restart,
         false => {
             let why = format!("member {id:x} was removed from the cluster");
-            Start::Refuse(why, REPLACE)
+            StartDecision::Refuse(why, REPLACE_REMEDY)
         }
     }
 }
 
-fn of_nothing(members: &[Listed], peer_urls: &[String]) -> Start {
-    let is_own = |it: &&Listed| it.peer_urls.iter().any(|url| peer_urls.contains(url));
+fn decide_without_data(members: &[ListedMember], peer_urls: &[String]) -> StartDecision {
+    let is_own = |it: &&ListedMember| it.peer_urls.iter().any(|url| peer_urls.contains(url));
     match members.iter().find(is_own) {
-        Some(member) if !member.started => Start::Join,
-        Some(_) => Start::Refuse(
+        Some(member) if !member.has_started => StartDecision::Join,
+        Some(_) => StartDecision::Refuse(
             "the member's data is lost, but the member is still registered in the cluster and has \
              run before"
                 .to_owned(),
-            REPLACE,
+            REPLACE_REMEDY,
         ),
-        None => Start::Refuse(
+        None => StartDecision::Refuse(
             "the running cluster does not list this member".to_owned(),
             "run `rekindle replace` on this host",
         ),
     }
 }
 
-fn alone(known: &Known, allow_fresh: bool) -> Start {
-    match known {
-        Known::Nothing => Start::Fresh,
-        Known::NoArchive if allow_fresh => Start::Fresh,
-        Known::NoArchive => Start::Refuse(
+fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDecision {
+    match archives {
+        ArchiveState::Empty => StartDecision::Bootstrap,
+        ArchiveState::NoArchive if allow_fresh => StartDecision::Bootstrap,
+        ArchiveState::NoArchive => StartDecision::Refuse(
             "the data directory is empty, and no archive is configured to check whether a cluster \
              existed before"
                 .to_owned(),
             "add --allow-new-cluster once if this is a new cluster. Otherwise, run `rekindle \
              recover`",
         ),
-        Known::Away(why) => Start::Wait(format!(
+        ArchiveState::Unreachable(why) => StartDecision::Wait(format!(
             "cannot read an archive that may have the newest data of the cluster: {why}. If that \
              archive is permanently lost, select another with `rekindle reconfigure ARCHIVE`"
         )),
-        Known::Cluster { gone, all } if gone >= all && *all > 0 => Start::Restore,
-        Known::Cluster { gone, all } => Start::Wait(format!(
+        ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
+        ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
             "this host's data is lost, and {gone} of {all} hosts have reported lost data. Waiting \
              until the other members are available, or until all hosts report lost data"
         )),
@@ -194,23 +202,23 @@ fn alone(known: &Known, allow_fresh: bool) -> Start {
 
 /// A note that a host writes to the shared storage before its etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct HostNote {
     /// Name of the host's member.
     pub member: String,
     /// Time of the note by the host's clock, in milliseconds since the Unix epoch.
-    pub at: i64,
+    pub at_ms: i64,
     /// The reported state.
-    pub said: Said,
+    pub state: NoteState,
 }
 
-/// The state of a host's data, as reported in a [`Note`].
+/// The state of a host's data, as reported in a [`HostNote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum NoteState {
     /// The host's data is lost.
-    Gone,
-    /// The host has data of this cluster. This overrides an earlier `Gone`, for example after a
+    DataLost,
+    /// The host has data of this cluster. This overrides an earlier `DataLost`, for example after a
     /// disk was mounted late.
-    Here(u64),
+    HasData(u64),
     /// The host is restoring the archive's point at this revision.
     Restoring(i64),
     /// The host was restored from the archive, or joined members that were.
@@ -223,21 +231,21 @@ pub enum Said {
 }
 
 /// Age, in milliseconds, after which a note no longer counts.
-const COUNTS_FOR_MS: i64 = 15 * 60 * 1000;
+const NOTE_TTL_MS: i64 = 15 * 60 * 1000;
 /// Age, in milliseconds, after which a note is written again. A waiting etcd restarts every few
 /// seconds, which is too often for a new note.
-const ANEW_AFTER_MS: i64 = COUNTS_FOR_MS / 3;
+const NOTE_REFRESH_MS: i64 = NOTE_TTL_MS / 3;
 
-impl Note {
+impl HostNote {
     /// The note's object name, relative to the notes directory. The name encodes the whole note.
     #[must_use]
     pub fn name(&self) -> String {
-        let Self { member, at, said } = self;
+        let Self { member, at_ms: at, state: said } = self;
         match said {
-            Said::Gone => format!("{member}/{at:020}-gone"),
-            Said::Here(cluster) => format!("{member}/{at:020}-here-{cluster:x}"),
-            Said::Restoring(revision) => format!("{member}/{at:020}-restoring-{revision}"),
-            Said::Restored { revision, cluster } => {
+            NoteState::DataLost => format!("{member}/{at:020}-gone"),
+            NoteState::HasData(cluster) => format!("{member}/{at:020}-here-{cluster:x}"),
+            NoteState::Restoring(revision) => format!("{member}/{at:020}-restoring-{revision}"),
+            NoteState::Restored { revision, cluster } => {
                 format!("{member}/{at:020}-restored-{revision}-{cluster:x}")
             }
         }
@@ -250,15 +258,15 @@ impl Note {
         let (at, said) = rest.split_once('-')?;
         let cluster = |text| u64::from_str_radix(text, 16).ok();
         let said = match *said.split('-').collect::<Vec<_>>() {
-            ["gone"] => Said::Gone,
-            ["here", of] => Said::Here(cluster(of)?),
-            ["restoring", revision] => Said::Restoring(revision.parse().ok()?),
+            ["gone"] => NoteState::DataLost,
+            ["here", of] => NoteState::HasData(cluster(of)?),
+            ["restoring", revision] => NoteState::Restoring(revision.parse().ok()?),
             ["restored", revision, of] => {
-                Said::Restored { revision: revision.parse().ok()?, cluster: cluster(of)? }
+                NoteState::Restored { revision: revision.parse().ok()?, cluster: cluster(of)? }
             }
             _ => return None,
         };
-        Some(Self { member: member.to_owned(), at: at.parse().ok()?, said })
+        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: said })
     }
 }
 
@@ -266,32 +274,38 @@ impl Note {
 /// Otherwise other hosts could count its data as lost, and after a total loss the cluster ID would
 /// be unknown.
 #[must_use]
-pub fn amends(notes: &[Note], own: &str, cluster: u64) -> Option<Said> {
-    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at);
-    match last.map(|note| note.said) {
+pub fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
+    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
+    match last.map(|note| note.state) {
         // The restore succeeded, but was interrupted before it wrote its note.
-        Some(Said::Restoring(revision)) => Some(Said::Restored { revision, cluster }),
-        Some(Said::Here(said) | Said::Restored { cluster: said, .. }) if said == cluster => None,
-        _ => Some(Said::Here(cluster)),
+        Some(NoteState::Restoring(revision)) => Some(NoteState::Restored { revision, cluster }),
+        Some(NoteState::HasData(said) | NoteState::Restored { cluster: said, .. })
+            if said == cluster =>
+        {
+            None
+        }
+        _ => Some(NoteState::HasData(cluster)),
     }
 }
 
 /// Whether the member's last note equals `said` and is recent enough not to need repeating.
 #[must_use]
-pub fn is_said(notes: &[Note], own: &str, said: Said, now: i64) -> bool {
-    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at);
+pub fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
+    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
     last.is_some_and(|last| {
-        last.said == said && now.abs_diff(last.at) < ANEW_AFTER_MS.unsigned_abs()
+        last.state == said && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
     })
 }
 
 /// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
 /// archive may hold several.
 #[must_use]
-pub fn last_cluster(notes: &[Note], all: &[String]) -> Option<u64> {
-    let of = |note: &Note| match note.said {
-        Said::Here(cluster) | Said::Restored { cluster, .. } => Some((note.at, cluster)),
-        Said::Gone | Said::Restoring(_) => None,
+pub fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
+    let of = |note: &HostNote| match note.state {
+        NoteState::HasData(cluster) | NoteState::Restored { cluster, .. } => {
+            Some((note.at_ms, cluster))
+        }
+        NoteState::DataLost | NoteState::Restoring(_) => None,
     };
     let notes = notes.iter().filter(|note| all.contains(&note.member));
     notes.filter_map(of).max().map(|(_, cluster)| cluster)
@@ -301,17 +315,22 @@ pub fn last_cluster(notes: &[Note], all: &[String]) -> Option<u64> {
 /// Returns 0 if this host was already restored from that point, because a second restore would
 /// discard writes that it has acknowledged since.
 #[must_use]
-pub fn count_gone(notes: &[Note], own: &str, all: &[String], revision: i64, now: i64) -> usize {
-    let is_restored =
-        |note: &Note| matches!(note.said, Said::Restored { revision: of, .. } if of == revision);
+pub fn count_lost_hosts(
+    notes: &[HostNote],
+    own: &str,
+    all: &[String],
+    revision: i64,
+    now: i64,
+) -> usize {
+    let is_restored = |note: &HostNote| matches!(note.state, NoteState::Restored { revision: of, .. } if of == revision);
     if notes.iter().any(|note| note.member == own && is_restored(note)) {
         return 0;
     }
     let is_gone = |name: &&String| {
-        let last = notes.iter().filter(|note| note.member == **name).max_by_key(|note| note.at);
-        let is_recent = |note: &&Note| now.abs_diff(note.at) <= COUNTS_FOR_MS.unsigned_abs();
-        let is_gone = |said| said == Said::Gone || said == Said::Restoring(revision);
-        last.filter(is_recent).is_some_and(|note| is_gone(note.said) || is_restored(note))
+        let last = notes.iter().filter(|note| note.member == **name).max_by_key(|note| note.at_ms);
+        let is_recent = |note: &&HostNote| now.abs_diff(note.at_ms) <= NOTE_TTL_MS.unsigned_abs();
+        let is_gone = |said| said == NoteState::DataLost || said == NoteState::Restoring(revision);
+        last.filter(is_recent).is_some_and(|note| is_gone(note.state) || is_restored(note))
     };
     all.iter().filter(is_gone).count()
 }
@@ -322,47 +341,52 @@ mod tests {
 
     const URL: &str = "http://h1:2380";
 
-    fn serves(id: u64, started: bool, url: &str) -> Answer {
+    fn serving_cluster(id: u64, started: bool, url: &str) -> ClusterAnswer {
         let (name, peer_urls) = (format!("m{id}"), vec![url.to_owned()]);
-        let listed = Listed { id, name, started, peer_urls, votes: true };
-        Answer::Serves { cluster: 7, revision: Some(11), members: vec![listed] }
+        let listed = ListedMember { id, name, has_started: started, peer_urls, is_voter: true };
+        ClusterAnswer::Serving { cluster: 7, revision: Some(11), members: vec![listed] }
     }
 
     /// The decision as one letter.
-    fn letter(local: &Local, answer: &Answer, known: &Known, allow_fresh: bool) -> char {
-        match reconfigure(local, answer, known, &[URL.to_owned()], allow_fresh) {
-            Start::Fresh => 'F',
-            Start::Restart => 'S',
-            Start::Join => 'J',
-            Start::Restore => 'R',
-            Start::Wait(_) => 'w',
-            Start::Refuse(..) => '-',
+    fn letter(
+        local: &LocalData,
+        answer: &ClusterAnswer,
+        archives: &ArchiveState,
+        allow_fresh: bool,
+    ) -> char {
+        match decide_start(local, answer, archives, &[URL.to_owned()], allow_fresh) {
+            StartDecision::Bootstrap => 'F',
+            StartDecision::Restart => 'S',
+            StartDecision::Join => 'J',
+            StartDecision::Restore => 'R',
+            StartDecision::Wait(_) => 'w',
+            StartDecision::Refuse(..) => '-',
         }
     }
 
     /// Covers every combination of local data, cluster response and archive state.
     #[test]
-    fn nothing_is_begun_where_there_was_something() {
+    fn never_bootstraps_over_an_earlier_cluster() {
         let locals = [
-            Local::Nothing,
-            Local::Member { cluster: 7, id: 1, revision: Some(11) },
-            Local::Member { cluster: 8, id: 1, revision: Some(11) },
-            Local::Member { cluster: 7, id: 2, revision: Some(11) },
-            Local::Unreadable,
-            Local::Fenced("r1".to_owned()),
+            LocalData::Empty,
+            LocalData::Member { cluster: 7, id: 1, revision: Some(11) },
+            LocalData::Member { cluster: 8, id: 1, revision: Some(11) },
+            LocalData::Member { cluster: 7, id: 2, revision: Some(11) },
+            LocalData::Unreadable,
+            LocalData::Fenced("r1".to_owned()),
         ];
         let answers = [
-            Answer::Nobody,
-            serves(1, true, URL),
-            serves(1, false, URL),
-            serves(1, true, "http://h2:2380"),
+            ClusterAnswer::Unavailable,
+            serving_cluster(1, true, URL),
+            serving_cluster(1, false, URL),
+            serving_cluster(1, true, "http://h2:2380"),
         ];
-        let known = [
-            Known::NoArchive,
-            Known::Away(String::new()),
-            Known::Nothing,
-            Known::Cluster { gone: 1, all: 3 },
-            Known::Cluster { gone: 3, all: 3 },
+        let archives = [
+            ArchiveState::NoArchive,
+            ArchiveState::Unreachable(String::new()),
+            ArchiveState::Empty,
+            ArchiveState::Cluster { gone: 1, all: 3 },
+            ArchiveState::Cluster { gone: 3, all: 3 },
         ];
         let want = [
             // Without local data: no cluster, already started, newly added, not listed.
@@ -375,15 +399,17 @@ mod tests {
         ];
         for (local, want) in locals.iter().zip(want) {
             for (answer, want) in answers.iter().zip(want) {
-                let got: String =
-                    known.iter().map(|known| letter(local, answer, known, false)).collect();
+                let got: String = archives
+                    .iter()
+                    .map(|archives| letter(local, answer, archives, false))
+                    .collect();
                 assert_eq!(got, want, "{local:?} {answer:?}");
             }
         }
         // `allow_fresh` matters only if no archive is configured.
-        let got: String = known
+        let got: String = archives
             .iter()
-            .map(|known| letter(&Local::Nothing, &Answer::Nobody, known, true))
+            .map(|archives| letter(&LocalData::Empty, &ClusterAnswer::Unavailable, archives, true))
             .collect();
         assert_eq!(got, "FwFwR");
     }
@@ -391,37 +417,46 @@ mod tests {
     /// The other members were emptied and bootstrapped again, so the cluster has the same ID but no
     /// history. This member's data may be the only copy, whether or not it is listed.
     #[test]
-    fn data_that_know_more_than_the_cluster_are_kept() {
+    fn keeps_data_that_is_ahead_of_the_cluster() {
         for id in [1, 2] {
-            let of = |revision| Local::Member { cluster: 7, id, revision };
-            let start =
-                |local| reconfigure(&local, &serves(1, true, URL), &Known::NoArchive, &[], false);
-            let Start::Refuse(why, remedy) = start(of(Some(41))) else { panic!("it starts") };
+            let of = |revision| LocalData::Member { cluster: 7, id, revision };
+            let start = |local| {
+                decide_start(
+                    &local,
+                    &serving_cluster(1, true, URL),
+                    &ArchiveState::NoArchive,
+                    &[],
+                    false,
+                )
+            };
+            let StartDecision::Refuse(why, remedy) = start(of(Some(41))) else {
+                panic!("it starts")
+            };
             assert!(
                 why.contains("at revision 41, but the running cluster is only at revision 11"),
                 "{why}"
             );
-            assert_eq!(remedy, KEEP);
+            assert_eq!(remedy, KEEP_DATA_REMEDY);
             assert_eq!(start(of(Some(11))), start(of(None)));
         }
     }
 
-    fn note(member: &str, at: i64, said: Said) -> Note {
-        Note { member: member.to_owned(), at, said }
+    fn note(member: &str, at: i64, said: NoteState) -> HostNote {
+        HostNote { member: member.to_owned(), at_ms: at, state: said }
     }
 
     #[test]
-    fn a_host_counts_by_what_it_has_said_last() {
+    fn only_the_latest_note_of_a_host_counts() {
         let all = ["a", "b", "c"].map(str::to_owned);
         let now = 10_000_000;
-        let gone = |member, ago: i64| note(member, now - ago, Said::Gone);
+        let gone = |member, ago: i64| note(member, now - ago, NoteState::DataLost);
         let restored = |member, ago: i64, revision| {
-            note(member, now - ago, Said::Restored { revision, cluster: 7 })
+            note(member, now - ago, NoteState::Restored { revision, cluster: 7 })
         };
-        let count = |notes: &[Note]| count_gone(notes, "a", &all, 50, now);
+        let count = |notes: &[HostNote]| count_lost_hosts(notes, "a", &all, 50, now);
         assert_eq!(count(&[]), 0);
         assert_eq!(count(&[gone("a", 0), gone("b", 60_000), gone("x", 0)]), 2);
-        assert_eq!(count(&[gone("a", 0), gone("b", 0), gone("c", COUNTS_FOR_MS + 1)]), 2);
+        assert_eq!(count(&[gone("a", 0), gone("b", 0), gone("c", NOTE_TTL_MS + 1)]), 2);
         // A faster host has already restored the same point.
         assert_eq!(count(&[gone("a", 0), gone("b", 9), gone("c", 9), restored("c", 5, 50)]), 3);
         // A restore from another point does not count.
@@ -430,54 +465,55 @@ mod tests {
         let once_more = [restored("a", 9, 50), gone("a", 0), gone("b", 0), gone("c", 0)];
         assert_eq!(count(&once_more), 0);
         // One host's disk was mounted late, so it has data after all.
-        let late = [gone("a", 9), gone("b", 9), gone("c", 9), note("c", now, Said::Here(7))];
+        let late =
+            [gone("a", 9), gone("b", 9), gone("c", 9), note("c", now, NoteState::HasData(7))];
         assert_eq!(count(&late), 2);
         // A failed restore is retried, on this host and on others.
-        let failed = |member| note(member, now - 5, Said::Restoring(50));
+        let failed = |member| note(member, now - 5, NoteState::Restoring(50));
         assert_eq!(count(&[gone("a", 9), failed("a"), gone("a", 0), gone("b", 9), failed("c")]), 3);
         for note in once_more.into_iter().chain(late).chain([failed("a")]) {
-            assert_eq!(Note::parse(&note.name()), Some(note));
+            assert_eq!(HostNote::parse(&note.name()), Some(note));
         }
-        assert_eq!(Note::parse("a/5-other"), None);
-        assert_eq!(Note::parse("a/5-gone-5"), None);
+        assert_eq!(HostNote::parse("a/5-other"), None);
+        assert_eq!(HostNote::parse("a/5-gone-5"), None);
     }
 
     #[test]
-    fn who_has_data_says_so_and_of_which_cluster() {
-        let restored = |cluster| Said::Restored { revision: 5, cluster };
-        let amended = |said: &[Said]| {
+    fn host_with_data_reports_its_cluster() {
+        let restored = |cluster| NoteState::Restored { revision: 5, cluster };
+        let amended = |said: &[NoteState]| {
             let notes = said.iter().zip(0..).map(|(said, at)| note("a", at, *said));
-            let others = [note("b", 99, Said::Gone)];
-            amends(&notes.chain(others).collect::<Vec<_>>(), "a", 7)
+            let others = [note("b", 99, NoteState::DataLost)];
+            correcting_note(&notes.chain(others).collect::<Vec<_>>(), "a", 7)
         };
-        assert_eq!(amended(&[]), Some(Said::Here(7)));
-        assert_eq!(amended(&[Said::Gone]), Some(Said::Here(7)));
-        assert_eq!(amended(&[Said::Gone, Said::Here(7)]), None);
-        assert_eq!(amended(&[Said::Gone, Said::Restoring(5)]), Some(restored(7)));
-        assert_eq!(amended(&[Said::Gone, Said::Restoring(5), restored(7)]), None);
+        assert_eq!(amended(&[]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::DataLost]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::HasData(7)]), None);
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::Restoring(5)]), Some(restored(7)));
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::Restoring(5), restored(7)]), None);
         // The cluster was recovered manually in the meantime.
-        assert_eq!(amended(&[restored(6)]), Some(Said::Here(7)));
-        assert_eq!(amended(&[Said::Here(6)]), Some(Said::Here(7)));
+        assert_eq!(amended(&[restored(6)]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::HasData(6)]), Some(NoteState::HasData(7)));
     }
 
     #[test]
-    fn what_is_said_is_said_once() {
-        let said = [note("a", 0, Said::Gone), note("b", 9, Said::Here(7))];
-        assert!(is_said(&said, "a", Said::Gone, ANEW_AFTER_MS - 1));
-        assert!(!is_said(&said, "a", Said::Gone, ANEW_AFTER_MS));
-        assert!(!is_said(&said, "b", Said::Gone, 10));
-        assert!(!is_said(&said, "c", Said::Gone, 10));
+    fn recent_note_is_not_repeated() {
+        let said = [note("a", 0, NoteState::DataLost), note("b", 9, NoteState::HasData(7))];
+        assert!(is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS - 1));
+        assert!(!is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS));
+        assert!(!is_already_noted(&said, "b", NoteState::DataLost, 10));
+        assert!(!is_already_noted(&said, "c", NoteState::DataLost, 10));
     }
 
     #[test]
-    fn the_last_cluster_is_the_one_that_was_last_spoken_of() {
+    fn last_cluster_is_the_most_recently_reported() {
         let all = ["a", "b"].map(str::to_owned);
         let said = [
-            note("a", 3, Said::Here(1)),
-            note("a", 5, Said::Restored { revision: 9, cluster: 2 }),
-            note("b", 4, Said::Here(1)),
-            note("b", 6, Said::Gone),
-            note("other", 9, Said::Here(3)),
+            note("a", 3, NoteState::HasData(1)),
+            note("a", 5, NoteState::Restored { revision: 9, cluster: 2 }),
+            note("b", 4, NoteState::HasData(1)),
+            note("b", 6, NoteState::DataLost),
+            note("other", 9, NoteState::HasData(3)),
         ];
         assert_eq!(last_cluster(&said, &all), Some(2));
         assert_eq!(last_cluster(&said[3..], &all), None);

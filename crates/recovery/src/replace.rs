@@ -10,25 +10,25 @@ use std::collections::BTreeSet;
 
 /// An entry of the cluster's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedMember {
     /// The member ID.
     pub id: u64,
     /// The member's name. Empty if it was added and has not started.
     pub name: String,
     /// Whether the member has started, judged by its client URLs. The name cannot show this,
     /// because founding members have one from the beginning.
-    pub started: bool,
+    pub has_started: bool,
     /// The member's peer URLs.
     pub peer_urls: Vec<String>,
     /// Whether the member is a voter, and not a learner.
-    pub votes: bool,
+    pub is_voter: bool,
 }
 
 /// The contents of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Local {
+pub enum DataDirState {
     /// No member data.
-    Nothing,
+    Empty,
     /// The data of the member with this ID.
     Member(u64),
     /// Data whose identity cannot be read.
@@ -39,32 +39,32 @@ pub enum Local {
 
 /// The inputs for planning a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Situation {
+pub struct ReplaceInputs {
     /// The cluster's member list.
-    pub members: Vec<Listed>,
+    pub members: Vec<ListedMember>,
     /// IDs of the available members.
     pub serving: BTreeSet<u64>,
     /// Peer URLs of the member to replace.
     pub peer_urls: Vec<String>,
     /// The contents of that member's data directory.
-    pub local: Local,
+    pub data_dir: DataDirState,
     /// Whether etcd is running on that member's host.
-    pub runs: bool,
+    pub is_running: bool,
 }
 
 /// One step of a replacement. The number is a member ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ReplaceStep {
     /// Stop etcd, move its data aside, and fence the data directory.
-    SetAside,
+    Fence,
     /// Remove the member from the cluster.
     Remove(u64),
     /// Add the member as a learner.
-    Add,
+    AddLearner,
     /// Start the learner with an empty data directory.
     Start(u64),
     /// Restart the learner with the data that it has received so far.
-    StartAgain(u64),
+    Restart(u64),
     /// Promote the learner when it has caught up.
     Promote(u64),
 }
@@ -73,7 +73,7 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The member is healthy.
-    Serves,
+    Healthy,
     /// The other members have no quorum.
     NoQuorum {
         /// Number of other voting members that are available.
@@ -83,11 +83,12 @@ pub enum Refusal {
     },
 }
 
-impl Situation {
+impl ReplaceInputs {
     /// The listed member that shares a peer URL with the member to replace.
     #[must_use]
-    pub fn listed(&self) -> Option<&Listed> {
-        let is_it = |it: &&Listed| it.peer_urls.iter().any(|url| self.peer_urls.contains(url));
+    pub fn listed_member(&self) -> Option<&ListedMember> {
+        let is_it =
+            |it: &&ListedMember| it.peer_urls.iter().any(|url| self.peer_urls.contains(url));
         self.members.iter().find(is_it)
     }
 
@@ -95,33 +96,35 @@ impl Situation {
     ///
     /// # Errors
     /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
-    pub fn next(&self) -> Result<Step, Refusal> {
-        let fenced = self.local == Local::Fenced;
-        let aside_or = |step| if fenced { step } else { Step::SetAside };
-        let Some(listed) = self.listed() else {
+    pub fn next_step(&self) -> Result<ReplaceStep, Refusal> {
+        let fenced = self.data_dir == DataDirState::Fenced;
+        let aside_or = |step| if fenced { step } else { ReplaceStep::Fence };
+        let Some(listed) = self.listed_member() else {
             self.check_quorum(None)?;
-            return Ok(aside_or(Step::Add));
+            return Ok(aside_or(ReplaceStep::AddLearner));
         };
         let id = listed.id;
-        if listed.votes {
+        if listed.is_voter {
             if self.serving.contains(&id) {
-                return Err(Refusal::Serves);
+                return Err(Refusal::Healthy);
             }
             self.check_quorum(Some(id))?;
-            return Ok(aside_or(Step::Remove(id)));
+            return Ok(aside_or(ReplaceStep::Remove(id)));
         }
-        match self.local {
-            Local::Member(own) if own == id && self.runs => Ok(Step::Promote(id)),
-            Local::Member(own) if own == id => Ok(Step::StartAgain(id)),
+        match self.data_dir {
+            DataDirState::Member(own) if own == id && self.is_running => {
+                Ok(ReplaceStep::Promote(id))
+            }
+            DataDirState::Member(own) if own == id => Ok(ReplaceStep::Restart(id)),
             // The learner has lost entries that it acknowledged, so its ID cannot be reused.
-            _ if listed.started => Ok(aside_or(Step::Remove(id))),
-            _ => Ok(aside_or(Step::Start(id))),
+            _ if listed.has_started => Ok(aside_or(ReplaceStep::Remove(id))),
+            _ => Ok(aside_or(ReplaceStep::Start(id))),
         }
     }
 
     /// Checks for a quorum of the current voters, which both removing and adding a member need.
     fn check_quorum(&self, without: Option<u64>) -> Result<(), Refusal> {
-        let voters = self.members.iter().filter(|member| member.votes);
+        let voters = self.members.iter().filter(|member| member.is_voter);
         let quorum = voters.clone().count() / 2 + 1;
         let others = voters.filter(|member| Some(member.id) != without);
         let serving = others.filter(|member| self.serving.contains(&member.id)).count();
@@ -135,38 +138,44 @@ impl Situation {
     ///
     /// # Errors
     /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
-    pub fn plan(&self) -> Result<Vec<Step>, Refusal> {
+    pub fn plan(&self) -> Result<Vec<ReplaceStep>, Refusal> {
         let (mut now, mut steps) = (self.clone(), Vec::new());
         loop {
-            match now.next() {
-                Err(Refusal::Serves) if !steps.is_empty() => return Ok(steps),
+            match now.next_step() {
+                Err(Refusal::Healthy) if !steps.is_empty() => return Ok(steps),
                 next => {
                     let step = next?;
                     steps.push(step);
-                    now.take(step);
+                    now.simulate(step);
                 }
             }
         }
     }
 
     /// Simulates the effect of a step.
-    fn take(&mut self, step: Step) {
+    fn simulate(&mut self, step: ReplaceStep) {
         /// Placeholder ID of the new member. No real member has the ID 0.
         const NEW: u64 = 0;
         match step {
-            Step::SetAside => (self.local, self.runs) = (Local::Fenced, false),
-            Step::Remove(id) => self.members.retain(|member| member.id != id),
-            Step::Add => {
+            ReplaceStep::Fence => (self.data_dir, self.is_running) = (DataDirState::Fenced, false),
+            ReplaceStep::Remove(id) => self.members.retain(|member| member.id != id),
+            ReplaceStep::AddLearner => {
                 let (name, peer_urls) = (String::new(), self.peer_urls.clone());
                 let started = false;
-                self.members.push(Listed { id: NEW, name, started, peer_urls, votes: false });
+                self.members.push(ListedMember {
+                    id: NEW,
+                    name,
+                    has_started: started,
+                    peer_urls,
+                    is_voter: false,
+                });
             }
-            Step::Start(id) | Step::StartAgain(id) => {
-                (self.local, self.runs) = (Local::Member(id), true);
+            ReplaceStep::Start(id) | ReplaceStep::Restart(id) => {
+                (self.data_dir, self.is_running) = (DataDirState::Member(id), true);
             }
-            Step::Promote(id) => {
+            ReplaceStep::Promote(id) => {
                 let learner = self.members.iter_mut().find(|member| member.id == id);
-                learner.into_iter().for_each(|learner| learner.votes = true);
+                learner.into_iter().for_each(|learner| learner.is_voter = true);
                 self.serving.insert(id);
             }
         }
@@ -177,66 +186,70 @@ impl Situation {
 mod tests {
     use super::*;
 
-    const OWN: u64 = 3;
+    const OWN_ID: u64 = 3;
 
-    fn listed(id: u64) -> Listed {
+    fn listed(id: u64) -> ListedMember {
         let (name, peer_urls) = (format!("m{id}"), vec![format!("http://h{id}:2380")]);
-        Listed { id, name, started: true, peer_urls, votes: true }
+        ListedMember { id, name, has_started: true, peer_urls, is_voter: true }
     }
 
     /// Three members, of which the third is unavailable.
-    fn situation(local: Local) -> Situation {
-        let members = [1, 2, OWN].map(listed).to_vec();
-        let (serving, peer_urls) = (BTreeSet::from([1, 2]), listed(OWN).peer_urls);
-        Situation { members, serving, peer_urls, local, runs: false }
+    fn situation(local: DataDirState) -> ReplaceInputs {
+        let members = [1, 2, OWN_ID].map(listed).to_vec();
+        let (serving, peer_urls) = (BTreeSet::from([1, 2]), listed(OWN_ID).peer_urls);
+        ReplaceInputs { members, serving, peer_urls, data_dir: local, is_running: false }
     }
 
-    fn learner(started: bool) -> Listed {
-        Listed { id: 9, started, votes: false, ..listed(OWN) }
+    fn learner(started: bool) -> ListedMember {
+        ListedMember { id: 9, has_started: started, is_voter: false, ..listed(OWN_ID) }
     }
 
     #[test]
-    fn it_goes_on_from_wherever_it_was_interrupted() {
-        use Step::{Add, Promote, Remove, SetAside, Start, StartAgain};
-        let all = [SetAside, Remove(OWN), Add, Start(0), Promote(0)];
-        for local in [Local::Nothing, Local::Member(OWN), Local::Unreadable] {
+    fn resumes_from_any_step() {
+        use ReplaceStep::{AddLearner, Fence, Promote, Remove, Restart, Start};
+        let all = [Fence, Remove(OWN_ID), AddLearner, Start(0), Promote(0)];
+        for local in [DataDirState::Empty, DataDirState::Member(OWN_ID), DataDirState::Unreadable] {
             assert_eq!(situation(local).plan(), Ok(all.to_vec()), "{local:?}");
         }
-        assert_eq!(situation(Local::Fenced).plan(), Ok(all[1..].to_vec()));
-        let mut now = situation(Local::Fenced);
+        assert_eq!(situation(DataDirState::Fenced).plan(), Ok(all[1..].to_vec()));
+        let mut now = situation(DataDirState::Fenced);
         now.members.pop();
         assert_eq!(now.plan(), Ok(all[2..].to_vec()));
-        now.local = Local::Nothing;
-        assert_eq!(now.plan(), Ok(vec![SetAside, Add, Start(0), Promote(0)]));
+        now.data_dir = DataDirState::Empty;
+        assert_eq!(now.plan(), Ok(vec![Fence, AddLearner, Start(0), Promote(0)]));
         now.members.push(learner(false));
-        assert_eq!(now.plan(), Ok(vec![SetAside, Start(9), Promote(9)]));
-        now.local = Local::Fenced;
+        assert_eq!(now.plan(), Ok(vec![Fence, Start(9), Promote(9)]));
+        now.data_dir = DataDirState::Fenced;
         assert_eq!(now.plan(), Ok(vec![Start(9), Promote(9)]));
-        now.local = Local::Member(9);
-        assert_eq!(now.plan(), Ok(vec![StartAgain(9), Promote(9)]));
-        now.runs = true;
+        now.data_dir = DataDirState::Member(9);
+        assert_eq!(now.plan(), Ok(vec![Restart(9), Promote(9)]));
+        now.is_running = true;
         assert_eq!(now.plan(), Ok(vec![Promote(9)]));
     }
 
     /// A learner that has started and then lost its data must not return with the same ID.
     #[test]
-    fn a_learner_that_has_forgotten_is_taken_out() {
-        let mut now = situation(Local::Nothing);
+    fn removes_learner_that_lost_its_data() {
+        let mut now = situation(DataDirState::Empty);
         now.members.pop();
         now.members.push(learner(true));
-        for local in [Local::Nothing, Local::Unreadable, Local::Member(OWN)] {
-            now.local = local;
+        for local in [DataDirState::Empty, DataDirState::Unreadable, DataDirState::Member(OWN_ID)] {
+            now.data_dir = local;
             let steps = now.plan().unwrap();
-            assert_eq!(steps[..3], [Step::SetAside, Step::Remove(9), Step::Add], "{local:?}");
+            assert_eq!(
+                steps[..3],
+                [ReplaceStep::Fence, ReplaceStep::Remove(9), ReplaceStep::AddLearner],
+                "{local:?}"
+            );
         }
     }
 
     #[test]
-    fn who_serves_is_not_replaced_and_neither_is_one_without_a_quorum_of_others() {
-        let mut now = situation(Local::Member(OWN));
-        now.serving.insert(OWN);
-        assert_eq!(now.plan(), Err(Refusal::Serves));
-        let mut now = situation(Local::Nothing);
+    fn refuses_healthy_member_or_missing_quorum() {
+        let mut now = situation(DataDirState::Member(OWN_ID));
+        now.serving.insert(OWN_ID);
+        assert_eq!(now.plan(), Err(Refusal::Healthy));
+        let mut now = situation(DataDirState::Empty);
         now.serving.remove(&2);
         assert_eq!(now.plan(), Err(Refusal::NoQuorum { serving: 1, quorum: 2 }));
         // In a two-member cluster, a removal needs both members.
@@ -244,6 +257,6 @@ mod tests {
         assert_eq!(now.plan(), Err(Refusal::NoQuorum { serving: 1, quorum: 2 }));
         // A second member can be added to a healthy single-member cluster.
         now.members.pop();
-        assert_eq!(now.plan().unwrap()[..2], [Step::SetAside, Step::Add]);
+        assert_eq!(now.plan().unwrap()[..2], [ReplaceStep::Fence, ReplaceStep::AddLearner]);
     }
 }

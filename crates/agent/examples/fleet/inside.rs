@@ -1,6 +1,6 @@
 //! Canned command output for the simulated clusters. Also used by the HTTP server's tests.
 
-use super::Ended;
+use super::ChildOutput;
 use std::io;
 
 const PREFIXES: &str = r#"{"revision": 5185000, "keys": 120, "bytes": 900000, "levels": [
@@ -42,7 +42,7 @@ const PRUNE: &str = r#"{"restorePoints": [
 ///
 /// # Errors
 /// Fails if the command is not one of the read-only commands that the dashboard may run.
-pub fn run(words: &[String]) -> io::Result<Ended> {
+pub fn run(words: &[String]) -> io::Result<ChildOutput> {
     let has = |word: &str| words.iter().any(|it| it == word);
     let stdout = match words.first().map(String::as_str) {
         Some("keys") if has("--tree") => PREFIXES,
@@ -54,5 +54,5 @@ pub fn run(words: &[String]) -> io::Result<Ended> {
         Some("archive") if has("prune") && has("--dry-run") => PRUNE,
         _ => return Err(io::Error::other(format!("{words:?}"))),
     };
-    Ok(Ended { code: Some(0), stdout: stdout.to_owned(), failure: None, too_long: false })
+    Ok(ChildOutput { code: Some(0), stdout: stdout.to_owned(), failure: None, timed_out: false })
 }

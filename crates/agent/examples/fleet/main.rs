@@ -6,17 +6,19 @@
 
 mod inside;
 
-use rekindle_agent::child::Ended;
+use rekindle_agent::child::ChildOutput;
 
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::alarms::{Alarm, Severity};
-use rekindle_agent::board::{ArchiveState, Board, CaptureState, ClusterState, Holding, JobState};
+use rekindle_agent::board::{
+    AgentState, ArchiveListing, ArchiveState, CaptureState, ClusterState, JobState,
+};
 use rekindle_agent::config::Config;
-use rekindle_agent::guard::Shared;
-use rekindle_agent::health::{Member, Report};
-use rekindle_agent::http::{Settings, start};
-use rekindle_agent::points::{BasePoint, Points, Span, Stored};
-use rekindle_agent::records::{Agent, Outcome, Record, Run, put};
+use rekindle_agent::guard::SharedState;
+use rekindle_agent::health::{HealthReport, Member};
+use rekindle_agent::http::{ServerSettings, start};
+use rekindle_agent::points::{ArchivePoints, BasePoint, Span, Stored};
+use rekindle_agent::records::{AgentIdentity, JobRun, Outcome, Record, put};
 use rekindle_agent::usage::DayUse;
 use rekindle_archive::Store;
 use serde_json::json;
@@ -33,7 +35,7 @@ fn ago(minutes: i64) -> Timestamp {
     then.unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-fn points() -> Points {
+fn points() -> ArchivePoints {
     let base = |number: i64| BasePoint {
         id: number.unsigned_abs(),
         at: ago(MINUTES - number),
@@ -48,11 +50,11 @@ fn points() -> Points {
         first: 1000 + 120 * (MINUTES - from),
         last: 1000 + 120 * (MINUTES - to),
     };
-    Points {
+    ArchivePoints {
         bases: Arc::new((0..MINUTES).map(base).collect()),
         spans: vec![span(7 * 1440, 800), span(700, 0)],
         stored: Stored { packs: 300 << 20, log: 2 << 30, bases: 40 << 20, others: 1 << 20 },
-        ..Points::default()
+        ..ArchivePoints::default()
     }
 }
 
@@ -67,9 +69,13 @@ fn used(day: i64) -> DayUse {
 }
 
 fn record(cluster: &str, name: &str, minutes: i64, output: serde_json::Value) -> Record {
-    let run =
-        Run { cluster: cluster.to_owned(), job: name.to_owned(), slot: ago(minutes), attempt: 1 };
-    let agent = Agent { id: "1".to_owned(), host: "node-1".to_owned() };
+    let run = JobRun {
+        cluster: cluster.to_owned(),
+        job: name.to_owned(),
+        slot: ago(minutes),
+        attempt: 1,
+    };
+    let agent = AgentIdentity { id: "1".to_owned(), host: "node-1".to_owned() };
     let mut record = Record::new(&run, &agent, ago(minutes), ago(minutes), Outcome::Done);
     record.output = Some(output);
     record
@@ -95,12 +101,12 @@ fn remember(state: &Path, cluster: &str) -> Result<(), Box<dyn std::error::Error
 
 fn job(cluster: &str, name: &str, minutes: i64, output: serde_json::Value) -> JobState {
     let record = record(cluster, name, minutes, output);
-    let mut job = JobState { next: Some(ago(minutes - 1440)), ..JobState::default() };
-    job.hear(record, true);
+    let mut job = JobState { next_run: Some(ago(minutes - 1440)), ..JobState::default() };
+    job.apply_record(record, true);
     job
 }
 
-fn cluster(name: &str, points: &Arc<Points>) -> ClusterState {
+fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     let yaml = format!(
         "clusters:\n- {{name: {name}, endpoints: ['h:1'], archives: [{{place: 's3://backups/{name}', drill: {{}}, prune: {{}}}}, {{name: far, place: 's3://far/{name}'}}]}}\n"
     );
@@ -112,21 +118,22 @@ fn cluster(name: &str, points: &Arc<Points>) -> ClusterState {
     };
     for place in ["backups", "far"].map(|bucket| format!("s3://{bucket}/{name}")) {
         let mut archive = ArchiveState::default();
-        archive.complete = Some(ago(0));
+        archive.complete_at = Some(ago(0));
         let head = 1000 + 120 * MINUTES;
-        (archive.line.written, archive.line.base) = (Some(head), Some(head - 60));
-        (archive.line.proven, archive.line.base_time) = (Some(head - 60), Some(ago(1)));
+        (archive.status.written, archive.status.base) = (Some(head), Some(head - 60));
+        (archive.status.proven, archive.status.base_time) = (Some(head - 60), Some(ago(1)));
         state.archives.insert(place.clone(), archive);
         let days =
             (0..30).map(|day| (ago(1440 * (29 - day)).strftime("%Y-%m-%d").to_string(), used(day)));
         let points = Some((ago(1), Arc::clone(points)));
-        let holding = Holding { points, failure: None, days: Arc::new(days.collect()) };
-        state.holdings.insert(place, holding);
+        let holding =
+            ArchiveListing { points, failure: None, daily_usage: Arc::new(days.collect()) };
+        state.listings.insert(place, holding);
     }
     let drilled = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3 });
     let mut drill = job(name, "drill-main", 190, drilled);
     let outcome = |day| if day == 4 { Outcome::Failed } else { Outcome::Done };
-    drill.ended.extend((1..30).map(|day| (ago(190 + 1440 * day), outcome(day))));
+    drill.recent_outcomes.extend((1..30).map(|day| (ago(190 + 1440 * day), outcome(day))));
     state.jobs.insert("drill-main".to_owned(), drill);
     let read = json!({ "level": "read", "restorePointsGood": 43_200 });
     state.jobs.insert("verify-main".to_owned(), job(name, "verify-main", 2000, read));
@@ -143,12 +150,13 @@ fn cluster(name: &str, points: &Arc<Points>) -> ClusterState {
         ..Member::default()
     };
     let members = (1..=3).map(member).collect();
-    state.health.report = Report { voters: 3, serving: 3, quorum: 2, members, ..Report::default() };
-    state.health.at = Some(ago(0));
+    state.health.report =
+        HealthReport { voters: 3, serving: 3, quorum: 2, members, ..HealthReport::default() };
+    state.health.checked_at = Some(ago(0));
     state
 }
 
-fn wrong(board: &mut Board, name: &str, kind: usize) {
+fn wrong(board: &mut AgentState, name: &str, kind: usize) {
     let told = [
         (
             "ArchiveBehind",
@@ -170,7 +178,7 @@ fn wrong(board: &mut Board, name: &str, kind: usize) {
         ),
     ];
     let Some((alarm, severity, summary, remedy)) = told.get(kind) else { return };
-    board.alarms.push(Alarm {
+    board.alerts.push(Alarm {
         name: alarm,
         severity: *severity,
         cluster: name.to_owned(),
@@ -187,7 +195,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let count: usize = args.next().as_deref().unwrap_or("200").parse()?;
     let listen = args.next().as_deref().unwrap_or("127.0.0.1:8379").parse()?;
     let points = Arc::new(points());
-    let mut board = Board::new(ago(MINUTES));
+    let mut board = AgentState::new(ago(MINUTES));
     board.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
     let state = std::env::temp_dir().join(format!("rekindle-fleet-{}", std::process::id()));
     for number in 0..count {
@@ -200,8 +208,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         if number % 97 == 13 {
             let denied = Some((ago(9), "reading archive.json: access denied".to_owned()));
             made_up.archives.clear();
-            made_up.holdings.values_mut().for_each(|it| {
-                *it = Holding { failure: denied.clone(), ..Holding::default() };
+            made_up.listings.values_mut().for_each(|it| {
+                *it = ArchiveListing { failure: denied.clone(), ..ArchiveListing::default() };
             });
         }
         if number % 23 == 7 {
@@ -210,7 +218,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         board.clusters.insert(name, made_up);
     }
     let address = start(
-        Settings {
+        ServerSettings {
             listen,
             tls: None,
             config: "/etc/rekindle/config.yaml".into(),
@@ -218,9 +226,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             host: "node-1".to_owned(),
             log: Arc::new(|line| eprintln!("{}", line.text)),
             run: Arc::new(inside::run),
-            others: None,
+            remote_agents: None,
         },
-        Shared::new(board),
+        SharedState::new(board),
     )?;
     println!("http://{address}/ {TOKEN}");
     loop {

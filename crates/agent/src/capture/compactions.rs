@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the member's compaction if it is above `known`, with the header of the last response.
-pub(super) async fn newer_than(
+pub(super) async fn find_newer_compaction(
     member: &Member,
     known: Revision,
 ) -> Result<Option<(Compaction, Header)>, Error> {

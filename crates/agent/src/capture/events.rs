@@ -2,8 +2,8 @@
 
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::segment::{Auth, Compaction};
-use rekindle_archive::{Cut, Witness};
+use rekindle_archive::format::segment::{AuthState, Compaction};
+use rekindle_archive::{PendingSegment, SourceMember};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{MemberId, Revision};
 use std::collections::BTreeSet;
@@ -11,35 +11,35 @@ use std::time::Duration;
 
 /// Intervals and limits of continuous backup.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct CaptureSettings {
     /// Interval at which received changes are written to the archives.
-    pub flush_every: Duration,
+    pub flush_interval: Duration,
     /// Approximate number of buffered bytes that triggers an early flush.
     pub flush_bytes: usize,
     /// Maximum lag in revisions when a watch starts. A running watch may lag ten times as much. A
     /// watch that exceeds the limit is abandoned.
-    pub behind_max: i64,
+    pub max_lag_revisions: i64,
     /// Maximum time that a watch may lag before it is abandoned.
-    pub behind_time: Duration,
+    pub max_lag_time: Duration,
     /// Minimum interval between snapshots. It is shortened if snapshots are fast.
-    pub snapshots_every: Duration,
+    pub snapshot_interval: Duration,
     /// Interval between base backups.
-    pub bases_every: Duration,
+    pub base_interval: Duration,
     /// Interval between HashKV checks of the members. `None` disables them.
-    pub witnesses_every: Option<Duration>,
+    pub witness_interval: Option<Duration>,
 }
 
-impl Default for Settings {
+impl Default for CaptureSettings {
     fn default() -> Self {
         Self {
-            flush_every: Duration::from_secs(5),
+            flush_interval: Duration::from_secs(5),
             // Several segments are in memory at once, in addition to a merged segment.
             flush_bytes: 4 << 20,
-            behind_max: 2000,
-            behind_time: Duration::from_secs(2),
-            snapshots_every: Duration::from_secs(60),
-            bases_every: Duration::from_secs(60 * 60),
-            witnesses_every: Some(Duration::from_secs(60 * 60)),
+            max_lag_revisions: 2000,
+            max_lag_time: Duration::from_secs(2),
+            snapshot_interval: Duration::from_secs(60),
+            base_interval: Duration::from_secs(60 * 60),
+            witness_interval: Some(Duration::from_secs(60 * 60)),
         }
     }
 }
@@ -48,32 +48,32 @@ impl Default for Settings {
 pub(super) const SNAPSHOT_RETRY: Duration = Duration::from_secs(10);
 /// Ratio of the pause to a snapshot's duration. It limits the load on a member if snapshots are
 /// more frequent than `snapshots_every`.
-const SNAPSHOT_SHARE: u32 = 20;
+const SNAPSHOT_PAUSE_RATIO: u32 = 20;
 /// Maximum retry delay while an archive's change log is blocked on a base backup.
-const NO_LOG_MAX: Duration = Duration::from_secs(5 * 60);
+const BLOCKED_LOG_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
 
-impl Settings {
+impl CaptureSettings {
     /// Returns the retry delay after `failures` earlier consecutive failures. It grows
     /// exponentially to spare etcd.
-    pub(super) fn patience(&self, failures: u32, wants_base: bool) -> Duration {
-        let longest = if wants_base { NO_LOG_MAX } else { Duration::MAX };
-        let longest = longest.min(self.bases_every).max(SNAPSHOT_RETRY);
+    pub(super) fn retry_delay(&self, failures: u32, wants_base: bool) -> Duration {
+        let longest = if wants_base { BLOCKED_LOG_RETRY_MAX } else { Duration::MAX };
+        let longest = longest.min(self.base_interval).max(SNAPSHOT_RETRY);
         SNAPSHOT_RETRY.saturating_mul(1 << failures.min(16)).min(longest)
     }
 
     /// Returns the minimum pause after a snapshot that took `took`.
-    pub(super) fn pause(&self, took: Duration) -> Duration {
-        took.saturating_mul(SNAPSHOT_SHARE).max(SNAPSHOT_RETRY).min(self.snapshots_every)
+    pub(super) fn snapshot_pause(&self, took: Duration) -> Duration {
+        took.saturating_mul(SNAPSHOT_PAUSE_RATIO).max(SNAPSHOT_RETRY).min(self.snapshot_interval)
     }
 }
 
 /// The time of an event.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct EventTime {
     /// Wall-clock time.
     pub wall: Moment,
     /// Monotonic time since capture started.
-    pub passed: Duration,
+    pub elapsed: Duration,
 }
 
 /// An input to the state machine.
@@ -86,10 +86,10 @@ pub enum Event {
         /// Sequence number of the watch. Messages from abandoned watches are ignored.
         watch: u64,
         /// The watch's message.
-        said: Said,
+        message: WatchUpdate,
     },
     /// The cluster's committed revision was read.
-    Agreed {
+    Committed {
         /// The result of a linearizable read.
         revision: Revision,
     },
@@ -111,7 +111,7 @@ pub enum Event {
         /// again.
         has_hole: bool,
         /// Whether the journal is marked as a continuation of this archive's timeline.
-        ours: bool,
+        is_marked: bool,
         /// For an unmarked archive, the revision up to which the journal continued its timeline, if
         /// the journal still has those changes.
         backlog: Option<Revision>,
@@ -119,14 +119,14 @@ pub enum Event {
         base_age: Duration,
     },
     /// The end of an archive's change log was compared with this host's journal.
-    Seen {
+    LogCompared {
         /// Index of the archive.
         archive: usize,
         /// Whether the journal matches the end of the change log, and therefore continues it.
-        goes_on: bool,
+        is_continued: bool,
     },
     /// An archive was unreachable. Its writer thread will retry.
-    Away {
+    Unreachable {
         /// Index of the archive.
         archive: usize,
     },
@@ -138,7 +138,7 @@ pub enum Event {
         overtaken: bool,
     },
     /// A liveness marker was written to an archive.
-    LifeShown {
+    LivenessWritten {
         /// Index of the archive.
         archive: usize,
     },
@@ -150,7 +150,7 @@ pub enum Event {
         last: Revision,
     },
     /// The journal no longer has the piece that an archive needs next.
-    Missing {
+    PieceMissing {
         /// Index of the archive.
         archive: usize,
     },
@@ -162,7 +162,7 @@ pub enum Event {
         compact: Option<Revision>,
     },
     /// The snapshot failed. The cause has already been reported.
-    NoSnapshot,
+    SnapshotFailed,
     /// A base backup finished or failed.
     Base {
         /// Index of the archive.
@@ -170,7 +170,7 @@ pub enum Event {
         /// Revision of the base backup. `None` after a failure, which has already been reported.
         revision: Option<Revision>,
         /// Whether the base backup started a new timeline, in which case the archive is reopened.
-        moved: bool,
+        is_new_timeline: bool,
     },
     /// The members returned their HashKV.
     Hashed {
@@ -182,11 +182,11 @@ pub enum Event {
         suspects: BTreeSet<MemberId>,
     },
     /// The HashKV check failed. The cause has already been reported.
-    NotHashed,
+    HashFailed,
     /// The cluster's authentication status was polled.
     Auth {
         /// The authentication state to record in the change log.
-        auth: Auth,
+        auth: AuthState,
         /// Whether users or roles have changed. Only a base backup stores them.
         wants_base: bool,
     },
@@ -198,20 +198,20 @@ pub enum Event {
         compaction: Compaction,
     },
     /// The user requested an immediate base backup.
-    BaseWanted,
+    BaseRequested,
     /// Shutdown was requested.
     Stop,
 }
 
 /// A message from a watch.
 #[derive(Debug)]
-pub enum Said {
+pub enum WatchUpdate {
     /// The watch has started.
-    Began {
+    Started {
         /// The revision at which the watch starts.
         from: Revision,
         /// The cluster, member and raft term that served the watch.
-        witness: Witness,
+        witness: SourceMember,
         /// The newest revision known to exist at that time.
         newest: Revision,
     },
@@ -220,7 +220,7 @@ pub enum Said {
         /// The events of those revisions, in order.
         events: Vec<WatchEvent>,
         /// The cluster, member and raft term that served the watch.
-        witness: Witness,
+        witness: SourceMember,
         /// The newest revision known to exist at that time.
         newest: Revision,
     },
@@ -236,7 +236,7 @@ pub enum Said {
     },
 }
 
-impl Said {
+impl WatchUpdate {
     /// Whether this is the watch's final message.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self, Self::Ended { .. })
@@ -245,7 +245,7 @@ impl Said {
 
 /// The start position of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum From {
+pub enum WatchStart {
     /// One revision before the cluster's newest, so that the newest arrives complete; or the newest
     /// itself, if etcd was compacted there. Never a future revision, for which etcd sends no
     /// progress notifications.
@@ -262,21 +262,21 @@ pub enum Action {
         /// Sequence number of the new watch.
         watch: u64,
         /// Start position of the watch.
-        from: From,
+        from: WatchStart,
         /// Whether to use a different member, because the last watch failed.
-        elsewhere: bool,
+        switch_member: bool,
     },
     /// Close the current watch.
     EndWatch,
     /// Request a progress notification on the watch.
-    AskProgress,
+    RequestProgress,
     /// Look up a lease's TTL.
-    LookUp {
+    LookUpLease {
         /// The lease ID.
         lease: i64,
     },
     /// Append a piece to the journal.
-    Keep(Cut),
+    AppendJournal(PendingSegment),
     /// Start a new journal, because the current one belongs to another timeline.
     ClearJournal,
     /// Record that new changes are not known to continue any archive's timeline, until each archive
@@ -301,82 +301,82 @@ pub enum Action {
     },
     /// Write a liveness marker, so that standby hosts do not take over while there is nothing to
     /// write.
-    ShowLife {
+    WriteLiveness {
         /// Index of the archive.
         archive: usize,
     },
     /// Write a heartbeat, which records that no changes have arrived.
-    Beat {
+    WriteHeartbeat {
         /// Index of the archive.
         archive: usize,
         /// The empty piece to write.
-        cut: Cut,
+        cut: PendingSegment,
     },
     /// Take a snapshot.
     TakeSnapshot,
     /// Write a base backup from the current snapshot.
-    MakeBase {
+    WriteBase {
         /// Index of the archive.
         archive: usize,
         /// Last revision of the archive's change log, if it has one.
         end: Option<Revision>,
         /// Whether the change log is known to belong to the cluster's current timeline. If not, it
         /// is compared with the snapshot, or a new timeline starts.
-        followed: bool,
+        is_same_timeline: bool,
     },
     /// Release the snapshot. Base backups that are in progress keep using it.
     DropSnapshot,
     /// Request each member's HashKV, one member at a time, because the request blocks the member.
-    AskMembers,
+    RequestHashes,
     /// Store the member hashes in an archive. They are known to belong to its timeline.
-    Testify {
+    StoreHashes {
         /// Index of the archive.
         archive: usize,
     },
     /// Report a notice to the caller.
-    Tell(Notice),
+    Notify(Notice),
     /// Exit, because everything that could be written has been written.
-    End,
+    Exit,
 }
 
 /// An occurrence that the state machine reports to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// A watch has started.
-    Following {
+    WatchStarted {
         /// First revision that the watch will capture.
         from: Revision,
     },
     /// The latest base backup started a new timeline.
-    Timeline {
+    NewTimeline {
         /// Index of the archive.
         archive: usize,
         /// ID of the new timeline.
         timeline: TimelineId,
     },
     /// The watched member stopped responding, so capture switches to another member.
-    Silent {
+    MemberUnresponsive {
         /// ID of the unresponsive member.
         member: MemberId,
     },
     /// The watch fell too far behind and was abandoned. A snapshot provides the missing revisions.
-    Behind {
+    WatchLagging {
         /// The lag in revisions.
         revisions: i64,
     },
     /// The watched member has not reached a revision that the cluster committed some time ago, so
     /// capture switches to another member.
-    Lagging {
+    MemberLagging {
         /// The committed revision that the member has not reached.
         cluster: Revision,
     },
     /// The watch skipped revisions, or reported progress beyond the events that it delivered.
-    Lost {
+    RevisionsSkipped {
         /// First missing revision.
         first: Revision,
     },
     /// The cluster's data differs from what was recorded: the cluster was restored or replaced.
-    AnotherHistory {
+    Diverged {
         /// The revision at which the difference was found.
         at: Revision,
     },

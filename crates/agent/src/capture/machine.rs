@@ -19,16 +19,20 @@ mod hashes;
 mod opened;
 
 use super::change::{change_of, revision_of};
-use super::events::{Action, Event, From, Notice, Now, SNAPSHOT_RETRY, Said, Settings};
-use super::state::{Archive, Asked, Job, Watch};
-use super::tail::{Match, Recent, Tail};
-use super::times::{
-    ANSWER_MAX, ASK_AT_LAST, ASK_FOR_SNAPSHOT, BLINK, FAREWELL, FIRST_WITNESS, FIRST_WORD, LAG_MAX,
-    LAST_TRY, LAST_WORDS, LEASES_MAX, LOG_WAIT, LOOK_UP_WAIT, QUIET, RETRY_MAX, RETRY_MIN,
-    SILENCE_MAX, SILENT, STALL, WITNESS_RETRY,
+use super::events::{
+    Action, CaptureSettings, Event, EventTime, Notice, SNAPSHOT_RETRY, WatchStart, WatchUpdate,
 };
-use rekindle_archive::format::segment::{Auth, Compaction, LeaseGrant};
-use rekindle_archive::{Cutter, Error, Witness};
+use super::state::{Destination, HashCheck, SnapshotJob, WatchState};
+use super::tail::{RecentDigests, Tail, TailMatch};
+use super::times::{
+    BURST_LAG_FACTOR, DRAIN_TIMEOUT, FINAL_ATTEMPT_TIMEOUT, FIRST_PROGRESS_DELAY,
+    FIRST_WITNESS_DELAY, IDLE_PROGRESS_INTERVAL, LEASE_LOOKUP_WAIT, LEASES_MAX,
+    LOG_CATCH_UP_TIMEOUT, MEMBER_LAG_MAX, PROGRESS_EXPIRY, PROGRESS_TIMEOUT, RETRY_MAX, RETRY_MIN,
+    SHUTDOWN_PROGRESS_INTERVAL, SHUTDOWN_TIMEOUT, SILENCE_THRESHOLD, SNAPSHOT_PROGRESS_INTERVAL,
+    STALL_THRESHOLD, WITNESS_RETRY,
+};
+use rekindle_archive::format::segment::{AuthState, Compaction, LeaseGrant};
+use rekindle_archive::{Error, SegmentBuilder, SourceMember};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::Revision;
 use std::cmp::Ordering;
@@ -39,79 +43,79 @@ use std::time::Duration;
 /// execute.
 #[derive(Debug)]
 pub struct Machine {
-    settings: Settings,
-    watch: Watch,
-    number: u64,
+    settings: CaptureSettings,
+    watch: WatchState,
+    watch_id: u64,
     /// Backoff to apply after the next watch failure.
-    retry: Duration,
-    failed: bool,
+    watch_backoff: Duration,
+    watch_failed: bool,
     /// Time of the last message from the cluster.
-    heard: Option<Duration>,
+    last_contact: Option<Duration>,
     /// Times of the unanswered progress requests. Some etcd versions drop a response, for example
     /// on a watch that has just started.
-    questions: VecDeque<Duration>,
+    progress_requests: VecDeque<Duration>,
     /// The last known revision, at which the next watch starts.
     tail: Option<Tail>,
     /// Digests of the last revisions, which the next watch replays.
-    recent: Recent,
+    recent: RecentDigests,
     /// Whether the watch must still confirm that it continues from `tail`.
-    checking: bool,
+    is_verifying_tail: bool,
     /// Time at which the watch started or was requested.
-    began: Duration,
+    watch_started_at: Duration,
     /// Whether the watch started without a known revision and has delivered nothing yet.
-    starting: bool,
-    cutter: Option<Cutter>,
+    is_cold_start: bool,
+    builder: Option<SegmentBuilder>,
     /// First revision of the current gapless run.
-    run: Option<Revision>,
+    run_start: Option<Revision>,
     /// The cluster's revision when the watch started. Revisions up to it were not observed live.
-    unseen: Option<Revision>,
+    live_after: Option<Revision>,
     /// Events received before this time may have been delayed by a stall, so their arrival time is
     /// not their write time.
-    late_until: Duration,
+    delayed_until: Duration,
     /// Arrival time of the oldest change in the cutter.
-    since: Option<Duration>,
+    buffered_since: Option<Duration>,
     /// The last revision in the journal.
-    kept: Option<Revision>,
+    last_journaled: Option<Revision>,
     /// The last revision stored in the journal, including those from before the watch restarted
     /// without a known revision.
-    stored: Option<Revision>,
+    journal_end: Option<Revision>,
     /// First and last revision of the journal at startup. Cleared once the watch is no longer known
     /// to continue them.
-    start: Option<(Revision, Revision)>,
+    initial_journal: Option<(Revision, Revision)>,
     /// A revision that a member has reported but the watch has not delivered yet, and when it was
     /// seen.
-    ahead: Option<(Revision, Duration)>,
+    member_revision: Option<(Revision, Duration)>,
     /// A committed revision from a linearizable read, and the time of the read. It is kept until
     /// the watch reaches it.
-    agreed: Option<(Revision, Duration)>,
+    committed: Option<(Revision, Duration)>,
     /// The last time at which the watch was known to be up to date.
-    fresh: Option<Now>,
-    witness: Witness,
-    auth: Option<Auth>,
+    caught_up_at: Option<EventTime>,
+    witness: SourceMember,
+    auth: Option<AuthState>,
     /// Compactions for the next cut, ascending: the newest one up to the last cut, and all later ones.
     compactions: Vec<Compaction>,
     /// Leases that have been looked up. `looking_up` holds those whose result is pending.
-    leases: BTreeSet<i64>,
-    looking_up: BTreeSet<i64>,
-    archives: Vec<Archive>,
-    job: Option<Job>,
+    known_leases: BTreeSet<i64>,
+    pending_leases: BTreeSet<i64>,
+    archives: Vec<Destination>,
+    snapshot_job: Option<SnapshotJob>,
     /// Earliest time for the next snapshot.
     next_snapshot: Duration,
     /// Number of consecutive failed snapshots.
-    failures: u32,
-    members: Option<Asked>,
+    snapshot_failures: u32,
+    hash_check: Option<HashCheck>,
     /// Earliest time for the next HashKV check.
     next_witness: Duration,
     /// Time at which shutdown was requested.
-    stopping: Option<Duration>,
+    stop_requested_at: Option<Duration>,
     /// Number of progress responses that shutdown still waits for. `None` until the final request
     /// is sent.
-    last_answers: Option<u32>,
+    final_responses: Option<u32>,
     /// Whether the changes received before shutdown have been cut into the journal.
-    was_over: bool,
+    is_drained: bool,
     /// Whether the machine only uploads an existing journal, without watching a cluster.
-    brings: bool,
-    ended: bool,
+    is_upload_only: bool,
+    has_exited: bool,
     actions: VecDeque<Action>,
 }
 
@@ -119,70 +123,75 @@ impl Machine {
     /// Creates a machine for `archives` archives. It resumes from `tail`, the journal's last
     /// revision.
     #[must_use]
-    pub fn new(settings: Settings, archives: usize, tail: Option<Tail>) -> Self {
+    pub fn new(settings: CaptureSettings, archives: usize, tail: Option<Tail>) -> Self {
         Self {
             settings,
-            watch: Watch::Due { at: Duration::ZERO },
-            number: 0,
-            retry: RETRY_MIN,
-            failed: false,
-            questions: VecDeque::new(),
-            kept: tail.as_ref().map(Tail::revision),
-            stored: tail.as_ref().map(Tail::revision),
-            start: tail.as_ref().map(Tail::journal),
+            watch: WatchState::Due { at: Duration::ZERO },
+            watch_id: 0,
+            watch_backoff: RETRY_MIN,
+            watch_failed: false,
+            progress_requests: VecDeque::new(),
+            last_journaled: tail.as_ref().map(Tail::revision),
+            journal_end: tail.as_ref().map(Tail::revision),
+            initial_journal: tail.as_ref().map(Tail::journal_range),
             tail,
-            recent: Recent::default(),
-            checking: false,
-            began: Duration::ZERO,
-            starting: false,
-            cutter: None,
-            run: None,
-            unseen: None,
-            late_until: Duration::ZERO,
-            since: None,
-            ahead: None,
-            agreed: None,
-            fresh: None,
-            witness: Witness::default(),
+            recent: RecentDigests::default(),
+            is_verifying_tail: false,
+            watch_started_at: Duration::ZERO,
+            is_cold_start: false,
+            builder: None,
+            run_start: None,
+            live_after: None,
+            delayed_until: Duration::ZERO,
+            buffered_since: None,
+            member_revision: None,
+            committed: None,
+            caught_up_at: None,
+            witness: SourceMember::default(),
             auth: None,
             compactions: Vec::new(),
-            leases: BTreeSet::new(),
-            looking_up: BTreeSet::new(),
-            archives: (0..archives).map(|_| Archive::default()).collect(),
-            job: None,
+            known_leases: BTreeSet::new(),
+            pending_leases: BTreeSet::new(),
+            archives: (0..archives).map(|_| Destination::default()).collect(),
+            snapshot_job: None,
             next_snapshot: Duration::ZERO,
-            failures: 0,
-            heard: None,
-            members: None,
-            next_witness: settings.witnesses_every.unwrap_or_default().min(FIRST_WITNESS),
-            stopping: None,
-            last_answers: None,
-            was_over: false,
-            brings: false,
-            ended: false,
+            snapshot_failures: 0,
+            last_contact: None,
+            hash_check: None,
+            next_witness: settings.witness_interval.unwrap_or_default().min(FIRST_WITNESS_DELAY),
+            stop_requested_at: None,
+            final_responses: None,
+            is_drained: false,
+            is_upload_only: false,
+            has_exited: false,
             actions: VecDeque::new(),
         }
     }
 
     /// Adds digests of the journal's last revisions, which the next watch must match.
     #[must_use]
-    pub fn knowing(self, recent: Recent) -> Self {
+    pub fn with_recent(self, recent: RecentDigests) -> Self {
         Self { recent, ..self }
     }
 
     /// Creates a machine that only uploads the journal. It ends when the archives are complete, or
     /// after a timeout.
     #[must_use]
-    pub fn bringing(settings: Settings, archives: usize, tail: Tail) -> Self {
+    pub fn upload_only(settings: CaptureSettings, archives: usize, tail: Tail) -> Self {
         // Allow time for the previous writer's claim to lapse.
-        let (stopping, last_answers) = (Some(settings.flush_every * 4), Some(0));
-        Self { stopping, last_answers, brings: true, ..Self::new(settings, archives, Some(tail)) }
+        let (stopping, last_answers) = (Some(settings.flush_interval * 4), Some(0));
+        Self {
+            stop_requested_at: stopping,
+            final_responses: last_answers,
+            is_upload_only: true,
+            ..Self::new(settings, archives, Some(tail))
+        }
     }
 
     /// Returns the last revision received.
     #[must_use]
     pub fn head(&self) -> Option<Revision> {
-        let next = self.cutter.as_ref().map(Cutter::next);
+        let next = self.builder.as_ref().map(SegmentBuilder::next);
         let come = next.and_then(|next| Revision::new(next.get() - 1));
         come.or(self.tail.as_ref().map(Tail::revision))
     }
@@ -196,10 +205,11 @@ impl Machine {
     /// Returns the archive's last revision if it can belong to the watched timeline. An archive
     /// that is ahead of the watch counts as another timeline until a base backup shows otherwise.
     #[must_use]
-    pub fn followed_into(&self, archive: usize) -> Option<Revision> {
+    pub fn end_on_timeline(&self, archive: usize) -> Option<Revision> {
         let archive = self.archives.get(archive)?;
         let may_be_of_it = |end: &Revision| {
-            archive.trusted || !archive.is_left && self.head().is_none_or(|head| *end < head)
+            archive.is_trusted
+                || !archive.is_old_timeline && self.head().is_none_or(|head| *end < head)
         };
         archive.end.filter(may_be_of_it)
     }
@@ -207,192 +217,202 @@ impl Machine {
     /// Whether an archive may still need journal pieces from before the current run.
     #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
-        self.archives.get(archive).is_some_and(|it| !it.open || it.backlog.is_some())
+        self.archives.get(archive).is_some_and(|it| !it.is_open || it.backlog.is_some())
     }
 
     /// Discards an archive's backlog, which is no longer available, so that its next base backup
     /// can start.
-    pub fn forget_backlog(&mut self, archive: usize) {
-        self.of(archive, |it| it.backlog = None);
+    pub fn discard_backlog(&mut self, archive: usize) {
+        self.update_archive(archive, |it| it.backlog = None);
     }
 
     /// Marks an archive as closed before it is reopened, so that no changes are sent to its old
     /// timeline.
     pub fn close(&mut self, archive: usize) {
-        self.of(archive, |it| it.open = false);
+        self.update_archive(archive, |it| it.is_open = false);
     }
 
     /// Returns the last revision that was added to the journal.
     #[must_use]
-    pub fn kept(&self) -> Option<Revision> {
-        self.kept
+    pub fn last_journaled(&self) -> Option<Revision> {
+        self.last_journaled
     }
 
     /// Whether any archive is still waiting for a requested base backup.
     #[must_use]
-    pub fn owes_bases(&self) -> bool {
-        self.archives.iter().any(|archive| archive.base_asked)
+    pub fn has_pending_bases(&self) -> bool {
+        self.archives.iter().any(|archive| archive.base_requested)
     }
 
     /// Whether the watch has confirmed, after the shutdown request, that all changes were
     /// delivered.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.last_answers == Some(0)
+        self.final_responses == Some(0)
     }
 
     /// Returns the number of revisions by which the watch lags behind the cluster.
     #[must_use]
-    pub fn behind(&self) -> i64 {
+    pub fn lag_revisions(&self) -> i64 {
         let head = self.head().unwrap_or_default().get();
-        self.ahead.map_or(0, |(newest, _)| newest.get().saturating_sub(head).max(0))
+        self.member_revision.map_or(0, |(newest, _)| newest.get().saturating_sub(head).max(0))
     }
 
     /// Returns the time since the cluster's last message, or `None` if there has been no message.
     #[must_use]
-    pub fn silent_for(&self, passed: Duration) -> Option<Duration> {
-        self.heard.map(|heard| passed.saturating_sub(heard))
+    pub fn silent_for(&self, elapsed: Duration) -> Option<Duration> {
+        self.last_contact.map(|heard| elapsed.saturating_sub(heard))
     }
 
     /// Whether a message from the cluster is overdue, counting from its last message or from
     /// startup.
     #[must_use]
-    pub fn is_silent(&self, passed: Duration) -> bool {
-        passed >= self.heard.unwrap_or_default() + SILENT.max(self.settings.flush_every * 3)
+    pub fn is_silent(&self, elapsed: Duration) -> bool {
+        elapsed
+            >= self.last_contact.unwrap_or_default()
+                + SILENCE_THRESHOLD.max(self.settings.flush_interval * 3)
     }
 
     /// Returns a lower bound on how long the watch has been lagging.
     #[must_use]
-    pub fn behind_for(&self, passed: Duration) -> Duration {
-        let since = self.ahead.filter(|_| self.behind() > 0).map(|(_, since)| since);
-        since.map_or(Duration::ZERO, |since| passed.saturating_sub(since))
+    pub fn lag_duration(&self, elapsed: Duration) -> Duration {
+        let since =
+            self.member_revision.filter(|_| self.lag_revisions() > 0).map(|(_, since)| since);
+        since.map_or(Duration::ZERO, |since| elapsed.saturating_sub(since))
     }
 
     /// Processes one event and returns the actions to execute.
     ///
     /// # Errors
     /// Fails if a revision cannot be stored in a segment, or if memory runs out.
-    pub fn step(&mut self, event: Event, now: Now) -> Result<VecDeque<Action>, Error> {
-        self.notice_stall(now);
-        self.hear(event, now)?;
-        self.look_after_watch(now)?;
+    pub fn step(&mut self, event: Event, now: EventTime) -> Result<VecDeque<Action>, Error> {
+        self.detect_stall(now);
+        self.on_event(event, now)?;
+        self.poll_watch(now)?;
         self.cut_if_due(now)?;
-        self.wind_up(now)?;
-        self.feed(now)?;
-        self.look_after_bases(now);
-        self.look_after_witnesses(now);
-        self.end_if_done(now);
+        self.drain(now)?;
+        self.feed_archives(now)?;
+        self.poll_bases(now);
+        self.poll_witnesses(now);
+        self.exit_if_done(now);
         Ok(std::mem::take(&mut self.actions))
     }
 
     /// Detects a stall of this host or the member, after which arrival times are not write times.
-    fn notice_stall(&mut self, now: Now) {
-        if matches!(self.watch, Watch::Open { heard, .. } if now.passed >= heard + STALL) {
-            self.late_until = now.passed + STALL;
+    fn detect_stall(&mut self, now: EventTime) {
+        if matches!(self.watch, WatchState::Open { last_message: heard, .. } if now.elapsed >= heard + STALL_THRESHOLD)
+        {
+            self.delayed_until = now.elapsed + STALL_THRESHOLD;
         }
     }
 
-    fn hear(&mut self, event: Event, now: Now) -> Result<(), Error> {
+    fn on_event(&mut self, event: Event, now: EventTime) -> Result<(), Error> {
         match event {
             Event::Tick => {}
-            Event::Watch { watch, said } if watch == self.number => self.hear_watch(said, now)?,
+            Event::Watch { watch, message } if watch == self.watch_id => {
+                self.on_watch(message, now)?
+            }
             Event::Watch { .. } => {}
-            Event::Agreed { revision } => {
+            Event::Committed { revision } => {
                 let head = self.head();
-                if self.agreed.is_none_or(|(before, _)| Some(before) <= head) {
-                    self.agreed = Some((revision, now.passed));
+                if self.committed.is_none_or(|(before, _)| Some(before) <= head) {
+                    self.committed = Some((revision, now.elapsed));
                 }
             }
-            Event::Lease { id, ttl_s } => self.hear_lease(id, ttl_s),
-            Event::Opened { archive, end, has_hole, ours, backlog, base_age } => {
-                let base_due = now.passed + self.settings.bases_every.saturating_sub(base_age);
-                self.of(archive, |it| {
+            Event::Lease { id, ttl_s } => self.on_lease(id, ttl_s),
+            Event::Opened { archive, end, has_hole, is_marked: ours, backlog, base_age } => {
+                let base_due = now.elapsed + self.settings.base_interval.saturating_sub(base_age);
+                self.update_archive(archive, |it| {
                     it.backlog =
                         backlog.filter(|until| !has_hole && end.is_some_and(|end| end < *until));
                 });
-                self.hear_opened(archive, end, (ours, has_hole), base_due, now);
+                self.on_opened(archive, end, (ours, has_hole), base_due, now);
             }
-            Event::Seen { archive, goes_on } => self.hear_seen(archive, goes_on),
-            Event::Away { archive } => {
-                self.of(archive, |it| {
-                    (it.is_away, it.is_tried) = (true, false);
+            Event::LogCompared { archive, is_continued } => {
+                self.on_log_compared(archive, is_continued)
+            }
+            Event::Unreachable { archive } => {
+                self.update_archive(archive, |it| {
+                    (it.is_unreachable, it.is_final_attempt) = (true, false);
                 });
             }
             Event::Closed { archive, overtaken } => {
-                self.of(archive, |it| {
-                    (it.open, it.busy, it.trusted) = (false, false, it.trusted && !overtaken);
+                self.update_archive(archive, |it| {
+                    (it.is_open, it.is_writing, it.is_trusted) =
+                        (false, false, it.is_trusted && !overtaken);
                 });
                 if overtaken {
                     // When the archive is reopened, it may contain another host's data.
                     self.actions.push_back(Action::Unmark { archive });
                 }
             }
-            Event::Written { archive, last } => self.of(archive, |it| {
-                (it.busy, it.told) = (false, now.passed);
+            Event::Written { archive, last } => self.update_archive(archive, |it| {
+                (it.is_writing, it.last_write) = (false, now.elapsed);
                 // A heartbeat's last revision precedes its first, so never move `end` backwards.
                 it.end = it.end.max(Some(last));
             }),
-            Event::LifeShown { archive } => self.of(archive, |it| {
-                (it.busy, it.told) = (false, now.passed);
+            Event::LivenessWritten { archive } => self.update_archive(archive, |it| {
+                (it.is_writing, it.last_write) = (false, now.elapsed);
             }),
-            Event::Missing { archive } => self.hear_missing(archive),
-            Event::Snapshot { revision, compact } => self.hear_snapshot(revision, compact, now),
-            Event::NoSnapshot => {
-                self.job = None;
-                let wants_base = self.archives.iter().any(|it| it.wants_base);
-                let patience = self.settings.patience(self.failures, wants_base);
-                self.next_snapshot = now.passed + patience;
-                self.failures += 1;
+            Event::PieceMissing { archive } => self.on_piece_missing(archive),
+            Event::Snapshot { revision, compact } => self.on_snapshot(revision, compact, now),
+            Event::SnapshotFailed => {
+                self.snapshot_job = None;
+                let wants_base = self.archives.iter().any(|it| it.needs_base);
+                let patience = self.settings.retry_delay(self.snapshot_failures, wants_base);
+                self.next_snapshot = now.elapsed + patience;
+                self.snapshot_failures += 1;
             }
-            Event::Base { archive, revision, moved } => {
-                self.hear_base(archive, revision, moved, now);
+            Event::Base { archive, revision, is_new_timeline: moved } => {
+                self.on_base(archive, revision, moved, now);
             }
             Event::Hashed { revision, took, suspects } => {
-                self.hear_hashed(revision, took, now);
+                self.on_hashed(revision, took, now);
                 if suspects.contains(&self.witness.member) {
-                    self.move_on(now);
+                    self.switch_member(now);
                 }
             }
-            Event::NotHashed => {
-                self.members = None;
-                self.next_witness = now.passed + WITNESS_RETRY;
+            Event::HashFailed => {
+                self.hash_check = None;
+                self.next_witness = now.elapsed + WITNESS_RETRY;
             }
-            Event::Auth { auth, wants_base } => self.hear_auth(auth, wants_base, now),
+            Event::Auth { auth, wants_base } => self.on_auth(auth, wants_base, now),
             Event::Compacted { watch, compaction } => self.record_compaction(watch, compaction),
-            Event::BaseWanted => self.ask_for_bases(now),
-            Event::Stop => self.hear_stop(now),
+            Event::BaseRequested => self.request_bases(now),
+            Event::Stop => self.on_stop(now),
         }
         Ok(())
     }
 
     /// Starts the shutdown. Unreachable archives get one more attempt.
-    fn hear_stop(&mut self, now: Now) {
-        if self.stopping.is_none() {
-            self.archives.iter_mut().for_each(|it| it.is_tried = it.is_away);
+    fn on_stop(&mut self, now: EventTime) {
+        if self.stop_requested_at.is_none() {
+            self.archives.iter_mut().for_each(|it| it.is_final_attempt = it.is_unreachable);
         }
-        self.stopping = self.stopping.filter(|_| !std::mem::take(&mut self.brings));
-        self.stopping.get_or_insert(now.passed);
-        self.ask_at_last(now);
+        self.stop_requested_at =
+            self.stop_requested_at.filter(|_| !std::mem::take(&mut self.is_upload_only));
+        self.stop_requested_at.get_or_insert(now.elapsed);
+        self.request_final_progress(now);
     }
 
     /// Sends the final progress request. All changes made before it arrive before its response.
-    fn ask_at_last(&mut self, now: Now) {
-        if self.stopping.is_some()
-            && self.last_answers.is_none()
-            && matches!(self.watch, Watch::Open { .. })
+    fn request_final_progress(&mut self, now: EventTime) {
+        if self.stop_requested_at.is_some()
+            && self.final_responses.is_none()
+            && matches!(self.watch, WatchState::Open { .. })
         {
-            self.last_answers = Some(self.unanswered(now) + 1);
-            self.ask(now);
+            self.final_responses = Some(self.pending_responses(now) + 1);
+            self.request_progress(now);
         }
     }
 
     /// Whether `revision` is part of the current gapless run, so that later changes continue from
     /// it.
-    fn has_come(&self, revision: Revision) -> bool {
-        self.run.is_some_and(|run| run <= revision) && Some(revision) <= self.head()
+    fn is_in_run(&self, revision: Revision) -> bool {
+        self.run_start.is_some_and(|run| run <= revision) && Some(revision) <= self.head()
     }
 
-    fn of(&mut self, archive: usize, change: impl FnOnce(&mut Archive)) {
+    fn update_archive(&mut self, archive: usize, change: impl FnOnce(&mut Destination)) {
         if let Some(archive) = self.archives.get_mut(archive) {
             change(archive);
         }
@@ -401,60 +421,64 @@ impl Machine {
     /// Ignores a report from an earlier watch, which may belong to another timeline.
     fn record_compaction(&mut self, watch: u64, compaction: Compaction) {
         let is_new = |known: &Compaction| known.revision < compaction.revision;
-        if watch == self.number && self.compactions.last().is_none_or(is_new) {
+        if watch == self.watch_id && self.compactions.last().is_none_or(is_new) {
             self.compactions.push(compaction);
         }
     }
 
-    fn hear_lease(&mut self, id: i64, ttl_s: Option<u64>) {
-        self.looking_up.remove(&id);
-        match (&mut self.cutter, ttl_s) {
-            (Some(cutter), Some(ttl_s)) => cutter.add_lease(LeaseGrant { id, ttl_s }),
+    fn on_lease(&mut self, id: i64, ttl_s: Option<u64>) {
+        self.pending_leases.remove(&id);
+        match (&mut self.builder, ttl_s) {
+            (Some(builder), Some(ttl_s)) => builder.add_lease(LeaseGrant { id, ttl_s }),
             // If the lease does exist, the next key attached to it triggers another lookup.
-            _ => _ = self.leases.remove(&id),
+            _ => _ = self.known_leases.remove(&id),
         }
     }
 
-    fn hear_watch(&mut self, said: Said, now: Now) -> Result<(), Error> {
-        if let Watch::Open { heard, asked } = &mut self.watch {
-            (*heard, *asked) = (now.passed, None);
+    fn on_watch(&mut self, message: WatchUpdate, now: EventTime) -> Result<(), Error> {
+        if let WatchState::Open { last_message: heard, last_request: asked } = &mut self.watch {
+            (*heard, *asked) = (now.elapsed, None);
         }
-        if !self.checking && matches!(said, Said::Changes { .. } | Said::Progress { .. }) {
+        if !self.is_verifying_tail
+            && matches!(message, WatchUpdate::Changes { .. } | WatchUpdate::Progress { .. })
+        {
             // Reset the backoff only now, because etcd replays the known revisions for every watch,
             // even one that fails at once.
-            self.retry = RETRY_MIN;
+            self.watch_backoff = RETRY_MIN;
         }
-        self.heard = Some(now.passed).filter(|_| !said.has_ended()).or(self.heard);
-        match said {
-            Said::Began { from, witness, newest } => {
-                self.watch = Watch::Open { heard: now.passed, asked: None };
-                self.questions.clear();
-                self.void_job();
-                self.failed = false;
-                self.begin(from, witness, newest, now)?;
-                self.ask_at_last(now);
+        self.last_contact =
+            Some(now.elapsed).filter(|_| !message.has_ended()).or(self.last_contact);
+        match message {
+            WatchUpdate::Started { from, witness, newest } => {
+                self.watch = WatchState::Open { last_message: now.elapsed, last_request: None };
+                self.progress_requests.clear();
+                self.mark_snapshot_stale();
+                self.watch_failed = false;
+                self.on_watch_started(from, witness, newest, now)?;
+                self.request_final_progress(now);
                 Ok(())
             }
-            Said::Changes { events, witness, newest } => {
+            WatchUpdate::Changes { events, witness, newest } => {
                 self.witness = witness;
-                self.take(&events, now)?;
-                self.see(newest, now);
+                self.on_changes(&events, now)?;
+                self.observe_revision(newest, now);
                 Ok(())
             }
-            Said::Progress { revision } => self.hear_progress(revision, now),
-            Said::Ended { compacted } => {
-                self.number += 1;
-                self.last_answers = self.last_answers.filter(|answers| *answers == 0);
-                self.watch = Watch::Due { at: self.began + self.retry };
-                (self.retry, self.failed) = ((self.retry * 2).min(RETRY_MAX), true);
+            WatchUpdate::Progress { revision } => self.on_progress(revision, now),
+            WatchUpdate::Ended { compacted } => {
+                self.watch_id += 1;
+                self.final_responses = self.final_responses.filter(|answers| *answers == 0);
+                self.watch = WatchState::Due { at: self.watch_started_at + self.watch_backoff };
+                (self.watch_backoff, self.watch_failed) =
+                    ((self.watch_backoff * 2).min(RETRY_MAX), true);
                 let last = self.tail.as_ref().map(Tail::revision);
                 let began = self.recent.first().or(last);
                 match compacted {
                     // The last known revision may still exist, so retry from there.
-                    true if began < last && !self.tail.as_ref().is_some_and(Tail::is_denied) => {
-                        self.recent = Recent::default();
+                    true if began < last && !self.tail.as_ref().is_some_and(Tail::has_mismatch) => {
+                        self.recent = RecentDigests::default();
                     }
-                    true => self.begin_anew(),
+                    true => self.restart_from_newest(),
                     false => {}
                 }
                 Ok(())
@@ -462,91 +486,93 @@ impl Machine {
         }
     }
 
-    fn begin(
+    fn on_watch_started(
         &mut self,
         from: Revision,
-        witness: Witness,
+        witness: SourceMember,
         newest: Revision,
-        now: Now,
+        now: EventTime,
     ) -> Result<(), Error> {
-        (self.checking, self.began) = (self.tail.is_some(), now.passed);
-        self.unseen = Some(newest);
+        (self.is_verifying_tail, self.watch_started_at) = (self.tail.is_some(), now.elapsed);
+        self.live_after = Some(newest);
         if let Some(tail) = &self.tail
             && (tail.contradicts(witness) || newest < tail.revision())
         {
             let at = tail.revision().min(newest);
-            return self.leave_history(at, now);
+            return self.leave_timeline(at, now);
         }
         self.witness = witness;
-        if self.cutter.is_none() {
+        if self.builder.is_none() {
             // If etcd was compacted at the watch's start revision, that revision's deletes may be
             // missing.
             let next = self.tail.as_ref().map_or(from, Tail::revision).later(1);
-            let first = self.start.filter(|_| self.tail.is_some()).map(|(first, _)| first);
-            (self.cutter, self.run) = (next.map(Cutter::new), first.or(next));
+            let first =
+                self.initial_journal.filter(|_| self.tail.is_some()).map(|(first, _)| first);
+            (self.builder, self.run_start) = (next.map(SegmentBuilder::new), first.or(next));
         }
         if let Some(last) = self.tail.as_ref().map(Tail::revision) {
             self.distrust_beyond(last);
         }
-        self.starting = self.tail.is_none();
+        self.is_cold_start = self.tail.is_none();
         if self.tail.is_none() {
             // There is no evidence that this watch continues any archive or the journal.
-            let until = self.stored;
+            let until = self.journal_end;
             if until > Some(from) {
                 self.actions.push_back(Action::ClearJournal);
-                self.stored = None;
+                self.journal_end = None;
             }
             self.distrust(until);
-            self.kept = None;
+            self.last_journaled = None;
         }
-        let from = self.cutter.as_ref().map_or(from, Cutter::next);
-        self.actions.push_back(Action::Tell(Notice::Following { from }));
-        self.ahead = None;
-        self.see(newest, now);
+        let from = self.builder.as_ref().map_or(from, SegmentBuilder::next);
+        self.actions.push_back(Action::Notify(Notice::WatchStarted { from }));
+        self.member_revision = None;
+        self.observe_revision(newest, now);
         // This limit applies only at the start. A busy cluster briefly exceeds it later, when the
         // time limit applies first.
-        if self.tail.is_some() && self.behind() > self.settings.behind_max {
-            self.give_up();
+        if self.tail.is_some() && self.lag_revisions() > self.settings.max_lag_revisions {
+            self.abandon_watch();
         }
         Ok(())
     }
 
     /// Processes watch events, one revision at a time.
-    fn take(&mut self, events: &[WatchEvent], now: Now) -> Result<(), Error> {
+    fn on_changes(&mut self, events: &[WatchEvent], now: EventTime) -> Result<(), Error> {
         for changes in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let revision = changes.first().map(revision_of).unwrap_or_default();
-            match self.look(changes, revision) {
-                Match::Same | Match::Before => {}
-                Match::Other => return self.deny(revision, now),
-                Match::Gone => {
+            match self.compare_replayed(changes, revision) {
+                TailMatch::Same | TailMatch::Before => {}
+                TailMatch::Mismatch => return self.on_mismatch(revision, now),
+                TailMatch::Compacted => {
                     // There is no evidence that this is the same timeline, so restart without a
                     // known revision.
                     self.end_watch(Duration::ZERO);
-                    self.begin_anew();
+                    self.restart_from_newest();
                     return Ok(());
                 }
             }
-            self.starting = false;
-            let Some(cutter) = &mut self.cutter else { return Ok(()) };
-            if revision < cutter.next() {
+            self.is_cold_start = false;
+            let Some(builder) = &mut self.builder else { return Ok(()) };
+            if revision < builder.next() {
                 // This revision is a replay.
                 continue;
             }
-            if revision > cutter.next() {
-                let first = cutter.next();
-                self.lose(first);
+            if revision > builder.next() {
+                let first = builder.next();
+                self.on_skipped_revisions(first);
                 return Ok(());
             }
             let records: Vec<_> = changes.iter().filter_map(change_of).collect();
-            cutter.add(&records, now.wall)?;
+            builder.add(&records, now.wall)?;
             // A member whose disk stalls still answers, with its old revision.
-            let is_late =
-                self.agreed.is_some_and(|(it, at)| revision <= it && now.passed >= at + STALL);
-            if Some(revision) <= self.unseen || now.passed < self.late_until || is_late {
-                cutter.last_was_there();
+            let is_late = self
+                .committed
+                .is_some_and(|(it, at)| revision <= it && now.elapsed >= at + STALL_THRESHOLD);
+            if Some(revision) <= self.live_after || now.elapsed < self.delayed_until || is_late {
+                builder.mark_last_unobserved();
             }
-            self.since.get_or_insert(now.passed);
-            let tail = Tail::of(revision, self.witness, &records);
+            self.buffered_since.get_or_insert(now.elapsed);
+            let tail = Tail::from_changes(revision, self.witness, &records);
             self.recent.add(revision, tail.records());
             self.tail = Some(tail);
             self.look_up_leases(changes);
@@ -556,260 +582,292 @@ impl Machine {
 
     /// Requests a progress notification, unless the watch has only just started. Callers that need
     /// a response ask again.
-    fn ask(&mut self, now: Now) {
-        if (self.checking || self.starting) && now.passed < self.began + FIRST_WORD {
+    fn request_progress(&mut self, now: EventTime) {
+        if (self.is_verifying_tail || self.is_cold_start)
+            && now.elapsed < self.watch_started_at + FIRST_PROGRESS_DELAY
+        {
             return;
         }
-        let Watch::Open { asked, .. } = &mut self.watch else { return };
-        asked.get_or_insert(now.passed);
-        self.questions.push_back(now.passed);
-        self.actions.push_back(Action::AskProgress);
+        let WatchState::Open { last_request: asked, .. } = &mut self.watch else { return };
+        asked.get_or_insert(now.elapsed);
+        self.progress_requests.push_back(now.elapsed);
+        self.actions.push_back(Action::RequestProgress);
     }
 
     /// Returns the number of progress responses that may still arrive.
-    fn unanswered(&mut self, now: Now) -> u32 {
-        self.questions.retain(|asked| now.passed < *asked + ANSWER_MAX);
-        u32::try_from(self.questions.len()).unwrap_or(u32::MAX - 1)
+    fn pending_responses(&mut self, now: EventTime) -> u32 {
+        self.progress_requests.retain(|asked| now.elapsed < *asked + PROGRESS_EXPIRY);
+        u32::try_from(self.progress_requests.len()).unwrap_or(u32::MAX - 1)
     }
 
     /// Compares a replayed revision with its record while a new watch is being checked.
-    fn look(&mut self, changes: &[WatchEvent], revision: Revision) -> Match {
-        let Some(tail) = self.tail.as_mut().filter(|_| self.checking) else { return Match::Same };
+    fn compare_replayed(&mut self, changes: &[WatchEvent], revision: Revision) -> TailMatch {
+        let Some(tail) = self.tail.as_mut().filter(|_| self.is_verifying_tail) else {
+            return TailMatch::Same;
+        };
         let records: Vec<_> = changes.iter().filter_map(change_of).collect();
         if self.recent.contradicts(revision, &records) {
-            return Match::Other;
+            return TailMatch::Mismatch;
         }
-        let found = tail.matches(revision, &records);
-        if found == Match::Same {
+        let found = tail.compare(revision, &records);
+        if found == TailMatch::Same {
             tail.confirm();
         }
-        self.checking = matches!(found, Match::Before | Match::Other);
+        self.is_verifying_tail = matches!(found, TailMatch::Before | TailMatch::Mismatch);
         found
     }
 
     fn look_up_leases(&mut self, changes: &[WatchEvent]) {
         for lease in changes.iter().filter_map(|event| Some(event.kv.as_ref()?.lease)) {
-            if lease != 0 && self.leases.insert(lease) {
-                self.looking_up.insert(lease);
-                self.actions.push_back(Action::LookUp { lease });
+            if lease != 0 && self.known_leases.insert(lease) {
+                self.pending_leases.insert(lease);
+                self.actions.push_back(Action::LookUpLease { lease });
             }
         }
-        if self.leases.len() > LEASES_MAX {
-            self.leases.clear();
+        if self.known_leases.len() > LEASES_MAX {
+            self.known_leases.clear();
         }
     }
 
-    fn hear_progress(&mut self, revision: Revision, now: Now) -> Result<(), Error> {
-        self.questions.pop_front();
-        self.last_answers = self.last_answers.map(|answers| answers.saturating_sub(1));
-        if let Some(job) = self.job.as_mut().filter(|it| it.revision.is_some() && !self.checking) {
-            job.answers = job.answers.saturating_sub(1);
+    fn on_progress(&mut self, revision: Revision, now: EventTime) -> Result<(), Error> {
+        self.progress_requests.pop_front();
+        self.final_responses = self.final_responses.map(|answers| answers.saturating_sub(1));
+        if let Some(job) =
+            self.snapshot_job.as_mut().filter(|it| it.revision.is_some() && !self.is_verifying_tail)
+        {
+            job.responses_needed = job.responses_needed.saturating_sub(1);
         }
-        if let Some(members) = self.members.as_mut().filter(|it| it.revision.is_some()) {
-            members.answers = members.answers.saturating_sub(1);
+        if let Some(members) = self.hash_check.as_mut().filter(|it| it.revision.is_some()) {
+            members.responses_needed = members.responses_needed.saturating_sub(1);
         }
-        self.starting = false;
+        self.is_cold_start = false;
         let head = self.head().unwrap_or_default();
-        if self.checking {
+        if self.is_verifying_tail {
             // The last known revision should have been replayed before this notification.
-            let is_due = |tail: &&Tail| !tail.may_be_gone() && revision >= tail.revision();
+            let is_due = |tail: &&Tail| !tail.may_be_compacted() && revision >= tail.revision();
             if let Some(at) = self.tail.as_ref().filter(is_due).map(Tail::revision) {
-                return self.deny(at, now);
+                return self.on_mismatch(at, now);
             }
             // The revision may have been compacted, or the notification may have overtaken it. The
             // next event decides, or a base backup if no event arrives.
-            let is_all = |tail: &&mut Tail| tail.may_be_gone() && revision == tail.revision();
-            if self.tail.as_mut().filter(is_all).is_some_and(Tail::deny) {
-                self.checking = false;
-                self.distrust(self.stored);
+            let is_all = |tail: &&mut Tail| tail.may_be_compacted() && revision == tail.revision();
+            if self.tail.as_mut().filter(is_all).is_some_and(Tail::record_mismatch) {
+                self.is_verifying_tail = false;
+                self.distrust(self.journal_end);
             }
         }
         match revision.cmp(&head) {
-            Ordering::Greater => self.lose(head.later(1).unwrap_or(head)),
-            Ordering::Equal => (self.fresh, self.ahead) = (Some(now), None),
+            Ordering::Greater => self.on_skipped_revisions(head.later(1).unwrap_or(head)),
+            Ordering::Equal => (self.caught_up_at, self.member_revision) = (Some(now), None),
             Ordering::Less => {}
         }
         Ok(())
     }
 
     /// Records that a member is at revision `newest`, and abandons the watch if it lags too far.
-    fn see(&mut self, newest: Revision, now: Now) {
+    fn observe_revision(&mut self, newest: Revision, now: EventTime) {
         let head = self.head().unwrap_or_default();
-        if self.ahead.is_none_or(|(ahead, _)| ahead <= head) {
-            self.ahead = (newest > head).then_some((newest, now.passed));
+        if self.member_revision.is_none_or(|(ahead, _)| ahead <= head) {
+            self.member_revision = (newest > head).then_some((newest, now.elapsed));
         }
         if newest <= head {
-            self.fresh = Some(now);
+            self.caught_up_at = Some(now);
         }
-        if self.behind() > self.settings.behind_max.saturating_mul(BLINK) {
-            self.give_up();
+        if self.lag_revisions() > self.settings.max_lag_revisions.saturating_mul(BURST_LAG_FACTOR) {
+            self.abandon_watch();
         }
     }
 
     /// Abandons a watch that is too far behind. A snapshot provides the missing revisions.
-    fn give_up(&mut self) {
-        let revisions = self.behind();
-        self.actions.push_back(Action::Tell(Notice::Behind { revisions }));
+    fn abandon_watch(&mut self) {
+        let revisions = self.lag_revisions();
+        self.actions.push_back(Action::Notify(Notice::WatchLagging { revisions }));
         self.end_watch(Duration::ZERO);
-        self.begin_anew();
+        self.restart_from_newest();
     }
 
     /// Restarts the watch because it skipped revisions, starting with `first`.
-    fn lose(&mut self, first: Revision) {
-        self.actions.push_back(Action::Tell(Notice::Lost { first }));
-        self.end_watch(self.began + self.retry);
-        (self.retry, self.failed) = ((self.retry * 2).min(RETRY_MAX), true);
+    fn on_skipped_revisions(&mut self, first: Revision) {
+        self.actions.push_back(Action::Notify(Notice::RevisionsSkipped { first }));
+        self.end_watch(self.watch_started_at + self.watch_backoff);
+        (self.watch_backoff, self.watch_failed) = ((self.watch_backoff * 2).min(RETRY_MAX), true);
     }
 
     /// Handles a member whose data differs from the record. Its disk may be faulty, so a second
     /// member must confirm the difference.
-    fn deny(&mut self, at: Revision, now: Now) -> Result<(), Error> {
-        if self.tail.as_mut().is_none_or(Tail::deny) {
-            return self.leave_history(at, now);
+    fn on_mismatch(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
+        if self.tail.as_mut().is_none_or(Tail::record_mismatch) {
+            return self.leave_timeline(at, now);
         }
-        self.move_on(now);
+        self.switch_member(now);
         Ok(())
     }
 
     /// Ends the current timeline and discards all state about it.
-    fn leave_history(&mut self, at: Revision, now: Now) -> Result<(), Error> {
+    fn leave_timeline(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
         // Changes already received are still valid restore points.
         self.cut(now)?;
-        let until = self.stored;
-        self.actions.push_back(Action::Tell(Notice::AnotherHistory { at }));
+        let until = self.journal_end;
+        self.actions.push_back(Action::Notify(Notice::Diverged { at }));
         self.end_watch(Duration::ZERO);
         self.actions.push_back(Action::ClearJournal);
         // The new timeline cannot be restored until it has a base backup.
-        self.next_snapshot = self.next_snapshot.min(now.passed + SNAPSHOT_RETRY);
-        (self.kept, self.stored, self.cutter, self.since) = (None, None, None, None);
+        self.next_snapshot = self.next_snapshot.min(now.elapsed + SNAPSHOT_RETRY);
+        (self.last_journaled, self.journal_end, self.builder, self.buffered_since) =
+            (None, None, None, None);
         // These belong to the timeline that ended.
         self.auth = None;
         self.compactions.clear();
-        self.job.iter_mut().for_each(|job| job.waiting.clear());
+        self.snapshot_job.iter_mut().for_each(|job| job.waiting.clear());
         self.distrust(until);
-        self.archives.iter_mut().for_each(|it| it.is_left = true);
-        self.begin_anew();
+        self.archives.iter_mut().for_each(|it| it.is_old_timeline = true);
+        self.restart_from_newest();
         Ok(())
     }
 
     /// Marks a snapshot as stale if the watch ended while it was in progress, because it may belong
     /// to another timeline. Its base backup is still written, and another must follow. For a
     /// cluster whose watches never last, these are the only backups.
-    fn void_job(&mut self) {
-        if let Some(job) = self.job.as_mut().filter(|job| job.answers > 0 && !job.stale) {
-            job.stale = true;
+    fn mark_snapshot_stale(&mut self) {
+        if let Some(job) =
+            self.snapshot_job.as_mut().filter(|job| job.responses_needed > 0 && !job.is_stale)
+        {
+            job.is_stale = true;
         }
     }
 
     /// Requires a new base backup in every archive, because its timeline may not be the watched
     /// one. Journal pieces up to `until` still belong to the archives' timelines.
     fn distrust(&mut self, until: Option<Revision>) {
-        self.start = None;
+        self.initial_journal = None;
         self.actions.push_back(Action::UnmarkAll);
         for archive in &mut self.archives {
-            let is_fed = archive.trusted && !archive.has_hole && archive.end.is_some();
+            let is_fed = archive.is_trusted && !archive.has_hole && archive.end.is_some();
             let backlog = if is_fed { until } else { archive.backlog };
             archive.backlog = backlog.filter(|until| archive.end < Some(*until));
-            (archive.wants_base, archive.trusted, archive.base) = (true, false, None);
+            (archive.needs_base, archive.is_trusted, archive.base) = (true, false, None);
             // A base backup in progress is finished, but confirms nothing.
-            archive.making.iter_mut().for_each(|making| making.stale = true);
+            archive.running_base.iter_mut().for_each(|making| making.is_stale = true);
         }
-        self.job.iter_mut().for_each(|job| job.stale = true);
+        self.snapshot_job.iter_mut().for_each(|job| job.is_stale = true);
     }
 
     /// Distrusts archives and snapshots that are ahead of `last`, where a new watch resumes. There
     /// is no evidence that the watch continues them.
     fn distrust_beyond(&mut self, last: Revision) {
         for (number, archive) in self.archives.iter_mut().enumerate() {
-            if archive.trusted && archive.end.max(archive.base) > Some(last) {
-                (archive.wants_base, archive.trusted, archive.base) = (true, false, None);
+            if archive.is_trusted && archive.end.max(archive.base) > Some(last) {
+                (archive.needs_base, archive.is_trusted, archive.base) = (true, false, None);
                 self.actions.push_back(Action::Unmark { archive: number });
             }
-            let making = archive.making.iter_mut().filter(|making| making.revision > last);
-            making.for_each(|making| making.stale = true);
+            let making = archive.running_base.iter_mut().filter(|making| making.revision > last);
+            making.for_each(|making| making.is_stale = true);
         }
-        let job = self.job.iter_mut().filter(|job| job.revision > Some(last));
-        job.for_each(|job| job.stale = true);
+        let job = self.snapshot_job.iter_mut().filter(|job| job.revision > Some(last));
+        job.for_each(|job| job.is_stale = true);
     }
 
     /// Makes the next watch start at the cluster's newest revision instead of the last known one.
-    fn begin_anew(&mut self) {
-        (self.tail, self.checking, self.ahead, self.fresh) = (None, false, None, None);
-        (self.recent, self.agreed) = (Recent::default(), None);
+    fn restart_from_newest(&mut self) {
+        (self.tail, self.is_verifying_tail, self.member_revision, self.caught_up_at) =
+            (None, false, None, None);
+        (self.recent, self.committed) = (RecentDigests::default(), None);
     }
 
-    fn look_after_watch(&mut self, now: Now) -> Result<(), Error> {
-        if self.is_over(now) {
+    fn poll_watch(&mut self, now: EventTime) -> Result<(), Error> {
+        if self.is_watch_finished(now) {
             return Ok(());
         }
-        let flush = self.settings.flush_every;
+        let flush = self.settings.flush_interval;
         match &mut self.watch {
-            Watch::Due { at } if *at <= now.passed => {
+            WatchState::Due { at } if *at <= now.elapsed => {
                 if self.tail.is_none() {
                     // The next watch does not continue the buffered changes.
                     self.cut(now)?;
-                    self.cutter = None;
+                    self.builder = None;
                 }
                 let tail = self.tail.as_ref().map(Tail::revision);
-                let tail = tail.map(|tail| From::Revision(self.recent.first().unwrap_or(tail)));
-                let (watch, from) = (self.number, tail.unwrap_or(From::Newest));
-                self.actions.push_back(Action::Watch { watch, from, elsewhere: self.failed });
-                (self.watch, self.began) = (Watch::Opening { since: now.passed }, now.passed);
+                let tail =
+                    tail.map(|tail| WatchStart::Revision(self.recent.first().unwrap_or(tail)));
+                let (watch, from) = (self.watch_id, tail.unwrap_or(WatchStart::Newest));
+                self.actions.push_back(Action::Watch {
+                    watch,
+                    from,
+                    switch_member: self.watch_failed,
+                });
+                (self.watch, self.watch_started_at) =
+                    (WatchState::Opening { since: now.elapsed }, now.elapsed);
             }
-            Watch::Opening { since } if now.passed >= *since + SILENCE_MAX * 3 => self.move_on(now),
-            Watch::Open { asked: Some(asked), .. } if now.passed >= *asked + SILENCE_MAX => {
-                self.actions
-                    .push_back(Action::Tell(Notice::Silent { member: self.witness.member }));
-                self.move_on(now);
+            WatchState::Opening { since } if now.elapsed >= *since + PROGRESS_TIMEOUT * 3 => {
+                self.switch_member(now)
             }
-            Watch::Open { heard, asked } => {
-                let is_last = self.stopping.is_some()
-                    && self.questions.back().is_none_or(|last| now.passed >= *last + ASK_AT_LAST);
-                let is_quiet = asked.is_none() && now.passed >= *heard + QUIET.min(flush);
+            WatchState::Open { last_request: Some(asked), .. }
+                if now.elapsed >= *asked + PROGRESS_TIMEOUT =>
+            {
+                self.actions.push_back(Action::Notify(Notice::MemberUnresponsive {
+                    member: self.witness.member,
+                }));
+                self.switch_member(now);
+            }
+            WatchState::Open { last_message: heard, last_request: asked } => {
+                let is_last = self.stop_requested_at.is_some()
+                    && self
+                        .progress_requests
+                        .back()
+                        .is_none_or(|last| now.elapsed >= *last + SHUTDOWN_PROGRESS_INTERVAL);
+                let is_quiet =
+                    asked.is_none() && now.elapsed >= *heard + IDLE_PROGRESS_INTERVAL.min(flush);
                 // A busy watch gets no other progress requests.
-                let job = self.job.as_mut().filter(|job| job.revision.is_some() && job.answers > 0);
-                let job = job.filter(|job| now.passed >= job.asked + flush.min(ASK_FOR_SNAPSHOT));
+                let job = self
+                    .snapshot_job
+                    .as_mut()
+                    .filter(|job| job.revision.is_some() && job.responses_needed > 0);
+                let job = job.filter(|job| {
+                    now.elapsed >= job.last_request + flush.min(SNAPSHOT_PROGRESS_INTERVAL)
+                });
                 if is_quiet || is_last || job.is_some() {
                     if let Some(job) = job {
-                        job.asked = now.passed;
+                        job.last_request = now.elapsed;
                     }
-                    self.ask(now);
+                    self.request_progress(now);
                 }
             }
             _ => {}
         }
-        let late = self.ahead.filter(|(_, at)| now.passed >= *at + self.settings.behind_time);
-        let late = late.filter(|_| !self.starting);
-        if let (Some(_), Watch::Open { .. }) = (late, &self.watch) {
-            self.give_up();
+        let late =
+            self.member_revision.filter(|(_, at)| now.elapsed >= *at + self.settings.max_lag_time);
+        let late = late.filter(|_| !self.is_cold_start);
+        if let (Some(_), WatchState::Open { .. }) = (late, &self.watch) {
+            self.abandon_watch();
         }
         // The member does not know that it lags, or it would have reported a newer revision.
         let head = self.head();
-        let missing = self.agreed.filter(|(agreed, _)| Some(*agreed) > head && !self.starting);
-        if let (Some((cluster, at)), Watch::Open { .. }) = (missing, &self.watch)
-            && now.passed >= at + LAG_MAX
+        let missing =
+            self.committed.filter(|(agreed, _)| Some(*agreed) > head && !self.is_cold_start);
+        if let (Some((cluster, at)), WatchState::Open { .. }) = (missing, &self.watch)
+            && now.elapsed >= at + MEMBER_LAG_MAX
         {
-            self.actions.push_back(Action::Tell(Notice::Lagging { cluster }));
-            self.agreed = None;
-            self.move_on(now);
+            self.actions.push_back(Action::Notify(Notice::MemberLagging { cluster }));
+            self.committed = None;
+            self.switch_member(now);
         }
         Ok(())
     }
 
     /// Switches the watch to another member, because this one is unresponsive or disagrees with the
     /// others.
-    fn move_on(&mut self, now: Now) {
-        self.end_watch(now.passed);
-        self.failed = true;
+    fn switch_member(&mut self, now: EventTime) {
+        self.end_watch(now.elapsed);
+        self.watch_failed = true;
     }
 
-    fn cut_if_due(&mut self, now: Now) -> Result<(), Error> {
-        let Some(cutter) = &self.cutter else { return Ok(()) };
+    fn cut_if_due(&mut self, now: EventTime) -> Result<(), Error> {
+        let Some(builder) = &self.builder else { return Ok(()) };
         // Wait briefly for pending lease lookups, so that the leases are stored with their keys.
-        let wait = if self.looking_up.is_empty() { Duration::ZERO } else { LOOK_UP_WAIT };
-        let due = self.since.map(|since| since + self.settings.flush_every + wait);
-        let is_old = due.is_some_and(|due| now.passed >= due);
-        let is_full = cutter.bytes() >= self.settings.flush_bytes;
+        let wait = if self.pending_leases.is_empty() { Duration::ZERO } else { LEASE_LOOKUP_WAIT };
+        let due = self.buffered_since.map(|since| since + self.settings.flush_interval + wait);
+        let is_old = due.is_some_and(|due| now.elapsed >= due);
+        let is_full = builder.bytes() >= self.settings.flush_bytes;
         match is_old || is_full {
             true => self.cut(now),
             false => Ok(()),
@@ -818,15 +876,15 @@ impl Machine {
 
     /// Cuts the received changes at shutdown. A snapshot in progress keeps the watch open.
     /// Otherwise the watch is closed, or the archives would never catch up with a busy cluster.
-    fn wind_up(&mut self, now: Now) -> Result<(), Error> {
-        if !self.is_over(now) {
+    fn drain(&mut self, now: EventTime) -> Result<(), Error> {
+        if !self.is_watch_finished(now) {
             return Ok(());
         }
-        if self.job.is_none() && !matches!(self.watch, Watch::Due { .. }) {
+        if self.snapshot_job.is_none() && !matches!(self.watch, WatchState::Due { .. }) {
             self.end_watch(Duration::MAX);
         }
-        let is_first = !std::mem::replace(&mut self.was_over, true);
-        match is_first || self.job.is_none() {
+        let is_first = !std::mem::replace(&mut self.is_drained, true);
+        match is_first || self.snapshot_job.is_none() {
             true => self.cut(now),
             false => Ok(()),
         }
@@ -835,104 +893,113 @@ impl Machine {
     /// Closes the watch, ignores its remaining messages, and schedules the next watch for `at`.
     fn end_watch(&mut self, at: Duration) {
         self.actions.push_back(Action::EndWatch);
-        self.number += 1;
-        self.watch = Watch::Due { at };
+        self.watch_id += 1;
+        self.watch = WatchState::Due { at };
     }
 
     /// Whether shutdown was requested and all earlier changes have arrived, or the wait for them
     /// has timed out.
-    fn is_over(&self, now: Now) -> bool {
-        let is_late = |at| now.passed >= at + LAST_WORDS;
-        self.stopping.is_some_and(|at| self.is_complete() || is_late(at))
+    fn is_watch_finished(&self, now: EventTime) -> bool {
+        let is_late = |at| now.elapsed >= at + DRAIN_TIMEOUT;
+        self.stop_requested_at.is_some_and(|at| self.is_complete() || is_late(at))
     }
 
     /// Moves the buffered changes into the journal.
-    fn cut(&mut self, now: Now) -> Result<(), Error> {
-        self.since = None;
-        let Some(cutter) = self.cutter.as_mut().filter(|cutter| !cutter.is_empty()) else {
+    fn cut(&mut self, now: EventTime) -> Result<(), Error> {
+        self.buffered_since = None;
+        let Some(builder) = self.builder.as_mut().filter(|builder| !builder.is_empty()) else {
             return Ok(());
         };
-        cutter.with_auth(self.auth).with_compactions(&self.compactions);
-        let cut = cutter.cut(self.witness, now.wall)?;
+        builder.with_auth(self.auth).with_compactions(&self.compactions);
+        let cut = builder.take_segment(self.witness, now.wall)?;
         let current = self.compactions.iter().rposition(|known| known.seen_at <= cut.last);
         self.compactions.drain(..current.unwrap_or(0));
-        (self.kept, self.stored) = (Some(cut.last), Some(cut.last));
-        self.actions.push_back(Action::Keep(cut));
+        (self.last_journaled, self.journal_end) = (Some(cut.last), Some(cut.last));
+        self.actions.push_back(Action::AppendJournal(cut));
         Ok(())
     }
 
     /// Sends each idle archive its next journal piece, a heartbeat or a liveness marker.
-    fn feed(&mut self, now: Now) -> Result<(), Error> {
+    fn feed_archives(&mut self, now: EventTime) -> Result<(), Error> {
         for (number, archive) in self.archives.iter_mut().enumerate() {
-            let Some(end) = archive.end.filter(|_| archive.open && !archive.busy) else { continue };
-            if archive.wants_base {
+            let Some(end) = archive.end.filter(|_| archive.is_open && !archive.is_writing) else {
+                continue;
+            };
+            if archive.needs_base {
                 if let Some(from) = end.later(1).filter(|from| Some(*from) <= archive.backlog) {
-                    (archive.busy, archive.grows) = (true, true);
+                    (archive.is_writing, archive.is_appending) = (true, true);
                     self.actions.push_back(Action::Write { archive: number, from });
                     continue;
                 }
                 archive.backlog = None;
                 // Keep standby hosts from taking over while this host waits for a base backup.
-                let is_fresh = self.fresh.is_some_and(|fresh| fresh.passed > archive.told);
-                if is_fresh && now.passed >= archive.told + self.settings.flush_every {
-                    (archive.busy, archive.grows) = (true, false);
-                    self.actions.push_back(Action::ShowLife { archive: number });
+                let is_fresh =
+                    self.caught_up_at.is_some_and(|fresh| fresh.elapsed > archive.last_write);
+                if is_fresh && now.elapsed >= archive.last_write + self.settings.flush_interval {
+                    (archive.is_writing, archive.is_appending) = (true, false);
+                    self.actions.push_back(Action::WriteLiveness { archive: number });
                 }
                 continue;
             }
-            if let Some(from) = end.later(1).filter(|_| self.kept > Some(end)) {
-                (archive.busy, archive.grows) = (true, true);
+            if let Some(from) = end.later(1).filter(|_| self.last_journaled > Some(end)) {
+                (archive.is_writing, archive.is_appending) = (true, true);
                 self.actions.push_back(Action::Write { archive: number, from });
                 continue;
             }
-            let Some(fresh) = self.fresh.filter(|fresh| fresh.passed > archive.told) else {
+            let Some(fresh) = self.caught_up_at.filter(|fresh| fresh.elapsed > archive.last_write)
+            else {
                 continue;
             };
-            let is_due = now.passed >= archive.told + self.settings.flush_every;
+            let is_due = now.elapsed >= archive.last_write + self.settings.flush_interval;
             let is_all = self
-                .cutter
+                .builder
                 .as_ref()
-                .is_some_and(|cutter| cutter.is_empty() && Some(cutter.next()) == end.later(1));
-            if is_due && is_all && self.stopping.is_none() {
-                (archive.busy, archive.grows) = (true, false);
+                .is_some_and(|builder| builder.is_empty() && Some(builder.next()) == end.later(1));
+            if is_due && is_all && self.stop_requested_at.is_none() {
+                (archive.is_writing, archive.is_appending) = (true, false);
                 let next = end.later(1).unwrap_or(end);
-                let mut cutter = Cutter::new(next);
-                cutter.with_auth(self.auth).with_compactions(&self.compactions);
-                let cut = cutter.cut(self.witness, fresh.wall)?;
-                self.actions.push_back(Action::Beat { archive: number, cut });
-            } else if now.passed >= archive.told + self.settings.flush_every * 3 / 2 {
+                let mut builder = SegmentBuilder::new(next);
+                builder.with_auth(self.auth).with_compactions(&self.compactions);
+                let cut = builder.take_segment(self.witness, fresh.wall)?;
+                self.actions.push_back(Action::WriteHeartbeat { archive: number, cut });
+            } else if now.elapsed >= archive.last_write + self.settings.flush_interval * 3 / 2 {
                 // Changes that arrived just before a heartbeat was due wait for their own flush. A
                 // standby must not mistake that delay for a failure.
-                (archive.busy, archive.grows) = (true, false);
-                self.actions.push_back(Action::ShowLife { archive: number });
+                (archive.is_writing, archive.is_appending) = (true, false);
+                self.actions.push_back(Action::WriteLiveness { archive: number });
             }
         }
         Ok(())
     }
 
-    fn end_if_done(&mut self, now: Now) {
-        let Some(stopping) = self.stopping.filter(|_| !self.ended && self.is_over(now)) else {
+    fn exit_if_done(&mut self, now: EventTime) {
+        let Some(stopping) =
+            self.stop_requested_at.filter(|_| !self.has_exited && self.is_watch_finished(now))
+        else {
             return;
         };
-        let has_all = |archive: &Archive| {
-            if self.brings && (!archive.open || archive.wants_base && !archive.looked_at) {
+        let has_all = |archive: &Destination| {
+            if self.is_upload_only
+                && (!archive.is_open || archive.needs_base && !archive.is_compared)
+            {
                 // The pending comparison may still show that the journal continues this archive.
                 return false;
             }
-            if archive.is_tried && now.passed < stopping + LAST_TRY {
+            if archive.is_final_attempt && now.elapsed < stopping + FINAL_ATTEMPT_TIMEOUT {
                 return false;
             }
-            let waits = archive.open && archive.end.is_some() && !archive.wants_base;
-            let has_backlog = archive.open && archive.backlog.is_some();
-            let has_come = !waits || archive.end >= self.kept;
-            !archive.busy && archive.making.is_none() && !has_backlog && has_come
+            let waits = archive.is_open && archive.end.is_some() && !archive.needs_base;
+            let has_backlog = archive.is_open && archive.backlog.is_some();
+            let has_come = !waits || archive.end >= self.last_journaled;
+            !archive.is_writing && archive.running_base.is_none() && !has_backlog && has_come
         };
-        let is_whole =
-            self.job.is_none() && self.since.is_none() && self.archives.iter().all(has_all);
-        if is_whole || now.passed >= stopping + FAREWELL {
-            self.ended = true;
+        let is_whole = self.snapshot_job.is_none()
+            && self.buffered_since.is_none()
+            && self.archives.iter().all(has_all);
+        if is_whole || now.elapsed >= stopping + SHUTDOWN_TIMEOUT {
+            self.has_exited = true;
             self.actions.push_back(Action::EndWatch);
-            self.actions.push_back(Action::End);
+            self.actions.push_back(Action::Exit);
         }
     }
 }

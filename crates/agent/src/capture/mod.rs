@@ -20,19 +20,19 @@ mod watcher;
 mod witness;
 mod writing;
 
-pub use driver::journals_of;
-pub use events::{Action, Event, From, Notice, Now, Said, Settings};
+pub use driver::archive_journals;
+pub use events::{Action, CaptureSettings, Event, EventTime, Notice, WatchStart, WatchUpdate};
 pub use machine::Machine;
-pub use tail::{Recent, Tail};
-pub use told::{ArchiveStatus, Status, Told};
+pub use tail::{RecentDigests, Tail};
+pub use told::{ArchiveStatus, CaptureEvent, CaptureStatus};
 pub use witness::Disagreement;
 
-use crate::snapshot::Strangers;
-use bases::Taken;
+use crate::snapshot::MixedClusters;
+use bases::SpooledSnapshot;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::segment::Auth;
+use rekindle_archive::format::segment::AuthState;
 use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_archive::{Archive, BaseWritten, LogEnd};
+use rekindle_archive::{Archive, LogEnd, PublishedBase};
 use rekindle_client::Client;
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
@@ -43,9 +43,9 @@ use tokio::sync::mpsc;
 
 /// Shared ID of the captured cluster. A restore can change it.
 #[derive(Clone, Debug)]
-struct Current(Arc<AtomicU64>);
+struct SharedClusterId(Arc<AtomicU64>);
 
-impl Current {
+impl SharedClusterId {
     fn new(cluster: ClusterId) -> Self {
         Self(Arc::new(AtomicU64::new(cluster.0)))
     }
@@ -61,20 +61,20 @@ impl Current {
 
 /// Opens an archive, or returns the reason why it is unavailable. It is called again after each
 /// failure, so one broken archive does not block the others.
-pub type Reach = Box<dyn FnMut() -> Result<Archive, String> + Send>;
+pub type ArchiveOpener = Box<dyn FnMut() -> Result<Archive, String> + Send>;
 
 /// The parameters of a continuous backup.
 pub struct Capture {
     /// Client for the cluster. Other members that the cluster lists are used too.
     pub cluster: Arc<Client>,
     /// One opener for each archive.
-    pub archives: Vec<Reach>,
+    pub archives: Vec<ArchiveOpener>,
     /// Directory for the journal, snapshots and digest tables.
     pub spool: PathBuf,
     /// Maximum size of the journal in bytes.
     pub journal_max: u64,
     /// Intervals and limits of the backup.
-    pub settings: Settings,
+    pub settings: CaptureSettings,
     /// This host's name, shown to standby hosts.
     pub host: String,
     /// Returns the current wall-clock time.
@@ -83,7 +83,7 @@ pub struct Capture {
 
 /// Flags with which the caller controls a running capture.
 #[derive(Clone, Copy, Debug)]
-pub struct Signals<'a> {
+pub struct CaptureSignals<'a> {
     /// Set to request shutdown.
     pub stop: &'a AtomicBool,
     /// Set to request one base backup. Capture clears the flag.
@@ -91,16 +91,16 @@ pub struct Signals<'a> {
 }
 
 /// A message from a thread or task to the driver.
-enum Report {
+enum WorkerReport {
     /// An event to pass to the state machine.
     Event(Event),
     /// An archive was reached. `current` is the cluster's timeline in it.
-    Reached { archive: usize, is: Archive, current: Option<TimelineId> },
+    Reached { archive: usize, handle: Archive, current: Option<TimelineId> },
     /// An archive is ready for writing. `log` is `None` if it needs a base backup first.
     Opened { archive: usize, log: Option<LogEnd> },
     /// Result of checking whether the journal continues an archive's change log, which another host
     /// may have written.
-    Seen { archive: usize, goes_on: bool },
+    LogCompared { archive: usize, is_continued: bool },
     /// A segment was durably stored in an archive.
     Stored {
         archive: usize,
@@ -110,18 +110,18 @@ enum Report {
         bytes: u64,
     },
     /// A snapshot was received.
-    Snapshot(Arc<Taken>),
+    Snapshot(Arc<SpooledSnapshot>),
     /// A base backup finished or failed.
-    Base { archive: usize, result: Result<Box<BaseWritten>, rekindle_archive::Error> },
+    Base { archive: usize, result: Result<Box<PublishedBase>, rekindle_archive::Error> },
     /// The member hashes, or the reason why there are none.
-    Hashed(Result<witness::Said, String>),
+    Hashed(Result<witness::HashCheckResult, String>),
     /// The cluster's authentication status was polled.
-    Auth(Auth),
+    Auth(AuthState),
     /// A message to pass to the caller.
-    Told(Told),
+    Emit(CaptureEvent),
 }
 
-type Reports = mpsc::UnboundedSender<Report>;
+type ReportSender = mpsc::UnboundedSender<WorkerReport>;
 
 /// A fatal error of continuous backup.
 #[derive(Debug, thiserror::Error)]
@@ -135,7 +135,7 @@ pub enum Error {
     Archive(#[from] rekindle_archive::Error),
     /// The given endpoints belong to different clusters.
     #[error(transparent)]
-    Strangers(#[from] Strangers),
+    MixedClusters(#[from] MixedClusters),
     /// Shutdown was requested before the watch had started.
     #[error("stopped before continuous backup had started")]
     Stopped,
@@ -146,23 +146,23 @@ pub enum Error {
 
 /// The final state of a capture.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct CaptureOutcome {
     /// Progress at the time of exit.
-    pub status: Status,
+    pub status: CaptureStatus,
     /// Whether the cluster confirmed that all changes up to the shutdown were received.
-    pub complete: bool,
+    pub is_complete: bool,
     /// Indexes of the archives that this host writes to and that are missing received changes. The
     /// journal still has those changes.
-    pub lacking: Vec<usize>,
+    pub incomplete_archives: Vec<usize>,
 }
 
 /// For each archive, an earlier timeline that must be completed before the current timeline is
 /// written.
-type Histories = Arc<Mutex<BTreeMap<ArchiveId, First>>>;
+type PriorTimelines = Arc<Mutex<BTreeMap<ArchiveId, PriorTimeline>>>;
 
 /// An earlier timeline that an archive must complete first.
 #[derive(Clone, Copy, Debug)]
-struct First {
+struct PriorTimeline {
     timeline: TimelineId,
     /// Last revision to write to the timeline. If `None`, the driver decides when the timeline is
     /// complete.
@@ -170,7 +170,7 @@ struct First {
 }
 
 /// An archive opener that is shared between threads.
-type SharedReach = Arc<Mutex<Reach>>;
+type SharedOpener = Arc<Mutex<ArchiveOpener>>;
 
 /// ID with which this host's capture claims a timeline.
 type WriterId = ObjectId;

@@ -12,11 +12,11 @@ use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::{BTreeSet, HashSet};
 
 /// Number of polls, about ten seconds apart, that is longer than any leader election.
-const ELECTION: u32 = 6;
+const ELECTION_POLLS: u32 = 6;
 
 /// The identity and leader status that an endpoint reported.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(super) struct EndpointIdentity {
     pub endpoint: Endpoint,
     pub cluster: ClusterId,
     pub member: MemberId,
@@ -25,47 +25,53 @@ pub(super) struct Answer {
 
 /// The ID of the captured cluster, and the endpoints that belong to it.
 #[derive(Debug)]
-pub(super) struct Roster {
-    followed: ClusterId,
-    given: Vec<Endpoint>,
+pub(super) struct ClusterSelector {
+    captured: ClusterId,
+    configured: Vec<Endpoint>,
     /// Endpoints at which the captured cluster has responded, or that it has listed.
     own: HashSet<Endpoint>,
     /// Endpoints whose last response came from another cluster.
-    strangers: HashSet<Endpoint>,
+    foreign: HashSet<Endpoint>,
     /// Number of consecutive polls in which the captured cluster had no leader.
-    leaderless: u32,
+    leaderless_polls: u32,
 }
 
-impl Roster {
-    pub(super) fn new(followed: ClusterId, given: Vec<Endpoint>) -> Self {
-        Self { followed, given, own: HashSet::new(), strangers: HashSet::new(), leaderless: 0 }
+impl ClusterSelector {
+    pub(super) fn new(captured: ClusterId, configured: Vec<Endpoint>) -> Self {
+        Self {
+            captured,
+            configured,
+            own: HashSet::new(),
+            foreign: HashSet::new(),
+            leaderless_polls: 0,
+        }
     }
 
-    pub(super) fn followed(&self) -> ClusterId {
-        self.followed
+    pub(super) fn captured(&self) -> ClusterId {
+        self.captured
     }
 
     /// Whether requests may be sent to `endpoint`.
     pub(super) fn admits(&self, endpoint: &Endpoint) -> bool {
-        self.may_be_own(endpoint) && !self.strangers.contains(endpoint)
+        self.may_be_own(endpoint) && !self.foreign.contains(endpoint)
     }
 
     /// Adds discovered endpoints that have just answered as members of the followed cluster.
-    pub(super) fn listed(&mut self, endpoints: impl IntoIterator<Item = Endpoint>) {
+    pub(super) fn add_discovered(&mut self, endpoints: impl IntoIterator<Item = Endpoint>) {
         if !self.own.is_empty() {
             self.own.extend(endpoints);
         }
     }
 
     /// Processes the responses of one poll, and returns the newly excluded endpoints.
-    pub(super) fn hear(&mut self, answers: &[Answer]) -> Vec<Endpoint> {
-        self.followed = self.meant(answers);
-        let serves = answers.iter().any(|it| it.cluster == self.followed && it.has_leader);
-        self.leaderless = if serves { 0 } else { self.leaderless.saturating_add(1) };
+    pub(super) fn apply_poll(&mut self, answers: &[EndpointIdentity]) -> Vec<Endpoint> {
+        self.captured = self.select_cluster(answers);
+        let serves = answers.iter().any(|it| it.cluster == self.captured && it.has_leader);
+        self.leaderless_polls = if serves { 0 } else { self.leaderless_polls.saturating_add(1) };
         let mut left_out = Vec::new();
-        for Answer { endpoint, cluster, .. } in answers {
-            if *cluster == self.followed {
-                self.strangers.remove(endpoint);
+        for EndpointIdentity { endpoint, cluster, .. } in answers {
+            if *cluster == self.captured {
+                self.foreign.remove(endpoint);
                 self.own.insert(endpoint.clone());
                 continue;
             }
@@ -73,7 +79,7 @@ impl Roster {
                 // A cluster that runs next to the healthy captured cluster has not replaced it.
                 self.own.remove(endpoint);
             }
-            if self.strangers.insert(endpoint.clone()) {
+            if self.foreign.insert(endpoint.clone()) {
                 left_out.push(endpoint.clone());
             }
         }
@@ -87,22 +93,23 @@ impl Roster {
 
     /// Selects the largest cluster that responds at the captured cluster's endpoints, or at a
     /// majority of the configured endpoints.
-    fn meant(&self, answers: &[Answer]) -> ClusterId {
+    fn select_cluster(&self, answers: &[EndpointIdentity]) -> ClusterId {
         let of = |cluster: ClusterId| answers.iter().filter(move |it| it.cluster == cluster);
         let may_be_meant = |cluster: &ClusterId| {
-            let given = of(*cluster).filter(|it| self.given.contains(&it.endpoint)).count();
-            *cluster == self.followed
-                || given * 2 > self.given.len()
+            let configured =
+                of(*cluster).filter(|it| self.configured.contains(&it.endpoint)).count();
+            *cluster == self.captured
+                || configured * 2 > self.configured.len()
                 || of(*cluster).any(|it| self.may_be_own(&it.endpoint))
         };
         let rank = |cluster: &ClusterId| {
             let members: BTreeSet<_> = of(*cluster).map(|it| it.member).collect();
             let serves = of(*cluster).any(|it| it.has_leader);
             (
-                serves && self.leaderless >= ELECTION,
+                serves && self.leaderless_polls >= ELECTION_POLLS,
                 members.len(),
                 serves,
-                *cluster == self.followed,
+                *cluster == self.captured,
             )
         };
         answers
@@ -110,7 +117,7 @@ impl Roster {
             .map(|it| it.cluster)
             .filter(may_be_meant)
             .max_by_key(rank)
-            .unwrap_or(self.followed)
+            .unwrap_or(self.captured)
     }
 }
 
@@ -124,24 +131,29 @@ mod tests {
     #[track_caller]
     fn check(rounds: &[&str], want: &str) {
         let endpoints = ["one", "two", "three"].map(|host| Endpoint::parse(host, false).unwrap());
-        let mut roster = Roster::new(ClusterId(b'a'.into()), endpoints.to_vec());
+        let mut roster = ClusterSelector::new(ClusterId(b'a'.into()), endpoints.to_vec());
         for round in rounds {
             let answer = |((letter, endpoint), member): ((u8, Endpoint), u64)| {
                 let (cluster, member) =
                     (ClusterId(letter.to_ascii_lowercase().into()), MemberId(member));
                 let has_leader = letter.is_ascii_uppercase();
-                (letter != b'-').then_some(Answer { endpoint, cluster, member, has_leader })
+                (letter != b'-').then_some(EndpointIdentity {
+                    endpoint,
+                    cluster,
+                    member,
+                    has_leader,
+                })
             };
             let answers = round.bytes().zip(endpoints.clone()).zip(0..).filter_map(answer);
-            roster.hear(&answers.collect::<Vec<_>>());
+            roster.apply_poll(&answers.collect::<Vec<_>>());
         }
-        let followed = char::from(u8::try_from(roster.followed().0).unwrap());
-        let admitted = endpoints.iter().map(|it| if roster.admits(it) { followed } else { '-' });
+        let captured = char::from(u8::try_from(roster.captured().0).unwrap());
+        let admitted = endpoints.iter().map(|it| if roster.admits(it) { captured } else { '-' });
         assert_eq!(admitted.collect::<String>(), want);
     }
 
     #[test]
-    fn another_cluster_does_not_take_the_place_of_one_that_is_down() {
+    fn does_not_switch_cluster_during_outage() {
         check(&["AA-", "--B"], "aa-");
         check(&["AAB", "--B"], "aa-");
         check(&["AAA", "BAA", "B--"], "-aa");
@@ -151,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_is_followed() {
+    fn switches_to_restored_cluster() {
         check(&["AAA", "---", "BBB"], "bbb");
         check(&["AAA", "B--"], "bbb");
         check(&["AAA", "B-a"], "bb-");
@@ -161,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_alone_at_first_gives_way_to_most() {
+    fn switches_from_lone_member_to_majority() {
         check(&["--A", "b-A", "BBA"], "bb-");
         check(&["AAA", "B--", "Ba-", "BAA"], "-aa");
     }

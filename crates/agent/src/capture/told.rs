@@ -1,7 +1,7 @@
 //! The messages and status that capture reports to its caller.
 
 use super::{Disagreement, Notice};
-use rekindle_archive::BaseWritten;
+use rekindle_archive::PublishedBase;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
@@ -9,17 +9,17 @@ use std::time::Duration;
 
 /// A message from a running capture.
 #[derive(Debug)]
-pub enum Told {
+pub enum CaptureEvent {
     /// A notice from the state machine.
     Notice(Notice),
     /// The cluster's membership has changed.
-    Members {
+    MembersChanged {
         /// The endpoints now in use.
         endpoints: Vec<Endpoint>,
     },
     /// The cluster is unreachable at startup. Capture waits for it and uploads the journal
     /// meanwhile.
-    ClusterAway {
+    ClusterUnreachable {
         /// The error message.
         cause: String,
         /// Last revision in this host's journal.
@@ -31,13 +31,13 @@ pub enum Told {
         cause: String,
     },
     /// Some endpoints belong to a different cluster and are ignored.
-    Strangers {
+    ForeignEndpoints {
         /// The ignored endpoints.
         endpoints: Vec<Endpoint>,
     },
     /// The cluster requires authentication, and the credentials are missing or no longer valid. No
     /// base backup is possible, so users and passwords are not backed up.
-    NoUser,
+    Unauthenticated,
     /// The spool is full, so changes are buffered in memory. They are lost if the process ends
     /// while an archive is unreachable.
     SpoolFull,
@@ -54,7 +54,7 @@ pub enum Told {
         cause: String,
     },
     /// An archive is writable again after a failure.
-    ArchiveBack {
+    ArchiveRecovered {
         /// Index of the archive.
         archive: usize,
     },
@@ -66,16 +66,16 @@ pub enum Told {
         host: String,
     },
     /// This host is now the archive's writer.
-    Writing {
+    BecameWriter {
         /// Index of the archive.
         archive: usize,
     },
     /// A base backup was written.
-    Base {
+    BaseWritten {
         /// Index of the archive.
         archive: usize,
         /// Details of the base backup.
-        written: Box<BaseWritten>,
+        written: Box<PublishedBase>,
     },
     /// A base backup failed.
     BaseFailed {
@@ -92,7 +92,7 @@ pub enum Told {
         cause: String,
     },
     /// The members reported their HashKV, and all comparable hashes are equal.
-    Witnesses {
+    HashesMatch {
         /// Number of members that reported a hash.
         members: usize,
         /// The revision that was hashed.
@@ -103,19 +103,19 @@ pub enum Told {
     /// The members' hashes differ.
     Disagreement(Disagreement),
     /// The HashKV check could not run.
-    NoWitness {
+    HashCheckFailed {
         /// The error message.
         cause: String,
     },
     /// The member hashes could not be stored in an archive.
-    WitnessFailed {
+    HashWriteFailed {
         /// Index of the archive.
         archive: usize,
         /// The cause of the failure.
         error: rekindle_archive::Error,
     },
     /// An archive has received the changes that it missed before the cluster left its timeline.
-    Brought {
+    BacklogUploaded {
         /// Index of the archive.
         archive: usize,
         /// Cluster ID of the old timeline.
@@ -126,18 +126,18 @@ pub enum Told {
     /// Shutdown has started. Received changes are written first.
     Stopping,
     /// A periodic progress report.
-    Status(Status),
+    CaptureStatus(CaptureStatus),
 }
 
 /// Progress of a capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct CaptureStatus {
     /// The last revision received.
     pub head: Option<Revision>,
     /// Known lag behind the cluster, in revisions.
-    pub behind: i64,
+    pub lag_revisions: i64,
     /// Lower bound on how long the lag has lasted.
-    pub behind_for: Duration,
+    pub lag_duration: Duration,
     /// Time since the cluster's last message, or `None` if there has been no message.
     pub silent_for: Option<Duration>,
     /// Whether the cluster has been silent for so long that continuous backup counts as stopped.
@@ -146,11 +146,11 @@ pub struct Status {
     pub archives: Vec<ArchiveStatus>,
 }
 
-impl Status {
+impl CaptureStatus {
     /// Returns the last revision that every archive covers with both a base backup and its change
     /// log. An archive that another host writes to needs nothing from this journal.
-    pub(super) fn settled(&self) -> Option<Revision> {
-        let settled = |archive: &ArchiveStatus| match archive.stands_by {
+    pub(super) fn covered_revision(&self) -> Option<Revision> {
+        let settled = |archive: &ArchiveStatus| match archive.is_standby {
             true => self.head,
             false => Some(archive.base?.0.min(archive.written?)),
         };
@@ -164,7 +164,7 @@ pub struct ArchiveStatus {
     /// The last revision that is durably stored in the archive.
     pub written: Option<Revision>,
     /// Whether another host is writing to the archive.
-    pub stands_by: bool,
+    pub is_standby: bool,
     /// Uncompressed bytes of the records that this capture has written to the change log.
     pub record_bytes: u64,
     /// Bytes that those records occupy in storage.
@@ -173,7 +173,7 @@ pub struct ArchiveStatus {
     pub base: Option<(Revision, Moment)>,
     /// Revision of this capture's last base backup, if it verified that the archive equals the
     /// cluster.
-    pub proven: Option<Revision>,
+    pub verified: Option<Revision>,
 }
 
 #[cfg(test)]
@@ -183,19 +183,22 @@ mod tests {
     /// A standby must trim its journal, which would otherwise keep unencrypted secrets for as long
     /// as it runs.
     #[test]
-    fn an_archive_that_another_host_writes_into_needs_nothing_old() {
+    fn standby_archive_does_not_pin_journal() {
         let at = |number| Revision::new(number).unwrap();
-        let away = ArchiveStatus::default();
-        let of_another = ArchiveStatus { stands_by: true, ..away.clone() };
-        let own =
-            ArchiveStatus { base: Some((at(5), Moment(0))), written: Some(at(7)), ..away.clone() };
+        let unreachable = ArchiveStatus::default();
+        let of_another = ArchiveStatus { is_standby: true, ..unreachable.clone() };
+        let own = ArchiveStatus {
+            base: Some((at(5), Moment(0))),
+            written: Some(at(7)),
+            ..unreachable.clone()
+        };
         let check = |archives: &[&ArchiveStatus], want: Option<i64>| {
             let archives = archives.iter().copied().cloned().collect();
-            let status = Status { head: Some(at(9)), archives, ..Status::default() };
-            assert_eq!(status.settled(), want.map(at));
+            let status = CaptureStatus { head: Some(at(9)), archives, ..CaptureStatus::default() };
+            assert_eq!(status.covered_revision(), want.map(at));
         };
         check(&[&of_another], Some(9));
         check(&[&of_another, &own], Some(5));
-        check(&[&own, &away], None);
+        check(&[&own, &unreachable], None);
     }
 }

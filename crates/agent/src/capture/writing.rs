@@ -1,13 +1,16 @@
 //! The thread that writes the change log of one archive.
 
 use super::events::Event;
-use super::{Current, Histories, Report, Reports, SharedReach, Told, WriterId};
-use crate::priority::give_way;
+use super::{
+    CaptureEvent, PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport,
+    WriterId,
+};
+use crate::priority::lower_priority;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Cut, Error, Kept, LogEnd, LogView, LogWriter, MemberHash, Merge, Merging, Signs,
-    StoreFaultKind, Written,
+    Archive, Error, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MemberHash,
+    MergeJob, MergeScheduler, PendingSegment, StoreErrorKind, WrittenSegment,
 };
 use std::fs::File;
 use std::io;
@@ -18,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// Number of consecutive checks without activity after which a standby takes over. It checks twice
 /// per flush interval, so it takes over within three intervals.
-const SILENT_LOOKS: u32 = 5;
+const TAKEOVER_IDLE_CHECKS: u32 = 5;
 /// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -30,121 +33,121 @@ static LARGE_MERGE: Mutex<()> = Mutex::new(());
 const LARGE_MERGE_WAIT: Duration = Duration::from_secs(60);
 
 /// A command for an archive's writer thread.
-pub(super) enum Order {
+pub(super) enum WriterCommand {
     /// Look for segments of this journal view that were written earlier and not merged yet.
-    MergeOn(LogView),
+    ResumeMerging(JournalView),
     /// Check whether the journal continues the archive's change log.
-    Compare(LogView),
+    Compare(JournalView),
     /// Write a piece of the journal. The file is already open.
-    Write(Kept, Option<File>),
+    Write(JournalEntry, Option<File>),
     /// Write a heartbeat, which records that no changes have arrived.
-    Beat(Cut),
+    WriteHeartbeat(PendingSegment),
     /// Write a liveness marker for standby hosts.
-    ShowLife,
+    WriteLiveness,
     /// Store member hashes.
-    Testify(Arc<[MemberHash]>),
+    StoreHashes(Arc<[MemberHash]>),
     /// Reopen the archive, because its timeline has changed.
-    OpenAgain,
+    Reopen,
     /// Retry a failed operation without further delay.
-    TryNow,
+    RetryNow,
 }
 
 /// Context of one archive's writer thread.
-pub(super) struct Writing {
-    pub number: usize,
-    pub cluster: Current,
-    pub histories: Histories,
+pub(super) struct WriterThread {
+    pub index: usize,
+    pub cluster: SharedClusterId,
+    pub prior_timelines: PriorTimelines,
     pub writer: WriterId,
     pub host: String,
-    pub flush_every: Duration,
+    pub flush_interval: Duration,
     pub now: fn() -> Moment,
-    pub reports: Reports,
+    pub reports: ReportSender,
 }
 
 /// The command channel is closed, so the thread must exit.
-struct Over;
+struct Shutdown;
 
 /// State of a series of failures. Only the first is reported, and the backoff grows with each.
-struct Trouble {
-    told: bool,
-    retry: Duration,
+struct WriteBackoff {
+    is_reported: bool,
+    delay: Duration,
 }
 
-impl Trouble {
-    fn none() -> Self {
-        Self { told: false, retry: RETRY_MIN }
+impl WriteBackoff {
+    fn new() -> Self {
+        Self { is_reported: false, delay: RETRY_MIN }
     }
 
     /// Returns the next delay and doubles the backoff.
-    fn wait(&mut self) -> Duration {
-        let retry = self.retry;
-        self.retry = (retry * 2).min(RETRY_MAX);
+    fn next_delay(&mut self) -> Duration {
+        let retry = self.delay;
+        self.delay = (retry * 2).min(RETRY_MAX);
         retry
     }
 }
 
 /// The reason why the write loop ended.
-enum Left {
+enum LoopExit {
     /// The archive must be reopened. `overtaken` means that another host is writing to it.
-    Again {
+    Reopen {
         overtaken: bool,
     },
-    Over,
+    Shutdown,
 }
 
-impl Writing {
+impl WriterThread {
     /// Starts the writer thread. It exits when the returned sender is dropped.
-    pub(super) fn start(self, reach: SharedReach) -> io::Result<Sender<Order>> {
-        let (orders, ordered) = channel();
-        let name = format!("archive {}", self.number);
+    pub(super) fn start(self, opener: SharedOpener) -> io::Result<Sender<WriterCommand>> {
+        let (commands, ordered) = channel();
+        let name = format!("archive {}", self.index);
         std::thread::Builder::new().name(name).spawn(move || {
             // This state outlives a reopen, for an archive that can be opened but not written to.
-            let mut trouble = Trouble::none();
+            let mut backoff = WriteBackoff::new();
             loop {
-                let turn = || match self.open(&reach, &ordered) {
-                    Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut trouble),
+                let turn = || match self.open(&opener, &ordered) {
+                    Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut backoff),
                     // The driver has gone.
-                    Err(Over) => Left::Over,
+                    Err(Shutdown) => LoopExit::Shutdown,
                 };
                 let overtaken = match crate::panics::catch(turn) {
-                    Ok(Left::Over) => return,
-                    Ok(Left::Again { overtaken }) => overtaken,
+                    Ok(LoopExit::Shutdown) => return,
+                    Ok(LoopExit::Reopen { overtaken }) => overtaken,
                     Err(_) => {
-                        self.tell_failure(Error::Panicked.to_string(), &mut Trouble::none());
+                        self.report_failure(Error::Panicked.to_string(), &mut WriteBackoff::new());
                         if self.wait(&ordered, RETRY_MAX).is_err() {
                             return;
                         }
                         true
                     }
                 };
-                self.report(Event::Closed { archive: self.number, overtaken });
+                self.report(Event::Closed { archive: self.index, overtaken });
             }
         })?;
-        Ok(orders)
+        Ok(commands)
     }
 
     fn report(&self, event: Event) {
-        let _ = self.reports.send(Report::Event(event));
+        let _ = self.reports.send(WorkerReport::Event(event));
     }
 
-    fn tell(&self, told: Told) {
-        let _ = self.reports.send(Report::Told(told));
+    fn emit(&self, event: CaptureEvent) {
+        let _ = self.reports.send(WorkerReport::Emit(event));
     }
 
     /// Opens the archive, retrying until it is reachable and no other host is writing to it.
     fn open(
         &self,
-        reach: &SharedReach,
-        orders: &Receiver<Order>,
-    ) -> Result<(Archive, Option<Box<LogWriter>>), Over> {
-        let (archive, mut trouble) = (self.number, Trouble::none());
+        opener: &SharedOpener,
+        commands: &Receiver<WriterCommand>,
+    ) -> Result<(Archive, Option<Box<LogWriter>>), Shutdown> {
+        let (archive, mut backoff) = (self.index, WriteBackoff::new());
         loop {
-            let reached = reach.lock().unwrap_or_else(PoisonError::into_inner)();
+            let reached = opener.lock().unwrap_or_else(PoisonError::into_inner)();
             let opened = reached.and_then(|is| {
-                match self.try_open(&is, orders) {
+                match self.try_open(&is, commands) {
                     // Another host claimed the archive first, so stand by.
-                    Err(Error::Overtaken { host, .. }) => {
-                        self.tell(Told::StandingBy { archive, host });
+                    Err(Error::WriterSuperseded { host, .. }) => {
+                        self.emit(CaptureEvent::StandingBy { archive, host });
                         Ok(None)
                     }
                     opened => opened.map_err(|error| error.to_string()).map(|it| Some((is, it))),
@@ -152,81 +155,89 @@ impl Writing {
             });
             match opened {
                 Ok(None) => {}
-                Ok(Some((is, Opened::Yes { writer, end }))) => {
-                    if trouble.told {
-                        self.tell(Told::ArchiveBack { archive });
+                Ok(Some((is, OpenOutcome::Ready { writer, end }))) => {
+                    if backoff.is_reported {
+                        self.emit(CaptureEvent::ArchiveRecovered { archive });
                     }
                     if writer.is_some() {
-                        self.tell(Told::Writing { archive });
+                        self.emit(CaptureEvent::BecameWriter { archive });
                     }
-                    let _ = self.reports.send(Report::Opened { archive, log: end });
+                    let _ = self.reports.send(WorkerReport::Opened { archive, log: end });
                     return Ok((is, writer));
                 }
-                Ok(Some((_, Opened::Over))) => return Err(Over),
+                Ok(Some((_, OpenOutcome::Shutdown))) => return Err(Shutdown),
                 Err(cause) => {
-                    self.tell_failure(cause, &mut trouble);
-                    self.report(Event::Away { archive });
-                    self.wait(orders, trouble.wait())?;
+                    self.report_failure(cause, &mut backoff);
+                    self.report(Event::Unreachable { archive });
+                    self.wait(commands, backoff.next_delay())?;
                 }
             }
         }
     }
 
-    fn tell_failure(&self, cause: String, trouble: &mut Trouble) {
-        if !std::mem::replace(&mut trouble.told, true) {
-            self.tell(Told::ArchiveFailed { archive: self.number, cause });
+    fn report_failure(&self, cause: String, backoff: &mut WriteBackoff) {
+        if !std::mem::replace(&mut backoff.is_reported, true) {
+            self.emit(CaptureEvent::ArchiveFailed { archive: self.index, cause });
         }
     }
 
     /// Waits for the full `time`, discarding any commands.
-    fn wait_out(&self, orders: &Receiver<Order>, time: Duration) -> Result<(), Over> {
+    fn sleep_ignoring_commands(
+        &self,
+        commands: &Receiver<WriterCommand>,
+        time: Duration,
+    ) -> Result<(), Shutdown> {
         let until = Instant::now() + time;
         while let left = until.saturating_duration_since(Instant::now())
             && !left.is_zero()
         {
-            self.wait(orders, left)?;
+            self.wait(commands, left)?;
         }
         Ok(())
     }
 
     /// Waits for `time`, or until a command arrives.
-    fn wait(&self, orders: &Receiver<Order>, time: Duration) -> Result<(), Over> {
-        match orders.recv_timeout(time) {
-            Err(RecvTimeoutError::Disconnected) => Err(Over),
+    fn wait(&self, commands: &Receiver<WriterCommand>, time: Duration) -> Result<(), Shutdown> {
+        match commands.recv_timeout(time) {
+            Err(RecvTimeoutError::Disconnected) => Err(Shutdown),
             // A discarded command is sent again once the archive is open.
             Ok(_) | Err(RecvTimeoutError::Timeout) => Ok(()),
         }
     }
 
-    fn try_open(&self, archive: &Archive, orders: &Receiver<Order>) -> Result<Opened, Error> {
-        let (end, current) = self.end(archive)?;
-        let (number, is) = (self.number, archive.clone());
-        let _ = self.reports.send(Report::Reached { archive: number, is, current });
+    fn try_open(
+        &self,
+        archive: &Archive,
+        commands: &Receiver<WriterCommand>,
+    ) -> Result<OpenOutcome, Error> {
+        let (end, current) = self.log_end(archive)?;
+        let (number, is) = (self.index, archive.clone());
+        let _ = self.reports.send(WorkerReport::Reached { archive: number, handle: is, current });
         let Some(end) = end else {
             // The first base backup creates the timeline.
             archive.check_writable()?;
-            return Ok(Opened::Yes { writer: None, end: None });
+            return Ok(OpenOutcome::Ready { writer: None, end: None });
         };
-        if self.wait_for_turn(archive, &end, orders)?.is_none() {
-            return Ok(Opened::Over);
+        if self.wait_for_takeover(archive, &end, commands)?.is_none() {
+            return Ok(OpenOutcome::Shutdown);
         }
         let writer = archive.claim(end.timeline, self.writer, &self.host, (self.now)())?;
         // Read the end again: after the claim, only this host can extend the change log.
-        let (end, _) = self.end(archive)?;
+        let (end, _) = self.log_end(archive)?;
         match end.filter(|end| end.timeline == writer.timeline()) {
             Some(end) => {
                 let writer = Some(Box::new(writer));
-                Ok(Opened::Yes { writer, end: Some(end) })
+                Ok(OpenOutcome::Ready { writer, end: Some(end) })
             }
             // A new timeline has started in the meantime.
-            None => self.try_open(archive, orders),
+            None => self.try_open(archive, commands),
         }
     }
 
     /// Returns the end of the change log to write next, and the cluster's current timeline in the
     /// archive.
-    fn end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
-        let histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
+    fn log_end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
+        let histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
         let first = histories.get(&archive.id()).copied();
         drop(histories);
         let newest = archive.log_end(self.cluster.get())?;
@@ -241,24 +252,24 @@ impl Writing {
     }
 
     /// Waits until the current writer shows no activity. Returns `None` if capture ends first.
-    fn wait_for_turn(
+    fn wait_for_takeover(
         &self,
         archive: &Archive,
         end: &LogEnd,
-        orders: &Receiver<Order>,
+        commands: &Receiver<WriterCommand>,
     ) -> Result<Option<()>, Error> {
         let mut seen = archive.activity(end.timeline)?;
-        let (mut silent, mut told) = (0, false);
-        while silent < SILENT_LOOKS {
+        let (mut silent, mut event) = (0, false);
+        while silent < TAKEOVER_IDLE_CHECKS {
             let Some(claim) = seen.claim.as_ref().filter(|claim| claim.writer != self.writer)
             else {
                 break;
             };
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut event, true) {
                 let host = claim.host.clone();
-                self.tell(Told::StandingBy { archive: self.number, host });
+                self.emit(CaptureEvent::StandingBy { archive: self.index, host });
             }
-            if self.wait_out(orders, self.flush_every / 2).is_err() {
+            if self.sleep_ignoring_commands(commands, self.flush_interval / 2).is_err() {
                 return Ok(None);
             }
             let now = archive.activity_since(&seen)?;
@@ -272,85 +283,89 @@ impl Writing {
         &self,
         archive: &Archive,
         mut writer: Option<Box<LogWriter>>,
-        orders: &Receiver<Order>,
-        trouble: &mut Trouble,
-    ) -> Left {
-        let mut merging = Background::new(self.now);
-        let mut signs = writer.as_ref().map(|writer| writer.signs());
-        let life =
-            writer.as_ref().and_then(|it| Life::start(it.signs(), self.flush_every / 2).ok());
+        commands: &Receiver<WriterCommand>,
+        backoff: &mut WriteBackoff,
+    ) -> LoopExit {
+        let mut merging = BackgroundMerger::new(self.now);
+        let mut signs = writer.as_ref().map(|writer| writer.liveness_writer());
+        let liveness = writer.as_ref().and_then(|it| {
+            LivenessThread::start(it.liveness_writer(), self.flush_interval / 2).ok()
+        });
         loop {
-            let Ok(order) = orders.recv() else { return Left::Over };
+            let Ok(command) = commands.recv() else { return LoopExit::Shutdown };
             let Some((writer, signs)) = writer.as_mut().zip(signs.as_mut()) else {
-                match order {
-                    Order::OpenAgain => return Left::Again { overtaken: false },
+                match command {
+                    WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
                     // Other commands do not apply before the first base backup.
                     _ => continue,
                 }
             };
-            let (cut, kept) = match order {
-                Order::OpenAgain => return Left::Again { overtaken: false },
-                Order::TryNow => continue,
-                Order::MergeOn(log) => {
-                    merging.before = Some(log);
+            let (cut, kept) = match command {
+                WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
+                WriterCommand::RetryNow => continue,
+                WriterCommand::ResumeMerging(log) => {
+                    merging.initial_journal = Some(log);
                     continue;
                 }
-                Order::Compare(log) => {
+                WriterCommand::Compare(log) => {
                     // If the check fails, a base backup decides.
-                    let goes_on = archive.has_seen(&log).unwrap_or_default();
-                    let _ = self.reports.send(Report::Seen { archive: self.number, goes_on });
+                    let goes_on = archive.has_observed_log_end(&log).unwrap_or_default();
+                    let _ = self.reports.send(WorkerReport::LogCompared {
+                        archive: self.index,
+                        is_continued: goes_on,
+                    });
                     continue;
                 }
-                Order::ShowLife => {
+                WriterCommand::WriteLiveness => {
                     // Any other failure is reported by the segment write.
-                    if let Err(Error::Overtaken { host, .. }) = signs.show() {
-                        self.tell(Told::StandingBy { archive: self.number, host });
-                        return Left::Again { overtaken: true };
+                    if let Err(Error::WriterSuperseded { host, .. }) = signs.write_marker() {
+                        self.emit(CaptureEvent::StandingBy { archive: self.index, host });
+                        return LoopExit::Reopen { overtaken: true };
                     }
-                    self.report(Event::LifeShown { archive: self.number });
+                    self.report(Event::LivenessWritten { archive: self.index });
                     continue;
                 }
-                Order::Testify(hashes) => {
-                    self.testify(archive, writer.timeline(), &hashes);
+                WriterCommand::StoreHashes(hashes) => {
+                    self.store_hashes(archive, writer.timeline(), &hashes);
                     continue;
                 }
-                Order::Beat(cut) => (cut, None),
-                Order::Write(kept, file) => match kept.read_from(file) {
+                WriterCommand::WriteHeartbeat(cut) => (cut, None),
+                WriterCommand::Write(kept, file) => match kept.read_from(file) {
                     Ok(cut) => {
                         // This host cannot decrypt the archive, so the journal is the only evidence
                         // that the archive belongs to this cluster.
-                        if archive.is_sealed() {
+                        if archive.is_encrypted() {
                             kept.sync();
                         }
                         (cut, Some(kept))
                     }
                     Err(_) => {
-                        self.report(Event::Missing { archive: self.number });
+                        self.report(Event::PieceMissing { archive: self.index });
                         continue;
                     }
                 },
             };
-            match self.append((writer, life.as_ref()), &cut, orders, trouble) {
+            match self.append((writer, liveness.as_ref()), &cut, commands, backoff) {
                 Ok(written) => {
-                    self.report(Event::Written { archive: self.number, last: cut.last });
-                    let (archive, records) = (self.number, cut.logical_bytes);
-                    let _ = self.reports.send(Report::Stored {
+                    self.report(Event::Written { archive: self.index, last: cut.last });
+                    let (archive, records) = (self.index, cut.logical_bytes);
+                    let _ = self.reports.send(WorkerReport::Stored {
                         archive,
                         records,
                         bytes: written.bytes,
                     });
-                    merging.wrote(kept, written);
+                    merging.on_written(kept, written);
                 }
                 Err(left) => return left,
             }
-            merging.go_on(writer, cut.state);
+            merging.poll(writer, cut.state_at);
         }
     }
 
-    fn testify(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
+    fn store_hashes(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
         for hash in hashes {
             if let Err(error) = archive.add_witness(timeline, hash, (self.now)()) {
-                self.tell(Told::WitnessFailed { archive: self.number, error });
+                self.emit(CaptureEvent::HashWriteFailed { archive: self.index, error });
                 return;
             }
         }
@@ -359,44 +374,46 @@ impl Writing {
     /// Appends a segment, retrying until it is stored or the archive must be reopened.
     fn append(
         &self,
-        (writer, life): (&mut LogWriter, Option<&Life>),
-        cut: &Cut,
-        orders: &Receiver<Order>,
-        trouble: &mut Trouble,
-    ) -> Result<Written, Left> {
-        let archive = self.number;
+        (writer, liveness): (&mut LogWriter, Option<&LivenessThread>),
+        cut: &PendingSegment,
+        commands: &Receiver<WriterCommand>,
+        backoff: &mut WriteBackoff,
+    ) -> Result<WrittenSegment, LoopExit> {
+        let archive = self.index;
         loop {
             let mut append = || writer.append(cut, (self.now)());
             // After repeated failures, stop writing liveness markers so that a standby can take
             // over.
-            let appended = match life.filter(|_| trouble.retry <= RETRY_MIN * 2) {
-                Some(life) => life.during(append),
+            let appended = match liveness.filter(|_| backoff.delay <= RETRY_MIN * 2) {
+                Some(liveness) => liveness.during(append),
                 None => append(),
             };
             match appended {
                 Ok(written) => {
-                    if std::mem::replace(trouble, Trouble::none()).told {
-                        self.tell(Told::ArchiveBack { archive });
+                    if std::mem::replace(backoff, WriteBackoff::new()).is_reported {
+                        self.emit(CaptureEvent::ArchiveRecovered { archive });
                     }
                     return Ok(written);
                 }
-                Err(Error::Overtaken { host, .. }) => {
-                    self.tell(Told::StandingBy { archive, host });
-                    return Err(Left::Again { overtaken: true });
+                Err(Error::WriterSuperseded { host, .. }) => {
+                    self.emit(CaptureEvent::StandingBy { archive, host });
+                    return Err(LoopExit::Reopen { overtaken: true });
                 }
-                Err(error) if is_of_its_place(&error) => {
+                Err(error) if requires_reopen(&error) => {
                     // The archive must be reopened.
-                    self.tell_failure(error.to_string(), trouble);
-                    return match self.wait(orders, trouble.wait()) {
-                        Ok(()) => Err(Left::Again { overtaken: false }),
-                        Err(Over) => Err(Left::Over),
+                    self.report_failure(error.to_string(), backoff);
+                    return match self.wait(commands, backoff.next_delay()) {
+                        Ok(()) => Err(LoopExit::Reopen { overtaken: false }),
+                        Err(Shutdown) => Err(LoopExit::Shutdown),
                     };
                 }
                 Err(error) => {
-                    self.tell_failure(error.to_string(), trouble);
-                    match orders.recv_timeout(trouble.wait()) {
-                        Ok(Order::OpenAgain) => return Err(Left::Again { overtaken: false }),
-                        Err(RecvTimeoutError::Disconnected) => return Err(Left::Over),
+                    self.report_failure(error.to_string(), backoff);
+                    match commands.recv_timeout(backoff.next_delay()) {
+                        Ok(WriterCommand::Reopen) => {
+                            return Err(LoopExit::Reopen { overtaken: false });
+                        }
+                        Err(RecvTimeoutError::Disconnected) => return Err(LoopExit::Shutdown),
                         _ => {}
                     }
                 }
@@ -407,41 +424,45 @@ impl Writing {
 
 /// Whether `error` means that the archive or its credentials have changed, so that the open handle
 /// is useless.
-fn is_of_its_place(error: &Error) -> bool {
-    use StoreFaultKind as K;
+fn requires_reopen(error: &Error) -> bool {
+    use StoreErrorKind as K;
     match error {
-        Error::ClaimGone { .. } | Error::KeysChanged { .. } => true,
+        Error::ClaimMissing { .. } | Error::KeysChanged { .. } => true,
         Error::Store(fault) => matches!(
             fault.kind,
-            K::Unmounted | K::Denied | K::Credentials | K::NoCredentials | K::Expired
+            K::Unmounted
+                | K::Denied
+                | K::InvalidCredentials
+                | K::NoCredentials
+                | K::ExpiredCredentials
         ),
         _ => false,
     }
 }
 
 /// Handle to a thread that writes liveness markers during a slow segment upload.
-struct Life(Sender<bool>);
+struct LivenessThread(Sender<bool>);
 
-impl Life {
-    fn start(mut signs: Signs, every: Duration) -> io::Result<Self> {
-        let (says, said) = channel();
+impl LivenessThread {
+    fn start(mut signs: LivenessWriter, interval: Duration) -> io::Result<Self> {
+        let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("life".to_owned());
         thread.spawn(move || {
             let mut is_busy = false;
             loop {
                 let waited = match is_busy {
-                    true => said.recv_timeout(every),
-                    false => said.recv().map_err(RecvTimeoutError::from),
+                    true => receiver.recv_timeout(interval),
+                    false => receiver.recv().map_err(RecvTimeoutError::from),
                 };
                 match waited {
-                    Ok(says) => is_busy = says,
+                    Ok(sender) => is_busy = sender,
                     // Any other failure is reported by the segment write.
-                    Err(RecvTimeoutError::Timeout) => drop(signs.show()),
+                    Err(RecvTimeoutError::Timeout) => drop(signs.write_marker()),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }
         })?;
-        Ok(Self(says))
+        Ok(Self(sender))
     }
 
     fn during<T>(&self, work: impl FnOnce() -> T) -> T {
@@ -453,46 +474,46 @@ impl Life {
 }
 
 /// Merges segments on a separate thread, so that new changes do not wait.
-struct Background {
-    merging: Merging,
+struct BackgroundMerger {
+    merging: MergeScheduler,
     /// The journal's contents when the archive was opened. Cleared once its unmerged segments have
     /// been found.
-    before: Option<LogView>,
-    running: Option<(Merge, JoinHandle<Result<Written, Error>>)>,
+    initial_journal: Option<JournalView>,
+    running: Option<(MergeJob, JoinHandle<Result<WrittenSegment, Error>>)>,
     now: fn() -> Moment,
 }
 
-impl Background {
+impl BackgroundMerger {
     fn new(now: fn() -> Moment) -> Self {
-        Self { merging: Merging::default(), before: None, running: None, now }
+        Self { merging: MergeScheduler::default(), initial_journal: None, running: None, now }
     }
 
-    fn wrote(&mut self, kept: Option<Kept>, written: Written) {
+    fn on_written(&mut self, kept: Option<JournalEntry>, written: WrittenSegment) {
         if let Some(kept) = kept {
-            self.merging.wrote(kept, written);
+            self.merging.record_segment(kept, written);
         }
     }
 
     /// Collects the last merge's result, and starts the next merge if one is due. A failed merge is
     /// harmless, because it affects only the number of objects. `until` is the time up to which the
     /// change log is written.
-    fn go_on(&mut self, writer: &LogWriter, until: Moment) {
+    fn poll(&mut self, writer: &LogWriter, until: Moment) {
         if let Some((merge, thread)) = self.running.take_if(|(_, thread)| thread.is_finished()) {
             let result = thread.join().unwrap_or(Err(Error::Panicked));
-            self.merging.done(&merge, result, (self.now)());
+            self.merging.record_result(&merge, result, (self.now)());
         }
-        if let Some(log) = self.before.take()
-            && self.merging.find_left(&writer.merger(), &log).is_err()
+        if let Some(log) = self.initial_journal.take()
+            && self.merging.load_unmerged(&writer.merger(), &log).is_err()
         {
-            self.before = Some(log);
+            self.initial_journal = Some(log);
         }
         if self.running.is_none()
-            && let Some(merge) = self.merging.due(until)
+            && let Some(merge) = self.merging.next_due(until)
         {
             let (merger, now, theirs) = (writer.merger(), self.now, merge.clone());
             let thread = std::thread::Builder::new().name("merge".to_owned());
             let thread = thread.spawn(move || {
-                give_way();
+                lower_priority();
                 let _alone = theirs.is_large().then(|| lock_within(&LARGE_MERGE, LARGE_MERGE_WAIT));
                 crate::panics::catch(|| merger.merge(&theirs, now)).unwrap_or(Err(Error::Panicked))
             });
@@ -515,51 +536,54 @@ fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> 
 }
 
 /// The result of opening an archive.
-enum Opened {
+enum OpenOutcome {
     /// The archive is open. `writer` is `None` if it needs a base backup first.
-    Yes { writer: Option<Box<LogWriter>>, end: Option<LogEnd> },
+    Ready { writer: Option<Box<LogWriter>>, end: Option<LogEnd> },
     /// Capture ended before the archive was opened.
-    Over,
+    Shutdown,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use rekindle_archive::format::ObjectId;
-    use rekindle_archive::{Change, Cutter, Journal, Store, Witness};
+    use rekindle_archive::{Change, Journal, SegmentBuilder, SourceMember, Store};
     use rekindle_etcd::{ClusterId, KeyValue, Revision};
     use rekindle_testkit::fault_store::FaultStore;
     use tokio::sync::mpsc;
 
-    const BEGAN: Moment = Moment(1_790_000_000_000);
+    const START_TIME: Moment = Moment(1_790_000_000_000);
 
-    fn writing(flush_every: Duration) -> Writing {
-        Writing {
-            histories: Histories::default(),
-            number: 0,
-            cluster: Current::new(ClusterId(1)),
+    fn writer_thread(flush_every: Duration) -> WriterThread {
+        WriterThread {
+            prior_timelines: PriorTimelines::default(),
+            index: 0,
+            cluster: SharedClusterId::new(ClusterId(1)),
             writer: ObjectId([2; 16]),
             host: "here".to_owned(),
-            flush_every,
-            now: || Moment(BEGAN.0 + 600_000),
+            flush_interval: flush_every,
+            now: || Moment(START_TIME.0 + 600_000),
             reports: mpsc::unbounded_channel().0,
         }
     }
 
     /// A standby must not take over while a segment upload lasts longer than three flush intervals.
     #[test]
-    fn whoever_writes_for_long_shows_that_he_is_there() {
+    fn slow_upload_writes_liveness_markers() {
         let objects = FaultStore::in_memory();
-        let store = Store::from_objects(objects.clone(), "slow").unwrap();
-        let archive = Archive::init_unencrypted(store, BEGAN).unwrap();
-        let writer = archive.claim(TimelineId([1; 16]), ObjectId([2; 16]), "here", BEGAN).unwrap();
+        let store = Store::from_backend(objects.clone(), "slow").unwrap();
+        let archive = Archive::init_unencrypted(store, START_TIME).unwrap();
+        let writer =
+            archive.claim(TimelineId([1; 16]), ObjectId([2; 16]), "here", START_TIME).unwrap();
         objects.hold(".seg", ".alive");
-        let (orders, ordered) = channel();
-        let beat = Cutter::new(Revision::new(2).unwrap()).cut(Witness::default(), BEGAN).unwrap();
-        orders.send(Order::Beat(beat)).unwrap();
-        drop(orders);
-        let writing = writing(Duration::from_millis(1));
-        writing.serve(&archive, Some(Box::new(writer)), &ordered, &mut Trouble::none());
+        let (commands, ordered) = channel();
+        let beat = SegmentBuilder::new(Revision::new(2).unwrap())
+            .take_segment(SourceMember::default(), START_TIME)
+            .unwrap();
+        commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
+        drop(commands);
+        let writing = writer_thread(Duration::from_millis(1));
+        writing.serve(&archive, Some(Box::new(writer)), &ordered, &mut WriteBackoff::new());
         let listed = archive.store().list("timelines").unwrap();
         assert!(listed.iter().any(|it| it.name.ends_with(".seg")), "it waited for a sign in vain");
     }
@@ -567,7 +591,7 @@ mod tests {
     /// An archive whose mount hangs during a large merge must not block the merges of other
     /// archives.
     #[test]
-    fn a_merge_that_hangs_is_not_waited_for_without_end() {
+    fn wait_for_hung_merge_times_out() {
         let large = Mutex::new(());
         let hanging = lock_within(&large, Duration::ZERO);
         assert!(hanging.is_some());
@@ -576,28 +600,28 @@ mod tests {
 
     /// Segments written before an archive was reopened must still be merged.
     #[test]
-    fn what_was_written_before_the_archive_was_opened_is_merged() {
+    fn merges_segments_from_before_reopen() {
         let (spool, timeline) = (tempfile::tempdir().unwrap(), TimelineId([1; 16]));
-        let archive = Archive::init_unencrypted(Store::memory().unwrap(), BEGAN).unwrap();
-        let claim = || archive.claim(timeline, ObjectId([2; 16]), "here", BEGAN).unwrap();
+        let archive = Archive::init_unencrypted(Store::memory().unwrap(), START_TIME).unwrap();
+        let claim = || archive.claim(timeline, ObjectId([2; 16]), "here", START_TIME).unwrap();
         let (mut journal, mut before) =
-            (Journal::open(spool.path(), 1 << 20, BEGAN).unwrap(), claim());
-        let mut cutter = Cutter::new(Revision::new(2).unwrap());
+            (Journal::open(spool.path(), 1 << 20, START_TIME).unwrap(), claim());
+        let mut cutter = SegmentBuilder::new(Revision::new(2).unwrap());
         for _ in 0..10 {
             let kv = KeyValue { key: b"key", ..KeyValue::default() };
-            cutter.add(&[Change { kv, is_delete: false }], BEGAN).unwrap();
-            let cut = cutter.cut(Witness::default(), BEGAN).unwrap();
+            cutter.add(&[Change { kv, is_delete: false }], START_TIME).unwrap();
+            let cut = cutter.take_segment(SourceMember::default(), START_TIME).unwrap();
             journal.add(&cut).unwrap();
-            before.append(&cut, BEGAN).unwrap();
+            before.append(&cut, START_TIME).unwrap();
         }
-        let writing = writing(Duration::from_secs(1));
-        let (orders, ordered) = channel();
+        let writing = writer_thread(Duration::from_secs(1));
+        let (commands, ordered) = channel();
         let log = journal.view(timeline, journal.last().unwrap());
-        let beat = cutter.cut(Witness::default(), (writing.now)()).unwrap();
-        orders.send(Order::MergeOn(log)).unwrap();
-        orders.send(Order::Beat(beat)).unwrap();
-        drop(orders);
-        writing.serve(&archive, Some(Box::new(claim())), &ordered, &mut Trouble::none());
+        let beat = cutter.take_segment(SourceMember::default(), (writing.now)()).unwrap();
+        commands.send(WriterCommand::ResumeMerging(log)).unwrap();
+        commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
+        drop(commands);
+        writing.serve(&archive, Some(Box::new(claim())), &ordered, &mut WriteBackoff::new());
         let merged = || {
             let listed = archive.store().list("timelines").unwrap();
             listed.iter().any(|it| it.name.contains("/log/1/"))

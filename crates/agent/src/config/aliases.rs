@@ -131,12 +131,12 @@ clusters:
   - {name: s, schedule: '@daily', destinations: ['/b/%F.db'], storage: {region: r}, retention: {last: 3}}
 ";
 
-    fn first_fault(text: &str) -> String {
+    fn first_error(text: &str) -> String {
         Config::parse(text).unwrap_err()[0].to_string()
     }
 
     #[test]
-    fn earlier_names_mean_the_same() {
+    fn earlier_names_parse_identically() {
         let mut earlier = CURRENT.replace("readSecrets", "seeSecrets");
         for alias in ALIASES.iter().filter(|alias| alias.current != "maxAge") {
             assert!(CURRENT.contains(&format!("{}:", alias.current)), "{}", alias.current);
@@ -151,7 +151,7 @@ clusters:
     fn max_age_is_a_duration_and_ttl_is_seconds() {
         for rule in ["maxAge: 2h", "ttl: 7200"] {
             let config = Config::parse(&CURRENT.replace("last: 3", rule)).unwrap();
-            assert_eq!(config.clusters[0].snapshots[0].keep.policy().ttl, Some(7_200_000));
+            assert_eq!(config.clusters[0].snapshots[0].keep.policy().max_age, Some(7_200_000));
         }
     }
 
@@ -162,20 +162,20 @@ clusters:
             ("stateDir: /s", "state: /t\nstateDir: /s", "stateDir"),
             ("last: 3", "maxAge: 1d, ttl: 5", "maxAge"),
         ] {
-            let fault = first_fault(&CURRENT.replace(from, to));
-            assert!(fault.ends_with(&conflict(current).unwrap()), "{fault}");
+            let error = first_error(&CURRENT.replace(from, to));
+            assert!(error.ends_with(&conflict(current).unwrap()), "{error}");
         }
     }
 
     #[test]
     fn errors_use_the_spelling_of_the_file_and_suggest_current_names() {
-        let fault = first_fault(&CURRENT.replace("{interval: 6s", "{interval: 0s"));
-        assert!(fault.starts_with("line 9: clusters[0].healthCheck.interval: "), "{fault}");
-        let fault =
-            first_fault(&CURRENT.replace("healthCheck: {interval: 6s", "check: {every: 0s"));
-        assert!(fault.starts_with("line 9: clusters[0].check.every: "), "{fault}");
-        let fault = first_fault(&CURRENT.replace("identityFiles", "xyzzy"));
-        assert!(fault.contains("identityFiles") && !fault.contains("place"), "{fault}");
+        let error = first_error(&CURRENT.replace("{interval: 6s", "{interval: 0s"));
+        assert!(error.starts_with("line 9: clusters[0].healthCheck.interval: "), "{error}");
+        let error =
+            first_error(&CURRENT.replace("healthCheck: {interval: 6s", "check: {every: 0s"));
+        assert!(error.starts_with("line 9: clusters[0].check.every: "), "{error}");
+        let error = first_error(&CURRENT.replace("identityFiles", "xyzzy"));
+        assert!(error.contains("identityFiles") && !error.contains("place"), "{error}");
     }
 
     #[test]

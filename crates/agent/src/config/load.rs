@@ -1,7 +1,7 @@
 //! Parses a configuration, and reports each error with its key path and line.
 
 use super::{Config, aliases, check};
-use rekindle_archive::Place;
+use rekindle_archive::Location;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
 use std::fmt;
@@ -10,9 +10,9 @@ use std::path::PathBuf;
 /// Maximum size of a configuration file.
 const BYTES_MAX: usize = 4 << 20;
 /// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
-const ALIKE: f64 = 0.75;
+const SIMILARITY_THRESHOLD: f64 = 0.75;
 /// Prefixes of the YAML parser's messages, each with a clearer replacement.
-const WORDS: [(&str, &str); 8] = [
+const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("invalid u", "expected a non-negative integer"),
     ("invalid boolean", "expected true or false"),
     ("expected sequence start", "expected a list, such as [a, b]"),
@@ -25,16 +25,16 @@ const WORDS: [(&str, &str); 8] = [
 
 /// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ConfigError {
     /// Key path as spelled in the file, such as `clusters[0].archives[1].url`.
     pub path: String,
     /// Line number, starting at 1.
     pub line: Option<u64>,
     /// Description of the error.
-    pub what: String,
+    pub message: String,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(line) = self.line {
             write!(f, "line {line}: ")?;
@@ -42,17 +42,17 @@ impl fmt::Display for Fault {
         if !matches!(&*self.path, "" | ".") {
             write!(f, "{}: ", self.path)?;
         }
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Rewrites each archive location in its canonical form, so that locations can be compared.
     fn normalize(&mut self) {
         for archive in self.clusters.iter_mut().flat_map(|cluster| &mut cluster.archives) {
-            if let Ok(place) = Place::parse(&archive.place) {
+            if let Ok(place) = Location::parse(&archive.place) {
                 archive.place = place.to_string();
             }
         }
@@ -61,7 +61,7 @@ impl Config {
     /// Finds the state directory in a configuration that may be invalid. Falls back to the default
     /// directory.
     #[must_use]
-    pub fn state_in(text: &str) -> PathBuf {
+    pub fn state_dir_from_text(text: &str) -> PathBuf {
         let named = text
             .lines()
             .find_map(|line| line.strip_prefix("stateDir:").or(line.strip_prefix("state:")));
@@ -74,13 +74,13 @@ impl Config {
     ///
     /// # Errors
     /// All validation errors, or the first error if the text cannot be deserialized.
-    pub fn parse(text: &str) -> Result<Self, Vec<Fault>> {
+    pub fn parse(text: &str) -> Result<Self, Vec<ConfigError>> {
         if text.len() > BYTES_MAX {
-            let what = format!(
+            let message = format!(
                 "the configuration file is larger than the limit of {} MiB",
                 BYTES_MAX >> 20
             );
-            return Err(vec![Fault { path: String::new(), line: None, what }]);
+            return Err(vec![ConfigError { path: String::new(), line: None, message }]);
         }
         let mut path = String::new();
         let read = serde_saphyr::with_deserializer_from_str(text, |deserializer| {
@@ -89,40 +89,40 @@ impl Config {
                 error.into_inner()
             })
         });
-        let mut faults = match read {
+        let mut errors = match read {
             Ok(mut config) => {
-                let faults = check::check(&config);
-                if faults.is_empty() {
+                let errors = check::validate(&config);
+                if errors.is_empty() {
                     config.normalize();
                     return Ok(config);
                 }
-                faults
+                errors
             }
-            Err(error) => vec![of_yaml(&error, &path)],
+            Err(error) => vec![from_yaml_error(&error, &path)],
         };
         if let Ok(root) = serde_saphyr::from_str::<Spanned<Node>>(text) {
-            for fault in &mut faults {
+            for fault in &mut errors {
                 let (path, line) = locate(&root, &fault.path);
                 fault.path = path;
                 fault.line = fault.line.or(Some(line));
             }
         }
-        Err(faults)
+        Err(errors)
     }
 }
 
-/// Converts an error of the YAML parser into a short [`Fault`].
-fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
+/// Converts an error of the YAML parser into a short [`ConfigError`].
+fn from_yaml_error(error: &serde_saphyr::Error, path: &str) -> ConfigError {
     let error = error.without_snippet();
     let is_missing = matches!(error, serde_saphyr::Error::SerdeMissingField { .. });
     // A missing key is detected at the end of its mapping, so that line would mislead.
     let line = error.location().filter(|_| !is_missing).map(|location| location.line());
-    let what = match error {
+    let message = match error {
         serde_saphyr::Error::SerdeUnknownField { field, expected, .. } => {
-            unknown("key", field, expected)
+            unknown_name_message("key", field, expected)
         }
         serde_saphyr::Error::SerdeUnknownVariant { variant, expected, .. } => {
-            unknown("value", variant, expected)
+            unknown_name_message("value", variant, expected)
         }
         serde_saphyr::Error::SerdeMissingField { field, .. } => {
             format!("required key {field} is missing")
@@ -131,30 +131,31 @@ fn of_yaml(error: &serde_saphyr::Error, path: &str) -> Fault {
             // Drop the trailing location, because the fault has its own line number.
             let text = other.to_string();
             let end = text.rfind(" at line ").or_else(|| text.find(" (line "));
-            plain(text.get(..end.unwrap_or(text.len())).unwrap_or_default())
+            simplify_message(text.get(..end.unwrap_or(text.len())).unwrap_or_default())
         }
     };
-    Fault { path: path.trim_end_matches(".?").trim_matches('?').to_owned(), line, what }
+    ConfigError { path: path.trim_end_matches(".?").trim_matches('?').to_owned(), line, message }
 }
 
-fn plain(text: &str) -> String {
+fn simplify_message(text: &str) -> String {
     // serde reports a key that is set under both of its names as a duplicate field.
     let duplicate = text.strip_prefix("duplicate field `").and_then(|rest| rest.split('`').next());
     if let Some(conflict) = duplicate.and_then(aliases::conflict) {
         return conflict;
     }
-    let Some((begin, words)) = WORDS.iter().find(|(begin, _)| text.starts_with(begin)) else {
+    let Some((begin, words)) = MESSAGE_REWRITES.iter().find(|(begin, _)| text.starts_with(begin))
+    else {
         return text.to_owned();
     };
     let rest = text.strip_prefix(begin).and_then(|rest| rest.split(',').next());
     format!("{words}{}", rest.filter(|_| words.ends_with(' ')).unwrap_or_default())
 }
 
-fn unknown(kind: &str, name: &str, accepted: &[&'static str]) -> String {
+fn unknown_name_message(kind: &str, name: &str, accepted: &[&'static str]) -> String {
     let known = aliases::current_names(accepted);
     let likeness = |other: &str| strsim::jaro_winkler(name, other);
     let nearest = known.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
-    match nearest.filter(|nearest| likeness(nearest) >= ALIKE) {
+    match nearest.filter(|nearest| likeness(nearest) >= SIMILARITY_THRESHOLD) {
         Some(nearest) => format!("unknown {kind} {name}; did you mean {nearest}?"),
         None => format!("unknown {kind} {name}; expected one of: {}", known.join(", ")),
     }
@@ -169,13 +170,13 @@ enum Node {
 
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Nodes)
+        deserializer.deserialize_any(NodeVisitor)
     }
 }
 
-struct Nodes;
+struct NodeVisitor;
 
-impl<'de> Visitor<'de> for Nodes {
+impl<'de> Visitor<'de> for NodeVisitor {
     type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -256,7 +257,7 @@ fn locate(root: &Spanned<Node>, path: &str) -> (String, u64) {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "\
+    const VALID: &str = "\
 state: /var/lib/rekindle
 clusters:
 - name: prod
@@ -274,18 +275,18 @@ clusters:
 
     #[track_caller]
     fn check_refused(from: &str, to: &str, want: &[&str]) {
-        assert!(GOOD.contains(from), "{from}");
-        let faults = Config::parse(&GOOD.replacen(from, to, 1)).unwrap_err();
-        let faults: Vec<_> = faults.iter().map(ToString::to_string).collect();
-        assert_eq!(faults.len(), want.len(), "{faults:#?}");
-        for (fault, start) in faults.iter().zip(want) {
+        assert!(VALID.contains(from), "{from}");
+        let errors = Config::parse(&VALID.replacen(from, to, 1)).unwrap_err();
+        let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(errors.len(), want.len(), "{errors:#?}");
+        for (fault, start) in errors.iter().zip(want) {
             assert!(fault.starts_with(start), "{fault}\n{start}");
         }
     }
 
     #[test]
-    fn what_is_good_is_read() {
-        let config = Config::parse(GOOD).unwrap();
+    fn parses_valid_config() {
+        let config = Config::parse(VALID).unwrap();
         let cluster = config.cluster(None).unwrap();
         assert_eq!(cluster.archive("/backup/etcd").unwrap().prune.as_ref().unwrap().keep.daily, 7);
         assert_eq!(cluster.capture.flush_interval.to_string(), "5s");
@@ -295,28 +296,31 @@ clusters:
     }
 
     #[test]
-    fn what_is_unknown_names_what_it_is_like() {
+    fn unknown_key_suggests_similar_name() {
         let want = "line 5: clusters[0].caCert: unknown key caCert; did you mean cacert?";
         check_refused("cacert", "caCert", &[want]);
         let want = "line 5: clusters[0].xyzzy: unknown key xyzzy; expected one of: name, ";
-        let faults = Config::parse(&GOOD.replace("cacert", "xyzzy")).unwrap_err();
-        assert!(faults[0].to_string().starts_with(want), "{}", faults[0]);
+        let errors = Config::parse(&VALID.replace("cacert", "xyzzy")).unwrap_err();
+        assert!(errors[0].to_string().starts_with(want), "{}", errors[0]);
     }
 
     #[test]
-    fn what_is_of_the_wrong_kind_is_named_with_its_place() {
-        let faults = Config::parse(&GOOD.replace("daily: 7", "daily: many")).unwrap_err();
-        let told = faults[0].to_string();
-        assert!(told.starts_with("line 9: clusters[0].archives[0].prune.keep.daily: "), "{told}");
-        let faults = Config::parse(&GOOD.replace("- name: prod\n  ", "- ")).unwrap_err();
-        assert_eq!(faults[0].to_string(), "line 3: clusters[0]: required key name is missing");
-        let faults = Config::parse("clusters: [").unwrap_err();
-        assert_eq!((faults.len(), faults[0].line), (1, Some(1)));
+    fn type_error_reports_its_path() {
+        let errors = Config::parse(&VALID.replace("daily: 7", "daily: many")).unwrap_err();
+        let rendered = errors[0].to_string();
+        assert!(
+            rendered.starts_with("line 9: clusters[0].archives[0].prune.keep.daily: "),
+            "{rendered}"
+        );
+        let errors = Config::parse(&VALID.replace("- name: prod\n  ", "- ")).unwrap_err();
+        assert_eq!(errors[0].to_string(), "line 3: clusters[0]: required key name is missing");
+        let errors = Config::parse("clusters: [").unwrap_err();
+        assert_eq!((errors.len(), errors[0].line), (1, Some(1)));
         assert_eq!(Config::parse("").unwrap_err().len(), 1);
     }
 
     #[test]
-    fn all_that_makes_no_sense_is_told_at_once() {
+    fn reports_all_validation_errors_at_once() {
         check_refused(
             "/var/lib/rekindle",
             "rekindle\nlisten: here",
@@ -326,11 +330,12 @@ clusters:
                 "line 1: state: must be an absolute path",
             ],
         );
-        let faults = Config::parse(&GOOD.replace("@every 1m", "@every x")).unwrap_err();
-        let told = faults[0].to_string();
+        let errors = Config::parse(&VALID.replace("@every 1m", "@every x")).unwrap_err();
+        let rendered = errors[0].to_string();
         assert!(
-            told.starts_with("line 12: clusters[0].snapshots[0].schedule: invalid duration \"x\""),
-            "{told}"
+            rendered
+                .starts_with("line 12: clusters[0].snapshots[0].schedule: invalid duration \"x\""),
+            "{rendered}"
         );
         check_refused(
             "[/backup/snapshot.db]",
@@ -370,12 +375,12 @@ clusters:
     }
 
     #[test]
-    fn what_the_reader_says_is_said_plainly() {
+    fn simplifies_yaml_parser_errors() {
         let check = |from: &str, to: &str, want: &str| {
-            assert!(GOOD.contains(from), "{from}");
-            let faults = Config::parse(&GOOD.replacen(from, to, 1)).unwrap_err();
-            let told = faults[0].to_string();
-            assert!(told.ends_with(&format!(": {want}")), "{told}");
+            assert!(VALID.contains(from), "{from}");
+            let errors = Config::parse(&VALID.replacen(from, to, 1)).unwrap_err();
+            let rendered = errors[0].to_string();
+            assert!(rendered.ends_with(&format!(": {want}")), "{rendered}");
         };
         check("daily: 7", "daily: many", "expected a non-negative integer");
         check("daily: 7", "daily: -1", "expected a non-negative integer");
@@ -387,7 +392,7 @@ clusters:
     }
 
     #[test]
-    fn what_would_do_harm_is_refused() {
+    fn rejects_harmful_settings() {
         let port = "line 4: clusters[0].endpoints[0]: endpoint \"https://10.0.0.1\" has no port";
         check_refused(":2379", "", &[port]);
         let often = "line 10: clusters[0].capture.bases: schedule \"@every 10s\" is too frequent";
@@ -441,9 +446,10 @@ clusters:
     }
 
     #[test]
-    fn the_state_is_found_in_what_is_not_good() {
-        let check =
-            |text: &str, want: &str| assert_eq!(Config::state_in(text), PathBuf::from(want));
+    fn finds_state_dir_in_invalid_config() {
+        let check = |text: &str, want: &str| {
+            assert_eq!(Config::state_dir_from_text(text), PathBuf::from(want))
+        };
         check("listen: off\nstate: '/s' # ours\nclusters: [", "/s");
         check("stateDir: /var/lib/y\n", "/var/lib/y");
         check("state: /var/lib/x\n", "/var/lib/x");
@@ -451,24 +457,24 @@ clusters:
     }
 
     #[test]
-    fn a_place_has_one_name() {
-        let config = Config::parse(&GOOD.replace("/backup/etcd", "s3://bucket/etcd/")).unwrap();
+    fn normalizes_archive_locations() {
+        let config = Config::parse(&VALID.replace("/backup/etcd", "s3://bucket/etcd/")).unwrap();
         assert_eq!(config.clusters[0].archives[0].place, "s3://bucket/etcd");
     }
 
     #[test]
-    fn names_are_plain_and_of_one_alone() {
+    fn names_must_be_plain_and_unique() {
         let bad = "line 3: clusters[0].name: invalid name \"Prod_1\"";
         check_refused("name: prod", "name: Prod_1", &[bad]);
     }
 
     #[test]
-    fn secrets_are_in_no_fault_and_not_shown() {
-        let text = GOOD.replace("  cacert", "  user: root\n  password: canary\n  cacert");
+    fn errors_and_debug_output_omit_secrets() {
+        let text = VALID.replace("  cacert", "  user: root\n  password: canary\n  cacert");
         let config = Config::parse(&text).unwrap();
         assert!(!format!("{config:?}").contains("canary"));
         let bad = text.replace("password: canary", "password: [canary]");
-        let faults = Config::parse(&bad).unwrap_err();
-        assert!(!faults[0].to_string().contains("canary"), "{}", faults[0]);
+        let errors = Config::parse(&bad).unwrap_err();
+        assert!(!errors[0].to_string().contains("canary"), "{}", errors[0]);
     }
 }

@@ -12,15 +12,19 @@ mod serving;
 mod unattended;
 mod units;
 
-pub use load::Fault;
+pub use load::ConfigError;
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
 pub use serving::{Access, Http, Role, ServerTls};
 pub use unattended::{Unattended, UnattendedHost};
-pub use units::{Bytes, Period, Secret, date_in, fill_pattern, parse_bytes, parse_duration};
+pub use units::{
+    Bytes, Period, Secret, fill_pattern, parse_bytes, parse_date_from_name, parse_duration,
+};
 
 use rekindle_archive::format::Fingerprint;
-use rekindle_archive::{Place, Policy, Recipient, Retention, RetentionMode, StoreOptions};
+use rekindle_archive::{
+    Location, Recipient, Retention, RetentionMode, RetentionPolicy, StoreOptions,
+};
 use rekindle_client::{Credentials, TlsFiles};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -391,17 +395,17 @@ impl Keep {
 
     /// Converts the rules to the archive's retention policy.
     #[must_use]
-    pub fn policy(&self) -> Policy {
+    pub fn policy(&self) -> RetentionPolicy {
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        Policy {
-            log: self.log.map(|it| ms(it.0)),
+        RetentionPolicy {
+            pitr_window: self.log.map(|it| ms(it.0)),
             within: self.within.map(|it| ms(it.0)),
             last: self.last,
             hourly: self.hourly,
             daily: self.daily,
             weekly: self.weekly,
             monthly: self.monthly,
-            ttl: self.max_age_seconds().map(|seconds| ms(Duration::from_secs(seconds))),
+            max_age: self.max_age_seconds().map(|seconds| ms(Duration::from_secs(seconds))),
             max_bases: self.max_backups,
         }
     }
@@ -707,7 +711,7 @@ impl Config {
 
     /// The directory with this host's state for a cluster.
     #[must_use]
-    pub fn state_of(&self, cluster: &Cluster) -> PathBuf {
+    pub fn state_dir_of(&self, cluster: &Cluster) -> PathBuf {
         self.state.join("clusters").join(&cluster.name)
     }
 
@@ -730,15 +734,15 @@ impl Config {
     /// The cluster's spool directory, which holds snapshots in transit, the journal and pinned
     /// archive fingerprints.
     #[must_use]
-    pub fn spool_of(&self, cluster: &Cluster) -> PathBuf {
-        self.state_of(cluster).join("spool")
+    pub fn spool_dir_of(&self, cluster: &Cluster) -> PathBuf {
+        self.state_dir_of(cluster).join("spool")
     }
 }
 
 impl Cluster {
     /// Whether continuous backup runs for this cluster.
     #[must_use]
-    pub fn is_followed(&self) -> bool {
+    pub fn has_capture(&self) -> bool {
         self.capture.enabled && !self.archives.is_empty()
     }
 
@@ -771,13 +775,15 @@ impl Cluster {
     /// Finds the configured archive at a location.
     #[must_use]
     pub fn archive(&self, place: &str) -> Option<&Archive> {
-        self.archives.iter().find(|archive| is_same(&archive.place, place))
+        self.archives.iter().find(|archive| is_same_location(&archive.place, place))
     }
 
     /// The snapshot job that writes to `target`, which is a date pattern or a name that one produces.
     #[must_use]
     pub fn snapshots_to(&self, target: &str) -> Option<&Snapshots> {
-        let matches = |to: &String| is_same(to, target) || date_in(to, target).is_some();
+        let matches = |to: &String| {
+            is_same_location(to, target) || parse_date_from_name(to, target).is_some()
+        };
         self.snapshots.iter().find(|job| job.to.iter().any(matches))
     }
 
@@ -802,15 +808,15 @@ impl Cluster {
 
 /// Whether two paths or URLs name the same location.
 #[must_use]
-pub fn is_same(one: &str, other: &str) -> bool {
-    let whole = |text: &str| match Place::parse(text) {
+pub fn is_same_location(one: &str, other: &str) -> bool {
+    let canonical = |text: &str| match Location::parse(text) {
         // A directory that does not exist yet cannot be canonicalised.
-        Ok(Place::Directory(path)) => std::fs::canonicalize(&path)
+        Ok(Location::Directory(path)) => std::fs::canonicalize(&path)
             .or_else(|_| std::path::absolute(&path))
-            .map_or(path, |whole| whole.components().collect()),
+            .map_or(path, |canonical| canonical.components().collect()),
         place => place.map_or_else(|_| text.to_owned(), |it| it.to_string()).into(),
     };
-    one == other || whole(one) == whole(other)
+    one == other || canonical(one) == canonical(other)
 }
 
 impl Store {
@@ -862,7 +868,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_has_credentials_of_its_own() {
+    fn store_credentials_override_environment() {
         let cluster = cluster(
             "  archives:
   - place: s3://bucket/etcd
@@ -891,7 +897,10 @@ mod tests {
     fn nothing_is_kept_by_no_rule() {
         assert!(Keep::default().is_empty() && !Keep::usual().is_empty());
         let policy = Keep { ttl: Some(3600), ..Keep::default() }.policy();
-        assert_eq!(policy, Policy { ttl: Some(3_600_000), ..Policy::default() });
-        assert_eq!(Keep::usual().policy().log, Some(7 * 86_400_000));
+        assert_eq!(
+            policy,
+            RetentionPolicy { max_age: Some(3_600_000), ..RetentionPolicy::default() }
+        );
+        assert_eq!(Keep::usual().policy().pitr_window, Some(7 * 86_400_000));
     }
 }

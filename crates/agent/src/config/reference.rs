@@ -42,13 +42,13 @@ pub fn schema() -> Value {
 pub fn reference() -> String {
     let schema = schema();
     let mut page = INTRODUCTION.to_owned();
-    section(&mut page, "Top level", &schema);
+    write_section(&mut page, "Top level", &schema);
     let none = Map::new();
     let definitions = schema.get("$defs").and_then(Value::as_object).unwrap_or(&none);
     for (name, definition) in definitions {
         match definition.get("properties") {
-            Some(_) => section(&mut page, name, definition),
-            None => choices(&mut page, name, definition),
+            Some(_) => write_section(&mut page, name, definition),
+            None => write_choices(&mut page, name, definition),
         }
     }
     page.push_str(EARLIER_NAMES);
@@ -63,20 +63,20 @@ fn is_current(entry: &Value) -> bool {
     entry.get("deprecated").is_none()
 }
 
-fn text<'a>(value: &'a Value, name: &str) -> &'a str {
+fn string_field<'a>(value: &'a Value, name: &str) -> &'a str {
     value.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn items<'a>(value: &'a Value, name: &str) -> &'a [Value] {
+fn array_field<'a>(value: &'a Value, name: &str) -> &'a [Value] {
     value.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// A schema entry's description, joined into one line.
 fn description(of: &Value) -> String {
-    text(of, "description").split_whitespace().collect::<Vec<_>>().join(" ")
+    string_field(of, "description").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn section(page: &mut String, name: &str, schema: &Value) {
+fn write_section(page: &mut String, name: &str, schema: &Value) {
     let about = description(schema);
     let _ = write!(
         page,
@@ -85,46 +85,49 @@ fn section(page: &mut String, name: &str, schema: &Value) {
     let none = Map::new();
     let fields = schema.get("properties").and_then(Value::as_object).unwrap_or(&none);
     for (field, what) in fields.iter().filter(|(_, what)| is_current(what)) {
-        let requires = |part: &Value| items(part, "required").iter().any(|name| name == field);
-        let must = requires(schema) || items(schema, "oneOf").iter().any(requires);
-        let default = if must { "required".to_owned() } else { default(what) };
-        let (about, kind) = (description(what), kind(what));
+        let requires =
+            |part: &Value| array_field(part, "required").iter().any(|name| name == field);
+        let must = requires(schema) || array_field(schema, "oneOf").iter().any(requires);
+        let default = if must { "required".to_owned() } else { default_label(what) };
+        let (about, kind) = (description(what), type_label(what));
         let _ = writeln!(page, "| `{field}` | {about} | {kind} | {default} |");
     }
 }
 
-fn default(what: &Value) -> String {
+fn default_label(what: &Value) -> String {
     match what.get("default") {
         Some(Value::Array(list)) if list.is_empty() => "none".to_owned(),
         Some(Value::Object(map)) if map.is_empty() => "none".to_owned(),
         Some(Value::String(text)) => format!("`{text}`"),
-        Some(Value::Null) | None if text(what, "$ref").is_empty() => "none".to_owned(),
+        Some(Value::Null) | None if string_field(what, "$ref").is_empty() => "none".to_owned(),
         Some(Value::Object(_) | Value::Null) | None => "see its keys".to_owned(),
         Some(other) => format!("`{other}`"),
     }
 }
 
-fn choices(page: &mut String, name: &str, schema: &Value) {
+fn write_choices(page: &mut String, name: &str, schema: &Value) {
     let _ = write!(page, "\n## {name}\n\n{}\n\n", description(schema));
-    for choice in items(schema, "oneOf").iter().filter(|choice| is_current(choice)) {
-        let _ = writeln!(page, "- `{}`: {}", text(choice, "const"), description(choice));
+    for choice in array_field(schema, "oneOf").iter().filter(|choice| is_current(choice)) {
+        let _ = writeln!(page, "- `{}`: {}", string_field(choice, "const"), description(choice));
     }
 }
 
-fn kind(what: &Value) -> String {
-    if let Some(name) = text(what, "$ref").rsplit('/').next().filter(|name| !name.is_empty()) {
+fn type_label(what: &Value) -> String {
+    if let Some(name) =
+        string_field(what, "$ref").rsplit('/').next().filter(|name| !name.is_empty())
+    {
         return format!("[{name}](#{})", name.to_lowercase());
     }
-    if let Some(first) = items(what, "anyOf").first() {
-        return kind(first);
+    if let Some(first) = array_field(what, "anyOf").first() {
+        return type_label(first);
     }
     let named = match what.get("type") {
         Some(Value::Array(kinds)) => kinds.first().and_then(Value::as_str).unwrap_or_default(),
         Some(Value::String(kind)) => kind,
         _ => "",
     };
-    let of = |name: &str| kind(what.get(name).unwrap_or(&Value::Null));
-    match (named, text(what, "format")) {
+    let of = |name: &str| type_label(what.get(name).unwrap_or(&Value::Null));
+    match (named, string_field(what, "format")) {
         ("array", _) => format!("list of {}", of("items")),
         ("object", _) => format!("map of names to {} values", of("additionalProperties")),
         ("boolean", _) => "boolean".to_owned(),

@@ -37,7 +37,7 @@ impl Cluster {
             format!("point-in-time recovery window: {window}; base backups: {}", describe(keep));
         let warning = match log {
             // Another host may capture into the archive that this one only prunes.
-            None if keep.log.is_none() || self.is_followed() => Some(
+            None if keep.log.is_none() || self.has_capture() => Some(
                 "the retention rules keep no change log, so each prune deletes the restore points \
                  between base backups. Add \"pitrWindow: 7d\" to the rules to allow point-in-time \
                  recovery for the last 7 days (the default)"

@@ -54,37 +54,37 @@ pub struct UnattendedHost {
 
 impl Unattended {
     /// Validates the section. Each error is a key path relative to the section, and a message.
-    pub(super) fn faults(&self, cluster: &Cluster) -> Vec<(String, String)> {
-        let mut faults = Vec::new();
-        let mut fault = |field: &str, what: String| faults.push((field.to_owned(), what));
+    pub(super) fn validate(&self, cluster: &Cluster) -> Vec<(String, String)> {
+        let mut errors = Vec::new();
+        let mut reject = |field: &str, message: String| errors.push((field.to_owned(), message));
         if cluster.member.is_none() && cluster.manifest.is_none() {
-            fault(
+            reject(
                 "",
                 "automatic recovery requires a local etcd member: set `member` or `manifest`"
                     .to_owned(),
             );
         }
         if !cluster.archives.iter().any(|archive| archive.name == self.archive) {
-            fault(".archive", format!("the cluster has no archive named {}", self.archive));
+            reject(".archive", format!("the cluster has no archive named {}", self.archive));
         }
         let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for (number, host) in self.hosts.iter().enumerate() {
             if !names.insert(&host.name) || host.name.is_empty() || host.name.contains('/') {
-                fault(
+                reject(
                     &format!(".hosts[{number}].name"),
                     "each host needs a unique, non-empty name without slashes".to_owned(),
                 );
             }
             if host.peer_urls.is_empty() {
-                fault(
+                reject(
                     &format!(".hosts[{number}].peerUrls"),
                     "at least one peer URL is required".to_owned(),
                 );
             }
             if let Err(why) = host.key.parse::<Signer>() {
-                fault(&format!(".hosts[{number}].key"), why.to_string());
+                reject(&format!(".hosts[{number}].key"), why.to_string());
             } else if !keys.insert(&host.key) {
-                fault(
+                reject(
                     &format!(".hosts[{number}].key"),
                     "duplicate key: each host needs its own signing key".to_owned(),
                 );
@@ -92,12 +92,12 @@ impl Unattended {
         }
         let own = cluster.member.as_ref().map(|member| &member.name);
         if let Some(own) = own.filter(|own| !names.contains(own)) {
-            fault(".hosts", format!("the local member {own} is missing from this list"));
+            reject(".hosts", format!("the local member {own} is missing from this list"));
         }
         if self.after.0 < Duration::from_secs(1) {
-            fault(".leaderlessTimeout", "must be at least 1s".to_owned());
+            reject(".leaderlessTimeout", "must be at least 1s".to_owned());
         }
-        faults
+        errors
     }
 }
 
@@ -105,7 +105,7 @@ impl Unattended {
 mod tests {
     use crate::config::Config;
 
-    const GOOD: &str = "\
+    const VALID: &str = "\
 clusters:
 - name: a
   endpoints: ['h:1']
@@ -119,10 +119,10 @@ clusters:
 ";
 
     #[test]
-    fn all_hosts_are_told_apart() {
+    fn hosts_must_be_distinct() {
         let keys = [(); 2].map(|()| rekindle_archive::SigningKey::generate().unwrap().public());
         let keys = keys.map(|key| key.to_string());
-        let text = GOOD.replace("KEY0", &keys[0]).replace("KEY1", &keys[1]);
+        let text = VALID.replace("KEY0", &keys[0]).replace("KEY1", &keys[1]);
         let config = Config::parse(&text).unwrap();
         let unattended = config.clusters[0].unattended.as_ref().unwrap();
         assert_eq!(
@@ -130,8 +130,8 @@ clusters:
             ("30s".to_owned(), "main")
         );
         let check = |from: &str, to: &str, want: &str| {
-            let faults = Config::parse(&text.replace(from, to)).unwrap_err();
-            assert!(faults[0].to_string().contains(want), "{faults:?}");
+            let errors = Config::parse(&text.replace(from, to)).unwrap_err();
+            assert!(errors[0].to_string().contains(want), "{errors:?}");
         };
         check(&keys[1], &keys[0], "each host needs its own signing key");
         check(&keys[1], "0", ".hosts[1].key");

@@ -36,7 +36,7 @@ pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
 
 /// The inverse of [`fill_pattern`]: returns the time for which `pattern` expands to exactly `name`.
 #[must_use]
-pub fn date_in(pattern: &str, name: &str) -> Option<Timestamp> {
+pub fn parse_date_from_name(pattern: &str, name: &str) -> Option<Timestamp> {
     let parsed = jiff::fmt::strtime::parse(pattern, name).ok()?;
     let of_day = || parsed.to_date().ok().map(|day| day.at(0, 0, 0, 0));
     let at = parsed.to_timestamp().ok().or_else(|| {
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_of_time_as_go_writes_them() {
+    fn parses_go_durations() {
         let parsed = |text| parse_duration(text).ok();
         assert_eq!(parsed("5s"), Some(Duration::from_secs(5)));
         assert_eq!(parsed("500ms"), Some(Duration::from_millis(500)));
@@ -211,14 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn times_are_shown_as_they_are_written() {
+    fn durations_display_as_written() {
         for text in ["5s", "90s", "7d", "36h", "250ms", "0s", "1m"] {
             assert_eq!(Period(parse_duration(text).unwrap()).to_string(), text);
         }
     }
 
     #[test]
-    fn names_with_dates() {
+    fn fills_and_parses_date_patterns() {
         let now: Timestamp = "2026-11-20T09:05:03Z".parse().unwrap();
         let filled = |name| fill_pattern(name, now);
         assert_eq!(filled("snap.db").as_deref(), Ok("snap.db"));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_with_units() {
+    fn parses_sizes_with_units() {
         let parsed = |text| parse_bytes(text).ok().map(NonZeroU64::get);
         assert_eq!(parsed("1000"), Some(1000));
         assert_eq!(parsed("50MiB"), Some(50 << 20));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_come_from_elsewhere_and_are_not_shown() {
+    fn secrets_resolve_and_are_redacted() {
         let env = |name: &str| (name == "TOKEN").then(|| "canary".to_owned());
         let secret = |text: &str| Secret(text.to_owned());
         assert_eq!(secret("${TOKEN}").reveal(&env).as_deref(), Ok("canary"));

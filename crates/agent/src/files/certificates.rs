@@ -3,14 +3,14 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use rekindle_archive::format::files::{FileKind, Files};
+use rekindle_archive::format::files::{FileKind, HostFilesBackup};
 use serde::{Deserialize, Serialize};
 use x509_parser::pem::Pem;
 
 /// The fields of a kubeconfig that hold certificates.
-const IN_KUBECONFIGS: [&str; 2] = ["client-certificate-data:", "certificate-authority-data:"];
+const KUBECONFIG_FIELDS: [&str; 2] = ["client-certificate-data:", "certificate-authority-data:"];
 /// Maximum number of certificates to inspect per file. A CA bundle can have hundreds.
-const OF_FILE_MAX: usize = 4;
+const PER_FILE_MAX: usize = 4;
 
 /// A certificate found in a host file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,21 +26,21 @@ pub struct Certificate {
 
 /// Returns the certificates in PEM files and kubeconfigs. Data that cannot be parsed is skipped.
 #[must_use]
-pub fn certificates(files: &Files) -> Vec<Certificate> {
+pub fn certificates(files: &HostFilesBackup) -> Vec<Certificate> {
     let mut found = Vec::new();
     for entry in &files.entries {
-        let FileKind::File(bytes) = &entry.what else { continue };
-        let all = pems(bytes).into_iter().take(OF_FILE_MAX);
-        found.extend(all.filter_map(|pem| certificate(&entry.path, &pem)));
+        let FileKind::File(bytes) = &entry.kind else { continue };
+        let all = parse_pems(bytes).into_iter().take(PER_FILE_MAX);
+        found.extend(all.filter_map(|pem| parse_certificate(&entry.path, &pem)));
     }
     found
 }
 
-fn pems(bytes: &[u8]) -> Vec<Pem> {
+fn parse_pems(bytes: &[u8]) -> Vec<Pem> {
     let text = String::from_utf8_lossy(bytes);
     let values = text.lines().filter_map(|line| {
         let line = line.trim();
-        IN_KUBECONFIGS.iter().find_map(|field| line.strip_prefix(field))
+        KUBECONFIG_FIELDS.iter().find_map(|field| line.strip_prefix(field))
     });
     let embedded = values.filter_map(|value| STANDARD.decode(value.trim()).ok());
     let all = std::iter::once(bytes.to_vec()).chain(embedded);
@@ -48,7 +48,7 @@ fn pems(bytes: &[u8]) -> Vec<Pem> {
         .collect()
 }
 
-fn certificate(path: &str, pem: &Pem) -> Option<Certificate> {
+fn parse_certificate(path: &str, pem: &Pem) -> Option<Certificate> {
     let x509 = (pem.label == "CERTIFICATE").then(|| pem.parse_x509().ok())??;
     let not_after = Timestamp::from_second(x509.validity().not_after.timestamp()).ok()?;
     Some(Certificate { path: path.to_owned(), subject: x509.subject().to_string(), not_after })

@@ -1,6 +1,6 @@
 //! Reads host files for a backup.
 
-use rekindle_archive::format::files::{FILES_MAX, FileEntry, FileKind, Files};
+use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, MAX_FILES_BYTES};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Default paths needed to rebuild a kubeadm host or a systemd-managed etcd. Paths that do not
 /// exist are skipped.
-pub const USUAL: [&str; 10] = [
+pub const DEFAULT_PATHS: [&str; 10] = [
     "/etc/default/etcd",
     "/etc/etcd",
     "/etc/etcd.env",
@@ -21,17 +21,17 @@ pub const USUAL: [&str; 10] = [
     "/var/lib/kubelet/config.yaml",
     "/var/lib/kubelet/kubeadm-flags.env",
 ];
-/// The API server's manifest, whose `AT_REST` flag names the encryption-at-rest configuration.
-const APISERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
-const AT_REST: &str = "--encryption-provider-config=";
+/// The API server's manifest, whose `AT_REST_FLAG` flag names the encryption-at-rest configuration.
+const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+const AT_REST_FLAG: &str = "--encryption-provider-config=";
 /// Mask of the permission bits, including the set-ID and sticky bits.
-const MODES: u32 = 0o7777;
+const MODE_MASK: u32 = 0o7777;
 
 /// Result of reading host files.
 #[derive(Clone, Debug, Default)]
-pub struct Collected {
+pub struct CollectedFiles {
     /// The entries that were read successfully.
-    pub files: Files,
+    pub files: HostFilesBackup,
     /// Requested paths that do not exist.
     pub missing: Vec<String>,
     /// Paths that are unreadable or have an unsupported file type, each with the reason.
@@ -42,19 +42,21 @@ pub struct Collected {
 /// manifest is on this host.
 #[must_use]
 pub fn at_rest_config() -> Option<String> {
-    at_rest_of(&fs::read_to_string(APISERVER).ok()?)
+    parse_at_rest_path(&fs::read_to_string(APISERVER_MANIFEST).ok()?)
 }
 
-fn at_rest_of(manifest: &str) -> Option<String> {
-    let line = manifest.lines().find_map(|line| line.split_once(AT_REST).map(|(_, rest)| rest))?;
+fn parse_at_rest_path(manifest: &str) -> Option<String> {
+    let line =
+        manifest.lines().find_map(|line| line.split_once(AT_REST_FLAG).map(|(_, rest)| rest))?;
     let path = line.trim().trim_matches(['"', '\'']);
     path.starts_with('/').then(|| path.to_owned())
 }
 
-/// Returns the paths that exist among [`USUAL`] and the encryption-at-rest configuration.
+/// Returns the paths that exist among [`DEFAULT_PATHS`] and the encryption-at-rest configuration.
 #[must_use]
-pub fn usual() -> Vec<String> {
-    let mut paths: Vec<_> = USUAL.map(str::to_owned).into_iter().chain(at_rest_config()).collect();
+pub fn default_paths() -> Vec<String> {
+    let mut paths: Vec<_> =
+        DEFAULT_PATHS.map(str::to_owned).into_iter().chain(at_rest_config()).collect();
     paths.retain(|path| fs::symlink_metadata(path).is_ok());
     paths
 }
@@ -63,45 +65,49 @@ pub fn usual() -> Vec<String> {
 /// is also stored under the target's own path.
 ///
 /// # Errors
-/// Fails if the files exceed [`FILES_MAX`] bytes in total.
-pub fn collect(host: &str, asked: &[String]) -> Result<Collected, String> {
-    let files = Files { host: host.to_owned(), asked: asked.to_vec(), ..Files::default() };
-    let mut this = Collecting {
-        found: Collected { files, ..Collected::default() },
+/// Fails if the files exceed [`MAX_FILES_BYTES`] bytes in total.
+pub fn collect(host: &str, requested: &[String]) -> Result<CollectedFiles, String> {
+    let files = HostFilesBackup {
+        host: host.to_owned(),
+        requested: requested.to_vec(),
+        ..HostFilesBackup::default()
+    };
+    let mut this = FileCollector {
+        collected: CollectedFiles { files, ..CollectedFiles::default() },
         entries: BTreeMap::new(),
         bytes: 0,
     };
-    for path in asked {
-        match whole(path.trim_end_matches('/')) {
-            None => this.found.missing.push(path.clone()),
+    for path in requested {
+        match canonicalize_parent(path.trim_end_matches('/')) {
+            None => this.collected.missing.push(path.clone()),
             Some(path) => this.add(&path)?,
         }
     }
-    this.found.files.entries = this.entries.into_values().collect();
-    let skipped = this.found.skipped.iter().map(|(path, _)| path);
-    this.found.files.left_out = this.found.missing.iter().chain(skipped).cloned().collect();
-    Ok(this.found)
+    this.collected.files.entries = this.entries.into_values().collect();
+    let skipped = this.collected.skipped.iter().map(|(path, _)| path);
+    this.collected.files.skipped = this.collected.missing.iter().chain(skipped).cloned().collect();
+    Ok(this.collected)
 }
 
 /// Canonicalizes all but the last component of `path`, so that no stored path passes through a link
 /// or contains `..`. Returns `None` if the path does not exist.
-fn whole(path: &str) -> Option<String> {
+fn canonicalize_parent(path: &str) -> Option<String> {
     let path = Path::new(path);
-    let whole = match (path.parent(), path.file_name()) {
+    let canonical = match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => fs::canonicalize(parent).ok()?.join(name),
         _ => fs::canonicalize(path).ok()?,
     };
-    fs::symlink_metadata(&whole).ok()?;
-    whole.into_os_string().into_string().ok()
+    fs::symlink_metadata(&canonical).ok()?;
+    canonical.into_os_string().into_string().ok()
 }
 
-struct Collecting {
-    found: Collected,
+struct FileCollector {
+    collected: CollectedFiles,
     entries: BTreeMap<String, FileEntry>,
     bytes: usize,
 }
 
-impl Collecting {
+impl FileCollector {
     fn add(&mut self, path: &str) -> Result<(), String> {
         if self.entries.contains_key(path) {
             return Ok(());
@@ -111,21 +117,21 @@ impl Collecting {
             Ok((Some(what), found)) => (what, found),
             Ok((None, _)) => {
                 let why = "not a regular file, directory or symbolic link".to_owned();
-                self.found.skipped.push((path.to_owned(), why));
+                self.collected.skipped.push((path.to_owned(), why));
                 return Ok(());
             }
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-                return Err(too_large(path));
+                return Err(too_large_message(path));
             }
             Err(error) => {
-                self.found.skipped.push((path.to_owned(), error.to_string()));
+                self.collected.skipped.push((path.to_owned(), error.to_string()));
                 return Ok(());
             }
         };
         if let FileKind::File(bytes) = &what {
             self.bytes += bytes.len();
-            if self.bytes > FILES_MAX {
-                return Err(too_large(path));
+            if self.bytes > MAX_FILES_BYTES {
+                return Err(too_large_message(path));
             }
         }
         // Follow links, because a certificate directory is often a link to another disk.
@@ -136,20 +142,20 @@ impl Collecting {
             _ => None,
         };
         let is_directory = what == FileKind::Directory;
-        let (mode, owner, group) = (found.mode() & MODES, found.uid(), found.gid());
-        let entry = FileEntry { path: path.to_owned(), mode, owner, group, what };
+        let (mode, owner, group) = (found.mode() & MODE_MASK, found.uid(), found.gid());
+        let entry = FileEntry { path: path.to_owned(), mode, uid: owner, gid: group, kind: what };
         self.entries.insert(path.to_owned(), entry);
         if is_directory {
-            self.below(path)?;
+            self.add_children(path)?;
         }
         leads_to.map_or(Ok(()), |path| self.add(&path))
     }
 
-    fn below(&mut self, path: &str) -> Result<(), String> {
+    fn add_children(&mut self, path: &str) -> Result<(), String> {
         let entries = match fs::read_dir(path) {
             Ok(entries) => entries,
             Err(error) => {
-                self.found.skipped.push((path.to_owned(), error.to_string()));
+                self.collected.skipped.push((path.to_owned(), error.to_string()));
                 return Ok(());
             }
         };
@@ -158,7 +164,9 @@ impl Collecting {
                 Ok(name) => self.add(&format!("{path}/{name}"))?,
                 Err(name) => {
                     let shown = format!("{path}/{}", name.display());
-                    self.found.skipped.push((shown, "the file name is not valid UTF-8".to_owned()));
+                    self.collected
+                        .skipped
+                        .push((shown, "the file name is not valid UTF-8".to_owned()));
                 }
             }
         }
@@ -166,10 +174,10 @@ impl Collecting {
     }
 }
 
-fn too_large(path: &str) -> String {
+fn too_large_message(path: &str) -> String {
     format!(
         "the host files exceed the limit of {} MiB at {path}: select fewer paths",
-        FILES_MAX >> 20
+        MAX_FILES_BYTES >> 20
     )
 }
 
@@ -186,8 +194,8 @@ fn read(path: &str, found: &fs::Metadata) -> io::Result<Option<FileKind>> {
         return Ok(None);
     }
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(FILES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    match bytes.len() > FILES_MAX {
+    fs::File::open(path)?.take(MAX_FILES_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    match bytes.len() > MAX_FILES_BYTES {
         true => Err(io::ErrorKind::FileTooLarge.into()),
         false => Ok(Some(FileKind::File(bytes))),
     }
@@ -198,7 +206,7 @@ mod tests {
     /// Paths that pass through a link or contain `..` must be normalized, or the saved files cannot
     /// be parsed.
     #[test]
-    fn whatever_is_asked_for_can_be_read_back() {
+    fn normalizes_requested_paths() {
         let directory = tempfile::tempdir().unwrap();
         let (real, link) = (directory.path().join("real"), directory.path().join("link"));
         fs::create_dir(&real).unwrap();
@@ -206,14 +214,17 @@ mod tests {
         symlink(&real, &link).unwrap();
         let text = |path: &Path| path.display().to_string();
         let up = text(&real.join("../real/enc.yaml"));
-        for asked in [
+        for requested in [
             vec![text(&link), text(&link.join("enc.yaml"))],
             vec![up],
             vec![text(&real.join(".."))],
         ] {
-            let found = collect("h", &asked).unwrap();
-            let back = Files::parse(&found.files.encode()).unwrap();
-            assert!(back.entries.iter().any(|it| it.path.ends_with("real/enc.yaml")), "{asked:?}");
+            let found = collect("h", &requested).unwrap();
+            let back = HostFilesBackup::parse(&found.files.encode()).unwrap();
+            assert!(
+                back.entries.iter().any(|it| it.path.ends_with("real/enc.yaml")),
+                "{requested:?}"
+            );
         }
     }
 
@@ -221,7 +232,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
-    fn all_below_is_read_and_what_links_lead_to() {
+    fn collects_recursively_with_link_targets() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name).display().to_string();
         fs::create_dir_all(path("pki/etcd")).unwrap();
@@ -233,8 +244,8 @@ mod tests {
         symlink(path("pki"), path("pki/etcd/up")).unwrap();
         symlink("none", path("pki/nowhere")).unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(path("pki/socket")).unwrap();
-        let asked = [path("pki/"), path("pki/etcd"), path("none")];
-        let found = collect("h", &asked).unwrap();
+        let requested = [path("pki/"), path("pki/etcd"), path("none")];
+        let found = collect("h", &requested).unwrap();
         assert_eq!(found.missing, [path("none")]);
         assert_eq!(found.skipped.len(), 1, "{:?}", found.skipped);
         let paths: Vec<_> = found.files.entries.iter().map(|it| it.path.clone()).collect();
@@ -249,17 +260,17 @@ mod tests {
         ];
         assert_eq!(paths, want.map(path));
         let key = &found.files.entries[3];
-        assert_eq!((key.mode, &key.what), (0o600, &FileKind::File(b"secret".to_vec())));
-        assert_eq!(found.files.entries[5].what, FileKind::Link(path("elsewhere")));
-        let again = Files::parse(&found.files.encode()).unwrap();
+        assert_eq!((key.mode, &key.kind), (0o600, &FileKind::File(b"secret".to_vec())));
+        assert_eq!(found.files.entries[5].kind, FileKind::Link(path("elsewhere")));
+        let again = HostFilesBackup::parse(&found.files.encode()).unwrap();
         assert_eq!(again, found.files);
     }
 
     #[test]
-    fn keys_at_rest_are_named_by_the_manifest() {
+    fn finds_at_rest_config_in_manifest() {
         let manifest =
             "    - --etcd-servers=x\n    - --encryption-provider-config=/etc/k/enc.yaml\n";
-        assert_eq!(at_rest_of(manifest).as_deref(), Some("/etc/k/enc.yaml"));
-        assert_eq!(at_rest_of("    - --etcd-servers=x\n"), None);
+        assert_eq!(parse_at_rest_path(manifest).as_deref(), Some("/etc/k/enc.yaml"));
+        assert_eq!(parse_at_rest_path("    - --etcd-servers=x\n"), None);
     }
 }

@@ -8,5 +8,7 @@ mod collect;
 mod put;
 
 pub use certificates::{Certificate, certificates};
-pub use collect::{Collected, USUAL, at_rest_config, collect, usual};
-pub use put::{Difference, Put, PutFault, Putting, differences, put};
+pub use collect::{CollectedFiles, DEFAULT_PATHS, at_rest_config, collect, default_paths};
+pub use put::{
+    Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, differences, restore_files,
+};

@@ -1,10 +1,10 @@
 //! Supervises the `capture` process of a cluster.
 
-use super::Ward;
-use super::staying::{self, Stays};
-use crate::child::Running;
+use super::ClusterContext;
+use super::staying::{self, SupervisedProcess};
+use crate::child::RunningChild;
 use crate::diagnostics::CommandFailure;
-use crate::lines::Line;
+use crate::lines::CaptureLine;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -13,50 +13,51 @@ use std::time::Duration;
 
 /// Requests from job threads to the `capture` process.
 #[derive(Debug, Default)]
-pub(super) struct Following {
+pub(super) struct CaptureControl {
     /// Set when a base backup is requested, and cleared when the process is signalled.
-    base_wanted: AtomicBool,
+    base_requested: AtomicBool,
     /// Channels of the jobs that wait for a base backup.
-    waiting: Mutex<Vec<std::sync::mpsc::Sender<Line>>>,
+    subscribers: Mutex<Vec<std::sync::mpsc::Sender<CaptureLine>>>,
 }
 
-impl Following {
+impl CaptureControl {
     /// Requests a base backup. The returned channel receives the result for each archive.
-    pub(super) fn want_base(&self) -> Receiver<Line> {
+    pub(super) fn request_base(&self) -> Receiver<CaptureLine> {
         let (tell, told) = channel();
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(tell);
-        self.base_wanted.store(true, Ordering::Release);
+        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner).push(tell);
+        self.base_requested.store(true, Ordering::Release);
         told
     }
 
-    fn tell(&self, line: &Line) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    fn broadcast(&self, line: &CaptureLine) {
+        let mut waiting = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|tell| tell.send(line.clone()).is_ok());
     }
 }
 
 /// The supervised `capture` process.
-struct Capture<'a>(&'a Ward);
+struct CaptureProcess<'a>(&'a ClusterContext);
 
 /// Keeps `capture` running until the agent stops.
-pub(super) fn run(ward: &Arc<Ward>) {
-    staying::run(ward, &Capture(ward));
+pub(super) fn run(context: &Arc<ClusterContext>) {
+    staying::run(context, &CaptureProcess(context));
 }
 
-impl Stays for Capture<'_> {
-    fn lacks(&self) -> &'static str {
+impl SupervisedProcess for CaptureProcess<'_> {
+    fn down_message(&self) -> &'static str {
         "continuous backup is not running"
     }
 
-    fn command(&self) -> Vec<String> {
-        let Self(ward) = self;
-        let capture = &ward.cluster.capture;
-        let mut words = vec!["capture".to_owned()];
-        for archive in &ward.cluster.archives {
-            words.extend(["--archive".to_owned(), archive.place.clone()]);
+    fn args(&self) -> Vec<String> {
+        let Self(context) = self;
+        let capture = &context.cluster.capture;
+        let mut args = vec!["capture".to_owned()];
+        for archive in &context.cluster.archives {
+            args.extend(["--archive".to_owned(), archive.place.clone()]);
         }
         let period = |job: &crate::jobs::Job| job.schedule.period(crate::records::now());
-        let bases = ward.jobs.iter().find(|job| job.what == crate::jobs::What::Base).map(period);
+        let bases =
+            context.jobs.iter().find(|job| job.work == crate::jobs::JobWork::Base).map(period);
         // The schedule triggers base backups. This longer interval is a fallback in case it does
         // not.
         let bases = bases.unwrap_or_default().saturating_mul(2).max(Duration::from_secs(60));
@@ -66,35 +67,35 @@ impl Stays for Capture<'_> {
             ("witness-interval", capture.witness_interval.to_string()),
             ("journal", capture.journal.to_string()),
         ] {
-            words.push(format!("--{flag}={value}"));
+            args.push(format!("--{flag}={value}"));
         }
-        words
+        args
     }
 
-    fn runs(&self, runs: bool, failure: Option<CommandFailure>) {
+    fn on_state_change(&self, is_running: bool, failure: Option<CommandFailure>) {
         let now = crate::records::now();
-        self.0.state(|state| {
+        self.0.with_state(|state| {
             let Some(capture) = &mut state.capture else { return };
-            if capture.runs != runs {
-                (capture.runs, capture.since) = (runs, now);
+            if capture.is_running != is_running {
+                (capture.is_running, capture.since) = (is_running, now);
             }
-            capture.starts += u64::from(runs);
+            capture.starts += u64::from(is_running);
             if let Some(failure) = failure {
                 capture.failure = Some((now, failure.reason()));
             }
         });
     }
 
-    fn hear(&self, line: &str) {
-        let Self(ward) = self;
-        if let Some(line) = Line::parse(line) {
-            ward.following.tell(&line);
-            ward.state(|state| state.hear(line, crate::records::now()));
+    fn on_line(&self, line: &str) {
+        let Self(context) = self;
+        if let Some(line) = CaptureLine::parse(line) {
+            context.capture.broadcast(&line);
+            context.with_state(|state| state.apply_line(line, crate::records::now()));
         }
     }
 
-    fn look(&self, running: &Running) {
-        if self.0.following.base_wanted.swap(false, Ordering::AcqRel) {
+    fn on_poll(&self, running: &RunningChild) {
+        if self.0.capture.base_requested.swap(false, Ordering::AcqRel) {
             running.signal(Signal::USR1);
         }
     }

@@ -1,48 +1,48 @@
 //! Periodically lists the restore points of each archive and caches them on the board, so that the
 //! dashboard never waits for storage.
 
-use super::Ward;
-use crate::board::Holding;
+use super::ClusterContext;
+use crate::board::ArchiveListing;
 use crate::config;
-use crate::points::{BasePoint, Points, Span, Stored};
+use crate::points::{ArchivePoints, BasePoint, Span, Stored};
 use crate::records::now;
-use crate::usage::{DayUse, Usage};
+use crate::usage::{DayUse, UsageHistory};
 use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseEntry, Error, Listed, LogRange};
+use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, LogRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between listings of an archive that has no known changes.
-const EVERY: Duration = Duration::from_secs(300);
+const LIST_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum ratio of the listing interval to the duration of a listing. Bounds the load for large
 /// archives.
-const PART: u32 = 20;
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LIST_PAUSE_RATIO: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Unused bytes are computed only for archives with at most this many base backups.
-const DEAD_OF_MAX: usize = 1000;
+const UNUSED_SCAN_BASES_MAX: usize = 1000;
 
 /// Prefix of the archive objects that belong to timelines.
 const TIMELINES: &str = "timelines";
 
-pub(super) fn run(ward: &Arc<Ward>) {
-    let mut looked: BTreeMap<&str, Looked> = BTreeMap::new();
-    let mut usage = Usage::read(ward.directory.join("usage.json"));
+pub(super) fn run(context: &Arc<ClusterContext>) {
+    let mut looked: BTreeMap<&str, ListingCache> = BTreeMap::new();
+    let mut usage = UsageHistory::read(context.directory.join("usage.json"));
     loop {
-        for archive in &ward.cluster.archives {
+        for archive in &context.cluster.archives {
             let looked = looked.entry(&archive.place).or_default();
-            let heard = heard(ward, &archive.place);
-            if looked.is_due(heard, Instant::now()) {
+            let changes = change_counter(context, &archive.place);
+            if looked.is_due(changes, Instant::now()) {
                 let began = Instant::now();
-                look(ward, archive, looked, &mut usage);
-                looked.last = Some((began, began.elapsed(), heard));
+                refresh_listing(context, archive, looked, &mut usage);
+                looked.last = Some((began, began.elapsed(), changes));
             }
-            if ward.stop.is_set() {
+            if context.stop.is_set() {
                 return;
             }
         }
-        if ward.stop.wait(LOOK_EVERY) {
+        if context.stop.wait(POLL_INTERVAL) {
             return;
         }
     }
@@ -50,46 +50,51 @@ pub(super) fn run(ward: &Arc<Ward>) {
 
 /// Returns a counter that changes when the archive may have changed: on a base backup, gap, new
 /// timeline or finished job run.
-fn heard(ward: &Ward, place: &str) -> u64 {
-    ward.state(|state| {
+fn change_counter(context: &ClusterContext, place: &str) -> u64 {
+    context.with_state(|state| {
         let told = state
             .archives
             .get(place)
             .map_or(0, |it| it.bases.saturating_add(it.gap_revisions.unsigned_abs()));
-        let histories = state.capture.as_ref().map_or(0, |it| it.histories);
-        let runs = state.jobs.values().flat_map(|job| job.runs.values()).sum::<u64>();
+        let histories = state.capture.as_ref().map_or(0, |it| it.timeline_changes);
+        let runs = state.jobs.values().flat_map(|job| job.run_counts.values()).sum::<u64>();
         told.saturating_add(histories).saturating_add(runs)
     })
 }
 
 /// Data cached between the listings of one archive.
 #[derive(Default)]
-struct Looked {
-    /// Start time and duration of the last listing, and the [`heard`] counter at that time.
+struct ListingCache {
+    /// Start time and duration of the last listing, and the [`change_counter`] counter at that time.
     last: Option<(Instant, Duration, u64)>,
-    points: Arc<Points>,
+    points: Arc<ArchivePoints>,
     /// End times of change log ranges, by last revision. Cached so that an unchanged range is not
     /// read again.
-    ends: BTreeMap<i64, Timestamp>,
+    range_ends: BTreeMap<i64, Timestamp>,
 }
 
-impl Looked {
-    fn is_due(&self, heard: u64, now: Instant) -> bool {
+impl ListingCache {
+    fn is_due(&self, changes: u64, now: Instant) -> bool {
         let Some((last, took, known)) = self.last else { return true };
-        let rest = took.saturating_mul(PART);
-        let every = if heard == known { EVERY.max(rest) } else { rest };
-        now.duration_since(last) >= every.max(LOOK_EVERY)
+        let rest = took.saturating_mul(LIST_PAUSE_RATIO);
+        let every = if changes == known { LIST_INTERVAL.max(rest) } else { rest };
+        now.duration_since(last) >= every.max(POLL_INTERVAL)
     }
 }
 
-fn look(ward: &Ward, archive: &config::Archive, looked: &mut Looked, usage: &mut Usage) {
-    let opened = ward.open(archive);
+fn refresh_listing(
+    context: &ClusterContext,
+    archive: &config::Archive,
+    looked: &mut ListingCache,
+    usage: &mut UsageHistory,
+) {
+    let opened = context.open_archive(archive);
     let found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
-        read(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
+        list_restore_points(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
     });
     let (is_listed, now) = (found.is_ok(), now());
-    ward.state(|state| {
-        let holding: &mut Holding = state.holdings.entry(archive.place.clone()).or_default();
+    context.with_state(|state| {
+        let holding: &mut ArchiveListing = state.listings.entry(archive.place.clone()).or_default();
         match found {
             Ok(points) => {
                 looked.points = Arc::new(points);
@@ -103,35 +108,45 @@ fn look(ward: &Ward, archive: &config::Archive, looked: &mut Looked, usage: &mut
         }
     });
     if let (true, Ok(opened)) = (is_listed, opened) {
-        remember(ward, &archive.place, &opened, looked, usage);
+        record_usage(context, &archive.place, &opened, looked, usage);
     }
 }
 
 /// Records the archive's storage usage for today.
-fn remember(ward: &Ward, place: &str, archive: &Archive, looked: &Looked, usage: &mut Usage) {
+fn record_usage(
+    context: &ClusterContext,
+    place: &str,
+    archive: &Archive,
+    looked: &ListingCache,
+    usage: &mut UsageHistory,
+) {
     let (today, points) = (now().strftime("%Y-%m-%d").to_string(), &looked.points);
     // Computing unused bytes reads every restore point, so try at most once a day, and only for
     // small enough archives.
-    let dead = match usage.of(place).get(&today) {
+    let dead = match usage.for_archive(place).get(&today) {
         Some(day) => day.dead,
-        None if points.bases.len() > DEAD_OF_MAX => None,
-        None => rekindle_archive::dead(archive, &|| ward.stop.is_set()).ok().flatten(),
+        None if points.bases.len() > UNUSED_SCAN_BASES_MAX => None,
+        None => rekindle_archive::dead(archive, &|| context.stop.is_set()).ok().flatten(),
     };
     let size = points.bases.last().map_or(0, |base| base.size);
     // If the file cannot be written, the usage stays in memory until the agent exits.
-    let _ = usage.note(place, &today, DayUse { stored: points.stored.total(), size, dead });
-    ward.state(|state| {
-        state.holdings.entry(place.to_owned()).or_default().days = Arc::new(usage.of(place));
+    let _ = usage.record(place, &today, DayUse { stored: points.stored.total(), size, dead });
+    context.with_state(|state| {
+        state.listings.entry(place.to_owned()).or_default().daily_usage =
+            Arc::new(usage.for_archive(place));
     });
 }
 
 /// Lists an archive's restore points. Only base backups that are new since the last listing are
 /// read.
-fn read(archive: &Archive, looked: &mut Looked) -> Result<Points, Error> {
+fn list_restore_points(
+    archive: &Archive,
+    looked: &mut ListingCache,
+) -> Result<ArchivePoints, Error> {
     let listed = archive.store().list(TIMELINES)?;
     let mut stored = Stored::default();
     listed.iter().for_each(|found| stored.add(&found.name, found.bytes));
-    let names: BTreeMap<u64, Listed> = listed
+    let names: BTreeMap<u64, ListedObject> = listed
         .into_iter()
         .filter(|found| found.name.ends_with(".base"))
         .map(|found| (id_of(&found.name), found))
@@ -140,27 +155,27 @@ fn read(archive: &Archive, looked: &mut Looked) -> Result<Points, Error> {
         looked.points.bases.iter().filter(|base| names.contains_key(&base.id)).copied().collect();
     let known: std::collections::BTreeSet<_> = bases.iter().map(|base| base.id).collect();
     let new = names.iter().filter(|(id, _)| !known.contains(id)).map(|(_, found)| found.clone());
-    let new = archive.list_of(new.collect())?;
+    let new = archive.read_base_headers(new.collect())?;
     bases.extend(new.bases.iter().map(point_of));
     bases.sort_by_key(|base| (base.at, base.revision));
     let mut ends = BTreeMap::new();
     let mut spans = Vec::new();
-    for range in archive.log()? {
+    for range in archive.log_ranges()? {
         let Some((first, last)) = within(&bases, &range) else { continue };
         let revision = range.last.get().max(last.revision);
-        let to = match looked.ends.get(&revision) {
+        let to = match looked.range_ends.get(&revision) {
             Some(to) => *to,
-            None => end_of(archive, names.get(&last.id))?.unwrap_or(last.at),
+            None => log_end_time(archive, names.get(&last.id))?.unwrap_or(last.at),
         };
         ends.insert(revision, to);
         let to = to.max(last.at);
         spans.push(Span { from: first.at, to, first: first.revision, last: revision });
     }
     spans.sort_by_key(|span| span.from);
-    looked.ends = ends;
-    let (unreadable, sealed) = (new.unreadable.len(), archive.is_sealed());
+    looked.range_ends = ends;
+    let (unreadable, sealed) = (new.unreadable.len(), archive.is_encrypted());
     let bases = Arc::new(bases);
-    Ok(Points { bases, spans, stored, unreadable, sealed })
+    Ok(ArchivePoints { bases, spans, stored, unreadable, is_encrypted: sealed })
 }
 
 /// Returns the first and last base backup from which the change log `range` continues.
@@ -173,11 +188,14 @@ fn within(bases: &[BasePoint], range: &LogRange) -> Option<(BasePoint, BasePoint
 }
 
 /// Returns the time of the last revision in the change log that follows `base`.
-fn end_of(archive: &Archive, base: Option<&Listed>) -> Result<Option<Timestamp>, Error> {
+fn log_end_time(
+    archive: &Archive,
+    base: Option<&ListedObject>,
+) -> Result<Option<Timestamp>, Error> {
     let Some(base) = base else { return Ok(None) };
-    let listing = archive.list_of(vec![base.clone()])?;
+    let listing = archive.read_base_headers(vec![base.clone()])?;
     let Some(entry) = listing.bases.first() else { return Ok(None) };
-    let newest = archive.following(entry)?.newest()?;
+    let newest = archive.log_after(entry)?.newest()?;
     Ok(newest.and_then(|newest| time_of(newest.at)))
 }
 
@@ -185,11 +203,11 @@ fn point_of(base: &BaseEntry) -> BasePoint {
     let facts = &base.header.facts;
     BasePoint {
         id: id_of(&base.name),
-        at: time_of(facts.state).unwrap_or_default(),
+        at: time_of(facts.state_at).unwrap_or_default(),
         revision: facts.last.get(),
         size: facts.logical_bytes,
         new_bytes: facts.new_bytes.saturating_add(base.bytes),
-        erased: facts.erased,
+        erased: facts.has_erased,
     }
 }
 

@@ -10,18 +10,18 @@ mod requests;
 mod staying;
 mod unattended;
 
-pub use requests::{Pause, Request, pause, resume};
+pub use requests::{JobRequest, Pause, pause, resume};
 
-use crate::alarms::{Alarm, Key, alarms};
-use crate::board::{Board, CaptureState, ClusterState, JobState};
-use crate::child::{Program, Stop};
+use crate::alarms::{Alarm, AlertKey, firing_alerts};
+use crate::board::{AgentState, CaptureState, ClusterState, JobState};
+use crate::child::{Program, StopSignal};
 use crate::config::{self, Cluster, Config};
 use crate::diagnostics::{LogLevel, LogMessage};
 use crate::health::Health;
 use crate::jobs::{Job, Lane, jobs_of};
 use crate::notify::Notifier;
 use crate::records;
-use following::Following;
+use following::CaptureControl;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
 use std::collections::BTreeMap;
@@ -35,9 +35,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Interval of the main loop.
-const TICK: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a thread's work is restarted after a panic.
-const AFTER_PANIC: Duration = Duration::from_secs(30);
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
@@ -55,13 +55,13 @@ pub enum Error {
     },
     /// Another agent holds the state directory. Two agents would run every job twice.
     #[error("state directory {path} is in use by another agent")]
-    AtWork {
+    StateLocked {
         /// The state directory.
         path: String,
     },
     /// The local store of job runs cannot be opened.
     #[error(transparent)]
-    Records(#[from] rekindle_archive::StoreFault),
+    Records(#[from] rekindle_archive::StoreError),
     /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
@@ -91,7 +91,7 @@ pub enum Level {
     /// A problem that is retried or worked around.
     Warning,
     /// An alert started firing.
-    Alarm,
+    Alert,
 }
 
 /// Receives log messages.
@@ -103,11 +103,11 @@ pub type OpenArchive =
     Arc<dyn Fn(&config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
 
 /// The dependencies with which an agent is started.
-pub struct Agent {
+pub struct AgentOptions {
     /// Loads the configuration, and returns it with its source text.
-    pub load: Box<dyn Fn() -> Result<(Config, String), String>>,
+    pub load_config: Box<dyn Fn() -> Result<(Config, String), String>>,
     /// Opens the archives in which job runs are stored.
-    pub open: OpenArchive,
+    pub open_archive: OpenArchive,
     /// Path of the `rekindle` executable.
     pub program: PathBuf,
     /// Host name, for display.
@@ -118,7 +118,7 @@ pub struct Agent {
 
 /// Flags that signal handlers set to control the agent.
 #[derive(Clone, Copy, Debug)]
-pub struct Signals<'a> {
+pub struct AgentSignals<'a> {
     /// Requests shutdown.
     pub stop: &'a AtomicBool,
     /// Requests a reload of the configuration.
@@ -127,53 +127,53 @@ pub struct Signals<'a> {
 
 /// The status board, shared between threads.
 #[derive(Clone, Debug)]
-pub struct Shared(Arc<Mutex<Board>>);
+pub struct SharedState(Arc<Mutex<AgentState>>);
 
-impl Shared {
+impl SharedState {
     /// Wraps a board for sharing.
     #[must_use]
-    pub fn new(board: Board) -> Self {
+    pub fn new(board: AgentState) -> Self {
         Self(Arc::new(Mutex::new(board)))
     }
 
     /// Locks the board.
-    pub fn board(&self) -> MutexGuard<'_, Board> {
+    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `look` on a cluster's state, which is created if it is missing.
-    fn of<T>(&self, cluster: &str, look: impl FnOnce(&mut ClusterState) -> T) -> T {
-        look(self.board().clusters.entry(cluster.to_owned()).or_default())
+    fn with_cluster<T>(&self, cluster: &str, access: impl FnOnce(&mut ClusterState) -> T) -> T {
+        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
     }
 }
 
 /// The context that the threads of one cluster share.
-struct Ward {
+struct ClusterContext {
     cluster: Cluster,
     jobs: Vec<Job>,
     program: Program,
-    agent: records::Agent,
+    agent: records::AgentIdentity,
     /// Job runs of this agent, stored locally.
-    own: Store,
+    local_records: Store,
     /// Local copies of other agents' job runs. Used only for display, never for scheduling.
-    heard: Store,
+    remote_records: Store,
     /// Job runs of this agent that are not in the archives yet.
-    owed: keeping::Owed,
-    away: keeping::Away,
-    keep_records: keeping::HowLong,
-    open: OpenArchive,
+    pending_records: keeping::PendingRecords,
+    unreachable: keeping::UnreachableArchives,
+    history_retention: keeping::HistoryRetention,
+    open_archive: OpenArchive,
     spool: PathBuf,
     /// The cluster's state directory on this host.
     directory: PathBuf,
-    shared: Shared,
-    stop: Stop,
+    shared: SharedState,
+    stop: StopSignal,
     log: Log,
-    following: Arc<Following>,
-    requests: requests::Requests,
+    capture: Arc<CaptureControl>,
+    requests: requests::RequestQueue,
 }
 
-impl Ward {
-    fn say(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
+impl ClusterContext {
+    fn log(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
         let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
         (self.log)(LogLine { level, cluster, job, text: text.into() });
     }
@@ -183,95 +183,95 @@ impl Ward {
     fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
         let cluster = self.cluster.name.as_str();
         match level {
-            LogLevel::Error | LogLevel::Warn => self.say(Level::Warning, job, message),
-            LogLevel::Info => self.say(Level::Info, job, message),
+            LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
+            LogLevel::Info => self.log(Level::Info, job, message),
             LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
             LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
         }
     }
 
     /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
-    fn open(&self, archive: &config::Archive) -> Result<Archive, String> {
-        if let Some(why) = self.away.why(&archive.place, Instant::now()) {
+    fn open_archive(&self, archive: &config::Archive) -> Result<Archive, String> {
+        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
             return Err(why);
         }
         let began = Instant::now();
-        let opened = (self.open)(archive, &self.spool);
+        let opened = (self.open_archive)(archive, &self.spool);
         if let Err(why) = &opened {
-            self.away.add(&archive.place, why, began.elapsed(), Instant::now());
+            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
         }
         opened
     }
 
-    fn state<T>(&self, look: impl FnOnce(&mut ClusterState) -> T) -> T {
-        self.shared.of(&self.cluster.name, look)
+    fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {
+        self.shared.with_cluster(&self.cluster.name, access)
     }
 }
 
 /// A cluster and its running threads.
-struct Guarded {
+struct SupervisedCluster {
     cluster: Cluster,
-    stop: Stop,
+    stop: StopSignal,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Guarded {
-    fn is_over(&self) -> bool {
+impl SupervisedCluster {
+    fn is_finished(&self) -> bool {
         self.threads.iter().all(JoinHandle::is_finished)
     }
 }
 
 /// A running agent.
-pub struct Guard {
-    agent: Agent,
+pub struct Supervisor {
+    options: AgentOptions,
     config: Config,
-    who: records::Agent,
-    shared: Shared,
-    guarded: Vec<Guarded>,
+    identity: records::AgentIdentity,
+    shared: SharedState,
+    clusters: Vec<SupervisedCluster>,
     /// Clusters whose threads are stopping. A cluster is restarted only after they have exited.
-    ending: Vec<Guarded>,
+    stopping: Vec<SupervisedCluster>,
     notifier: Notifier,
-    keep_records: keeping::HowLong,
-    raised: BTreeMap<Key, Alarm>,
+    history_retention: keeping::HistoryRetention,
+    firing: BTreeMap<AlertKey, Alarm>,
     _lock: File,
 }
 
-impl Guard {
+impl Supervisor {
     /// Loads the configuration and starts the threads of its clusters.
     ///
     /// # Errors
     /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
     /// retried.
-    pub fn begin(agent: Agent) -> Result<Self, Error> {
-        let (config, text) = (agent.load)().map_err(Error::Configuration)?;
+    pub fn start(agent: AgentOptions) -> Result<Self, Error> {
+        let (config, text) = (agent.load_config)().map_err(Error::Configuration)?;
         make_directory(&config.state)?;
         let lock = lock(&config.state)?;
-        keep(&config, &text)?;
-        let id = own_id(&config.state)?;
-        let who = records::Agent { id, host: agent.host.clone() };
-        let shared = Shared::new(Board::new(records::now()));
-        shared.board().http = Arc::new(config.http.clone());
+        save_config(&config, &text)?;
+        let id = load_agent_id(&config.state)?;
+        let who = records::AgentIdentity { id, host: agent.host.clone() };
+        let shared = SharedState::new(AgentState::new(records::now()));
+        shared.lock().http = Arc::new(config.http.clone());
         let notifier = Notifier::start(&config, Arc::clone(&agent.log))?;
-        let keep_records = keeping::HowLong::new(config.keep_records.0);
+        let keep_records = keeping::HistoryRetention::new(config.keep_records.0);
         let mut guard = Self {
-            agent,
+            options: agent,
             config,
-            who,
+            identity: who,
             shared,
-            guarded: Vec::new(),
-            ending: Vec::new(),
+            clusters: Vec::new(),
+            stopping: Vec::new(),
             notifier,
-            keep_records,
-            raised: BTreeMap::new(),
+            history_retention: keep_records,
+            firing: BTreeMap::new(),
             _lock: lock,
         };
-        guard.begin_missing();
+        guard.start_missing_clusters();
         Ok(guard)
     }
 
     /// The agent's status board.
     #[must_use]
-    pub fn shared(&self) -> Shared {
+    pub fn shared(&self) -> SharedState {
         self.shared.clone()
     }
 
@@ -279,204 +279,204 @@ impl Guard {
     /// shows that the main loop is alive.
     ///
     /// Failures are logged and retried.
-    pub fn run(mut self, signals: Signals<'_>, mut tick: impl FnMut(&[Alarm])) {
+    pub fn run(mut self, signals: AgentSignals<'_>, mut tick: impl FnMut(&[Alarm])) {
         while !signals.stop.load(Ordering::Relaxed) {
             if signals.reload.swap(false, Ordering::Relaxed) {
                 self.reload();
             }
-            self.ending.retain(|ending| !ending.is_over());
-            self.begin_missing();
-            self.look_at_pauses();
+            self.stopping.retain(|ending| !ending.is_finished());
+            self.start_missing_clusters();
+            self.refresh_pauses();
             let now = records::now();
             // A removed cluster may have written to the board while it was stopping.
             let is_guarded = |name: &String| self.config.cluster(Some(name)).is_some();
-            self.shared.board().clusters.retain(|name, _| is_guarded(name));
-            let mut found = alarms(&self.shared.board(), &self.config, now);
-            found.retain(|alarm| !alarm.muted || self.raised.contains_key(&alarm.key()));
-            self.tell(&found, now);
+            self.shared.lock().clusters.retain(|name, _| is_guarded(name));
+            let mut found = firing_alerts(&self.shared.lock(), &self.config, now);
+            found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
+            self.report_alerts(&found, now);
             tick(&found);
-            self.shared.board().alarms = found;
-            std::thread::park_timeout(TICK);
+            self.shared.lock().alerts = found;
+            std::thread::park_timeout(TICK_INTERVAL);
         }
-        self.end();
+        self.shutdown();
     }
 
-    fn say(&self, level: Level, text: impl Into<String>) {
-        (self.agent.log)(LogLine { level, cluster: None, job: None, text: text.into() });
+    fn log(&self, level: Level, text: impl Into<String>) {
+        (self.options.log)(LogLine { level, cluster: None, job: None, text: text.into() });
     }
 
     /// Starts each configured cluster that is neither running nor still stopping.
-    fn begin_missing(&mut self) {
+    fn start_missing_clusters(&mut self) {
         for cluster in &self.config.clusters {
-            let is_it = |it: &Guarded| it.cluster.name == cluster.name;
-            if self.guarded.iter().any(is_it) || self.ending.iter().any(is_it) {
+            let is_it = |it: &SupervisedCluster| it.cluster.name == cluster.name;
+            if self.clusters.iter().any(is_it) || self.stopping.iter().any(is_it) {
                 continue;
             }
-            let (cluster, stop, threads) = (cluster.clone(), Stop::default(), Vec::new());
-            let mut guarded = Guarded { cluster, stop, threads };
-            match self.guard(&mut guarded) {
-                Ok(()) => self.guarded.push(guarded),
-                Err(fault) => {
+            let (cluster, stop, threads) = (cluster.clone(), StopSignal::default(), Vec::new());
+            let mut supervised = SupervisedCluster { cluster, stop, threads };
+            match self.start_cluster(&mut supervised) {
+                Ok(()) => self.clusters.push(supervised),
+                Err(message) => {
                     // A failure to start one cluster must not affect the others.
-                    let (since, fault) = (records::now(), fault.to_string());
-                    self.shared.of(&guarded.cluster.name, |state| {
-                        state.unguarded.get_or_insert((since, String::new())).1 = fault;
+                    let (since, message) = (records::now(), message.to_string());
+                    self.shared.with_cluster(&supervised.cluster.name, |state| {
+                        state.start_error.get_or_insert((since, String::new())).1 = message;
                     });
-                    guarded.stop.set();
-                    self.ending.push(guarded);
+                    supervised.stop.set();
+                    self.stopping.push(supervised);
                 }
             }
         }
     }
 
     /// Starts the threads of a cluster. After a failure, some of them may be running.
-    fn guard(&self, guarded: &mut Guarded) -> Result<(), Error> {
-        let Guarded { cluster, stop, threads } = guarded;
-        let directory = self.config.state_of(cluster);
+    fn start_cluster(&self, supervised: &mut SupervisedCluster) -> Result<(), Error> {
+        let SupervisedCluster { cluster, stop, threads } = supervised;
+        let directory = self.config.state_dir_of(cluster);
         make_directory(&directory)?;
-        let heard = directory.join(records::HEARD);
+        let heard = directory.join(records::REMOTE_RECORDS_DIR);
         make_directory(&heard)?;
         let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
         for job in &mut jobs {
             // Spreads the start times of hosts that have the same configuration.
-            job.spread = format!("{}/{}", self.who.id, job.spread);
+            job.jitter_seed = format!("{}/{}", self.identity.id, job.jitter_seed);
         }
         let also = [
             "--config".to_owned(),
-            kept(&self.config.state).display().to_string(),
+            saved_config_path(&self.config.state).display().to_string(),
             "--config-cluster".to_owned(),
             cluster.name.clone(),
             "--write-out=json".to_owned(),
         ];
-        let ward = Ward {
+        let context = ClusterContext {
             jobs,
-            program: Program { path: self.agent.program.clone(), also: also.into() },
-            agent: self.who.clone(),
-            own: Store::directory(&directory)?,
-            heard: Store::directory(&heard)?,
-            owed: keeping::Owed::default(),
-            away: keeping::Away::default(),
-            keep_records: self.keep_records.clone(),
-            open: Arc::clone(&self.agent.open),
-            spool: self.config.spool_of(cluster),
+            program: Program { path: self.options.program.clone(), extra_args: also.into() },
+            agent: self.identity.clone(),
+            local_records: Store::directory(&directory)?,
+            remote_records: Store::directory(&heard)?,
+            pending_records: keeping::PendingRecords::default(),
+            unreachable: keeping::UnreachableArchives::default(),
+            history_retention: self.history_retention.clone(),
+            open_archive: Arc::clone(&self.options.open_archive),
+            spool: self.config.spool_dir_of(cluster),
             shared: self.shared.clone(),
             stop: stop.clone(),
-            log: Arc::clone(&self.agent.log),
-            following: Arc::default(),
-            requests: requests::Requests::of(&directory),
+            log: Arc::clone(&self.options.log),
+            capture: Arc::default(),
+            requests: requests::RequestQueue::new(&directory),
             directory,
             cluster: cluster.clone(),
         };
-        let paused = self.pause_of(cluster, records::now());
-        let begun = ClusterState { paused, ..begun(&ward) };
-        ward.state(|state| *state = begun.after(state));
-        let ward = Arc::new(ward);
-        if cluster.is_followed() {
-            threads.push(thread("capture", &ward, following::run)?);
+        let paused = self.pause_reason(cluster, records::now());
+        let begun = ClusterState { paused, ..initial_state(&context) };
+        context.with_state(|state| *state = begun.carry_over_from(state));
+        let context = Arc::new(context);
+        if cluster.has_capture() {
+            threads.push(thread("capture", &context, following::run)?);
         }
         if !cluster.archives.is_empty() {
-            threads.push(thread("listing", &ward, listing::run)?);
+            threads.push(thread("listing", &context, listing::run)?);
         }
         if cluster.check.enabled {
-            threads.push(thread("health-check", &ward, health::run)?);
+            threads.push(thread("health-check", &context, health::run)?);
         }
         if cluster.unattended.is_some() {
-            threads.push(thread("auto-recovery", &ward, unattended::run)?);
+            threads.push(thread("auto-recovery", &context, unattended::run)?);
         }
-        for lane in [Lane::Base, Lane::Save, Lane::Keep] {
-            threads.push(thread("jobs", &ward, move |ward| lane::run(ward, lane))?);
+        for lane in [Lane::Base, Lane::Snapshot, Lane::Maintenance] {
+            threads.push(thread("jobs", &context, move |context| lane::run(context, lane))?);
         }
         Ok(())
     }
 
     /// Applies a changed configuration. If that fails, logs the reason and keeps the current one.
     fn reload(&mut self) {
-        let fault = match self.changed() {
-            Err(fault) => {
-                self.say(Level::Warning, &*fault);
+        let message = match self.load_changed_config() {
+            Err(message) => {
+                self.log(Level::Warning, &*message);
                 // Stops the notifiers that were started for the rejected configuration.
                 let _ = self.notifier.configure(&self.config);
-                Some((records::now(), fault))
+                Some((records::now(), message))
             }
             Ok(config) => {
-                self.take(config);
+                self.apply_config(config);
                 None
             }
         };
-        self.shared.board().config_fault = fault;
+        self.shared.lock().config_error = message;
     }
 
     /// Loads the new configuration, and performs every step of a reload that can fail.
-    fn changed(&mut self) -> Result<Config, String> {
-        let (config, text) = (self.agent.load)().map_err(|fault| {
-            format!("cannot reload the configuration, because it is invalid: {fault}")
+    fn load_changed_config(&mut self) -> Result<Config, String> {
+        let (config, text) = (self.options.load_config)().map_err(|message| {
+            format!("cannot reload the configuration, because it is invalid: {message}")
         })?;
         if config.state != self.config.state || config.listen != self.config.listen {
-            self.say(
+            self.log(
                 Level::Warning,
                 "changes to stateDir and listen take effect only after the agent is restarted",
             );
         }
         if config.http.tls != self.config.http.tls {
-            self.say(
+            self.log(
                 Level::Warning,
                 "changes to http.tls take effect only after the agent is restarted",
             );
         }
         let config = Config { state: self.config.state.clone(), ..config };
-        self.notifier.configure(&config).map_err(|fault| {
-            format!("cannot start the threads that send alert notifications: {fault}")
+        self.notifier.configure(&config).map_err(|message| {
+            format!("cannot start the threads that send alert notifications: {message}")
         })?;
-        keep(&config, &text).map_err(|fault| {
-            format!("cannot save a copy of the reloaded configuration: {fault}")
+        save_config(&config, &text).map_err(|message| {
+            format!("cannot save a copy of the reloaded configuration: {message}")
         })?;
         Ok(config)
     }
 
-    fn take(&mut self, config: Config) {
-        let (stay, go): (Vec<_>, Vec<_>) = std::mem::take(&mut self.guarded)
+    fn apply_config(&mut self, config: Config) {
+        let (stay, go): (Vec<_>, Vec<_>) = std::mem::take(&mut self.clusters)
             .into_iter()
-            .partition(|guarded| config.clusters.contains(&guarded.cluster));
-        self.guarded = stay;
-        for guarded in go {
-            guarded.stop.set();
-            let is_kept = config.clusters.iter().any(|it| it.name == guarded.cluster.name);
+            .partition(|supervised| config.clusters.contains(&supervised.cluster));
+        self.clusters = stay;
+        for supervised in go {
+            supervised.stop.set();
+            let is_kept = config.clusters.iter().any(|it| it.name == supervised.cluster.name);
             if !is_kept {
-                self.shared.board().clusters.remove(&guarded.cluster.name);
+                self.shared.lock().clusters.remove(&supervised.cluster.name);
             }
-            self.say(
+            self.log(
                 Level::Info,
                 format!(
                     "the configuration of cluster {} changed; stopping its \
                                            tasks to apply the change",
-                    guarded.cluster.name
+                    supervised.cluster.name
                 ),
             );
-            self.ending.push(guarded);
+            self.stopping.push(supervised);
         }
         // The retention of job runs also applies to clusters that are not restarted.
-        self.keep_records.set(config.keep_records.0);
-        self.shared.board().http = Arc::new(config.http.clone());
+        self.history_retention.set(config.keep_records.0);
+        self.shared.lock().http = Arc::new(config.http.clone());
         self.config = config;
-        self.say(Level::Info, "reloaded the configuration");
+        self.log(Level::Info, "reloaded the configuration");
     }
 
     /// The reason why a cluster is paused, or `None` if it is not paused.
-    fn pause_of(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
+    fn pause_reason(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
         let told = || {
-            let own = Pause::read(&self.config.state_of(cluster), now);
+            let own = Pause::read(&self.config.state_dir_of(cluster), now);
             own.or_else(|| Pause::read(&self.config.state, now)).map(|pause| pause.to_string())
         };
         cluster.paused.clone().or_else(told)
     }
 
-    fn look_at_pauses(&self) {
+    fn refresh_pauses(&self) {
         let now = records::now();
         for cluster in &self.config.clusters {
-            let paused = self.pause_of(cluster, now);
-            self.shared.of(&cluster.name, |state| {
+            let paused = self.pause_reason(cluster, now);
+            self.shared.with_cluster(&cluster.name, |state| {
                 if state.paused.is_some() && paused.is_none() {
-                    state.resumed = Some(now);
+                    state.resumed_at = Some(now);
                 }
                 state.paused = paused;
             });
@@ -484,36 +484,36 @@ impl Guard {
     }
 
     /// Logs and sends the alerts that started firing or were resolved.
-    fn tell(&mut self, found: &[Alarm], now: Timestamp) {
+    fn report_alerts(&mut self, found: &[Alarm], now: Timestamp) {
         let found: BTreeMap<_, _> =
             found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
         for (key, alarm) in &found {
-            if !self.raised.contains_key(key) {
+            if !self.firing.contains_key(key) {
                 let Alarm { name, subject, summary, remedy, .. } = alarm;
                 let subject =
                     if subject.is_empty() { String::new() } else { format!(" {subject}") };
                 let text = format!("{name}{subject}: {summary}. What to do: {remedy}");
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
-                (self.agent.log)(LogLine { level: Level::Alarm, cluster, job: None, text });
+                (self.options.log)(LogLine { level: Level::Alert, cluster, job: None, text });
             }
         }
-        for (key, alarm) in &self.raised {
+        for (key, alarm) in &self.firing {
             if !found.contains_key(key) {
                 let text = format!("alert resolved: {} {}", alarm.name, alarm.subject);
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
-                (self.agent.log)(LogLine { level: Level::Info, cluster, job: None, text });
+                (self.options.log)(LogLine { level: Level::Info, cluster, job: None, text });
             }
         }
-        self.notifier.tell(&found.values().cloned().collect::<Vec<_>>(), now);
-        self.raised = found;
+        self.notifier.notify(&found.values().cloned().collect::<Vec<_>>(), now);
+        self.firing = found;
     }
 
     /// Stops all clusters and waits for their threads.
-    fn end(&mut self) {
-        let all: Vec<_> = self.guarded.drain(..).chain(self.ending.drain(..)).collect();
-        all.iter().for_each(|guarded| guarded.stop.set());
-        for guarded in all {
-            for thread in guarded.threads {
+    fn shutdown(&mut self) {
+        let all: Vec<_> = self.clusters.drain(..).chain(self.stopping.drain(..)).collect();
+        all.iter().for_each(|supervised| supervised.stop.set());
+        for supervised in all {
+            for thread in supervised.threads {
                 let _ = thread.join();
             }
         }
@@ -521,13 +521,14 @@ impl Guard {
 }
 
 /// The initial state of a cluster, rebuilt from the stored job runs.
-fn begun(ward: &Ward) -> ClusterState {
+fn initial_state(context: &ClusterContext) -> ClusterState {
     let now = records::now();
-    let cluster = &ward.cluster;
+    let cluster = &context.cluster;
     // No time limit: each job's last run is kept beyond the retention period.
-    let records = records::newest(&ward.own, &cluster.name, Timestamp::UNIX_EPOCH);
+    let records =
+        records::latest_per_job(&context.local_records, &cluster.name, Timestamp::UNIX_EPOCH);
     let records = records.unwrap_or_default();
-    let mut jobs: BTreeMap<_, _> = ward
+    let mut jobs: BTreeMap<_, _> = context
         .jobs
         .iter()
         .map(|job| {
@@ -548,85 +549,85 @@ fn begun(ward: &Ward) -> ClusterState {
     for record in records {
         if let Some(job) = jobs.get_mut(&record.job) {
             job.slot = job.slot.max(Some(record.slot));
-            job.hear(record.not_later_than(now), false);
+            job.apply_record(record.not_later_than(now), false);
         }
     }
-    for drill in drills(ward, now) {
+    for drill in recent_drills(context, now) {
         if let Some(job) = jobs.get_mut(&drill.job) {
-            job.remember(&drill);
+            job.record_outcome(&drill);
         }
     }
     ClusterState {
         cluster: Some(Arc::new(cluster.clone())),
         health: Health::default(),
         paused: None,
-        resumed: None,
-        capture: cluster.is_followed().then(|| CaptureState::new(now)),
+        resumed_at: None,
+        capture: cluster.has_capture().then(|| CaptureState::new(now)),
         archives: cluster
             .archives
             .iter()
-            .filter(|_| cluster.is_followed())
+            .filter(|_| cluster.has_capture())
             .map(|archive| (archive.place.clone(), crate::board::ArchiveState::default()))
             .collect(),
-        holdings: BTreeMap::new(),
-        surroundings: Vec::new(),
-        unguarded: None,
-        unattended: None,
+        listings: BTreeMap::new(),
+        risks: Vec::new(),
+        start_error: None,
+        auto_recovery: None,
         jobs,
     }
 }
 
 /// The drills of the last month, which the restore point timeline shows.
-fn drills(ward: &Ward, now: Timestamp) -> Vec<records::Record> {
+fn recent_drills(context: &ClusterContext, now: Timestamp) -> Vec<records::Record> {
     let month = SignedDuration::from_hours(31 * 24);
-    let wanted = records::Wanted {
+    let wanted = records::RecordFilter {
         job: Some("drill-".to_owned()),
         outcome: None,
         from: now.checked_sub(month).unwrap_or(Timestamp::UNIX_EPOCH),
         to: now,
         limit: 500,
     };
-    let found = records::known(&ward.directory, &ward.cluster.name, &wanted);
+    let found = records::query_merged(&context.directory, &context.cluster.name, &wanted);
     found.map(|(drills, _)| drills).unwrap_or_default()
 }
 
 /// Starts a thread for a cluster. If `work` panics, the panic is logged and `work` is restarted.
 fn thread(
     name: &'static str,
-    ward: &Arc<Ward>,
-    work: impl Fn(&Arc<Ward>) + Send + 'static,
+    context: &Arc<ClusterContext>,
+    work: impl Fn(&Arc<ClusterContext>) + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    let ward = Arc::clone(ward);
+    let context = Arc::clone(context);
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         loop {
-            if crate::panics::catch(|| work(&ward)).is_ok() {
+            if crate::panics::catch(|| work(&context)).is_ok() {
                 return;
             }
-            ward.say(
+            context.log(
                 Level::Warning,
                 None,
                 format!("internal error: the {name} thread panicked and will be restarted"),
             );
-            if ward.stop.wait(AFTER_PANIC) {
+            if context.stop.wait(PANIC_RESTART_DELAY) {
                 return;
             }
         }
     })
 }
 
-fn at<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
+fn state_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
     move |cause| Error::State { doing, path: path.display().to_string(), cause }
 }
 
 /// Path of the agent's copy of its active configuration. Child commands use the copy, so later
 /// changes to the original file do not affect them.
 #[must_use]
-pub fn kept(state: &Path) -> PathBuf {
+pub fn saved_config_path(state: &Path) -> PathBuf {
     state.join("config.yaml")
 }
 
-fn keep(config: &Config, text: &str) -> Result<(), Error> {
-    let path = kept(&config.state);
+fn save_config(config: &Config, text: &str) -> Result<(), Error> {
+    let path = saved_config_path(&config.state);
     // Skipping an identical write lets the agent start on a full disk.
     if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
         return Ok(());
@@ -634,29 +635,29 @@ fn keep(config: &Config, text: &str) -> Result<(), Error> {
     let part = path.with_extension("part");
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
-    let mut file = file.map_err(at("opening", &part))?;
-    file.write_all(text.as_bytes()).map_err(at("writing", &part))?;
-    std::fs::rename(&part, &path).map_err(at("writing", &path))
+    let mut file = file.map_err(state_error("opening", &part))?;
+    file.write_all(text.as_bytes()).map_err(state_error("writing", &part))?;
+    std::fs::rename(&part, &path).map_err(state_error("writing", &path))
 }
 
 fn make_directory(path: &Path) -> Result<(), Error> {
     let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(at("creating", path))
+    builder.recursive(true).mode(0o700).create(path).map_err(state_error("creating", path))
 }
 
 fn lock(state: &Path) -> Result<File, Error> {
     let path = state.join("agent.lock");
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = file.map_err(at("opening", &path))?;
+    let file = file.map_err(state_error("opening", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(_) => Err(Error::AtWork { path: state.display().to_string() }),
+        Err(_) => Err(Error::StateLocked { path: state.display().to_string() }),
     }
 }
 
 /// Reads the agent ID from the state directory, or creates a new one.
-fn own_id(state: &Path) -> Result<String, Error> {
+fn load_agent_id(state: &Path) -> Result<String, Error> {
     let path = state.join("agent.id");
     if let Ok(text) = std::fs::read_to_string(&path)
         && text.trim().len() == 16
@@ -666,9 +667,9 @@ fn own_id(state: &Path) -> Result<String, Error> {
     }
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| {
-        at("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
+        state_error("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
     })?;
     let id = format!("{:016x}", u64::from_le_bytes(bytes));
-    std::fs::write(&path, format!("{id}\n")).map_err(at("writing", &path))?;
+    std::fs::write(&path, format!("{id}\n")).map_err(state_error("writing", &path))?;
     Ok(id)
 }

@@ -1,47 +1,47 @@
 //! Supervises the `unattended` process, which takes part in automatic recovery.
 
-use super::Ward;
-use super::staying::{self, Stays};
+use super::ClusterContext;
+use super::staying::{self, SupervisedProcess};
 use crate::child::Program;
 use crate::diagnostics::CommandFailure;
 use crate::records::now;
 use crate::unattended::{Phase, Standing};
 use std::sync::Arc;
 
-struct Part<'a>(&'a Ward);
+struct AutoRecoveryProcess<'a>(&'a ClusterContext);
 
-pub(super) fn run(ward: &Arc<Ward>) {
-    staying::run(ward, &Part(ward));
+pub(super) fn run(context: &Arc<ClusterContext>) {
+    staying::run(context, &AutoRecoveryProcess(context));
 }
 
-impl Stays for Part<'_> {
-    fn lacks(&self) -> &'static str {
+impl SupervisedProcess for AutoRecoveryProcess<'_> {
+    fn down_message(&self) -> &'static str {
         "automatic recovery is not running on this host"
     }
 
-    fn command(&self) -> Vec<String> {
+    fn args(&self) -> Vec<String> {
         vec!["unattended".to_owned()]
     }
 
     fn program(&self, own: &Program) -> Program {
-        own.plain()
+        own.without_output_flag()
     }
 
-    fn runs(&self, _: bool, failure: Option<CommandFailure>) {
+    fn on_state_change(&self, _: bool, failure: Option<CommandFailure>) {
         let Some(CommandFailure { message: what, remedy, .. }) = failure else { return };
-        self.0.state(|state| {
+        self.0.with_state(|state| {
             // A recovery in progress keeps its status while the process restarts.
             let is_busy = |it: &Standing| [Phase::AtWork, Phase::Asks].contains(&it.phase);
-            if !state.unattended.as_ref().is_some_and(is_busy) {
+            if !state.auto_recovery.as_ref().is_some_and(is_busy) {
                 let standing = Standing { phase: Phase::NotReady, what, remedy, since: now() };
-                state.unattended = Some(standing);
+                state.auto_recovery = Some(standing);
             }
         });
     }
 
-    fn hear(&self, line: &str) {
+    fn on_line(&self, line: &str) {
         if let Some(standing) = Standing::parse(line) {
-            self.0.state(|state| state.unattended = Some(standing));
+            self.0.with_state(|state| state.auto_recovery = Some(standing));
         }
     }
 }

@@ -11,49 +11,49 @@ use std::time::{Duration, Instant};
 /// Minimum token length in bytes. Shorter tokens could be guessed.
 const TOKEN_MIN: usize = 16;
 /// Lifetime of a browser session.
-const SESSION_MAX: Duration = Duration::from_secs(12 * 3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const SESSIONS_MAX: usize = 1000;
 /// Name of the session cookie.
 pub(super) const COOKIE: &str = "rekindle";
 
 /// Access requirement of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum AccessLevel {
     /// No checks at all. Used for metrics and the liveness probe, which any client that can connect
     /// may read.
     Open,
     /// No authentication, but the origin and TLS checks apply. Used for the sign-in page and static
     /// assets.
-    Nobody,
+    Anonymous,
     /// The user must have this role.
     Role(Role),
     /// The user must be listed in the configuration. Backup contents must not be visible to every
     /// local client, which includes every pod on the host network.
-    Named,
+    NamedUser,
 }
 
 /// The user who made a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Who {
+pub(super) struct Principal {
     /// User name from the configuration. `None` for anonymous access.
     pub name: Option<String>,
     /// Roles granted to the user.
     pub roles: BTreeSet<Role>,
 }
 
-impl Who {
+impl Principal {
     /// Whether the user has `role`.
     #[must_use]
-    pub fn may(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 }
 
 /// The request properties that access control depends on.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Asking<'a> {
+pub(super) struct AccessRequest<'a> {
     /// IP address of the connection's peer.
-    pub from: Option<IpAddr>,
+    pub peer_ip: Option<IpAddr>,
     pub has_tls: bool,
     /// Whether the request has proxy headers, in which case `from` is not the client's address.
     pub is_forwarded: bool,
@@ -63,11 +63,11 @@ pub(super) struct Asking<'a> {
     pub origin: Option<&'a str>,
     /// The `Sec-Fetch-Site` header, in which a browser states how the initiating page relates to
     /// this one.
-    pub site: Option<&'a str>,
+    pub fetch_site: Option<&'a str>,
     pub authorization: Option<&'a str>,
     pub cookie: Option<&'a str>,
     /// Whether the HTTP method can change state.
-    pub changes: bool,
+    pub is_mutating: bool,
 }
 
 /// Reason for refusing a request.
@@ -78,11 +78,11 @@ pub(super) enum Refusal {
     /// A page of another origin initiated the request.
     Origin,
     /// The request is remote, and either does not use TLS or no users are configured.
-    Elsewhere,
+    Remote,
     /// Credentials are missing or invalid.
-    Unknown,
+    Unauthenticated,
     /// The route requires a configured user, but no users are configured.
-    Nameless,
+    NoUsers,
     /// The user does not have this role.
     Role(Role),
 }
@@ -91,13 +91,13 @@ impl Refusal {
     pub(super) fn status(self) -> u16 {
         match self {
             Self::Host => 421,
-            Self::Origin | Self::Elsewhere | Self::Nameless | Self::Role(_) => 403,
-            Self::Unknown => 401,
+            Self::Origin | Self::Remote | Self::NoUsers | Self::Role(_) => 403,
+            Self::Unauthenticated => 401,
         }
     }
 
     /// Returns the error message and the remedy.
-    pub(super) fn words(self) -> (String, &'static str) {
+    pub(super) fn message_and_remedy(self) -> (String, &'static str) {
         match self {
             Self::Host => (
                 "the host name in the request is not allowed".to_owned(),
@@ -108,16 +108,16 @@ impl Refusal {
                 "cross-origin requests are not allowed".to_owned(),
                 "open the dashboard directly and repeat the action",
             ),
-            Self::Elsewhere => (
+            Self::Remote => (
                 "remote access requires TLS and a configured user".to_owned(),
                 "set http.tls and http.access in the configuration, or use an SSH tunnel: ssh -L \
                  8379:127.0.0.1:8379 HOST",
             ),
-            Self::Unknown => (
+            Self::Unauthenticated => (
                 "authentication is required".to_owned(),
                 "send a token from http.access in the header `Authorization: Bearer TOKEN`",
             ),
-            Self::Nameless => (
+            Self::NoUsers => (
                 "only users listed in http.access can view the contents of backups".to_owned(),
                 "add a user with a token of at least 16 characters to the configuration, then \
                  sign in: http: {access: [{name: NAME, token: TOKEN}]}",
@@ -132,7 +132,7 @@ impl Refusal {
 
 /// A configured user. The token is stored only as a hash.
 #[derive(Clone, Debug)]
-struct Known {
+struct ConfiguredUser {
     name: String,
     token: Option<blake3::Hash>,
     certificate: Option<String>,
@@ -141,13 +141,13 @@ struct Known {
 
 /// Access rules built from the `http` section of the configuration.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rules {
-    known: Vec<Known>,
+pub(super) struct AccessRules {
+    users: Vec<ConfiguredUser>,
     /// Allowed host names, in lower case and without ports.
     hosts: BTreeSet<String>,
 }
 
-impl Rules {
+impl AccessRules {
     /// Builds the rules for an agent that listens on `own`. Also returns a message for each
     /// unusable token.
     pub(super) fn new(
@@ -155,26 +155,26 @@ impl Rules {
         own: SocketAddr,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> (Self, Vec<String>) {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let mut known = Vec::new();
         for Access { name, token, certificate, roles } in &http.access {
             let token = match token.as_ref().map(|token| token.reveal(env)) {
                 Some(Ok(token)) if token.len() >= TOKEN_MIN => Some(blake3::hash(token.as_bytes())),
                 Some(Ok(_)) => {
-                    faults.push(format!(
+                    errors.push(format!(
                         "the token of user {name} is shorter than {TOKEN_MIN} characters"
                     ));
                     None
                 }
                 Some(Err(fault)) => {
-                    faults.push(format!("cannot read the token of user {name}: {fault}"));
+                    errors.push(format!("cannot read the token of user {name}: {fault}"));
                     None
                 }
                 None => None,
             };
             let (name, certificate) = (name.clone(), certificate.clone());
             let roles = roles.iter().copied().chain([Role::View]).collect();
-            known.push(Known { name, token, certificate, roles });
+            known.push(ConfiguredUser { name, token, certificate, roles });
         }
         let mut hosts: BTreeSet<_> = http.hosts.iter().map(|host| host.to_lowercase()).collect();
         hosts.extend(["localhost", "127.0.0.1", "[::1]"].map(str::to_owned));
@@ -182,80 +182,92 @@ impl Rules {
             IpAddr::V6(ip) => format!("[{ip}]"),
             IpAddr::V4(ip) => ip.to_string(),
         });
-        (Self { known, hosts }, faults)
+        (Self { users: known, hosts }, errors)
     }
 
     /// Whether any users are configured, which makes authentication mandatory.
-    pub(super) fn asks_who(&self) -> bool {
-        !self.known.is_empty()
+    pub(super) fn requires_auth(&self) -> bool {
+        !self.users.is_empty()
     }
 
     /// Returns the requesting user if the request satisfies `needs`.
-    pub(super) fn decide(
+    pub(super) fn authorize(
         &self,
-        asking: &Asking<'_>,
-        needs: Needs,
+        request: &AccessRequest<'_>,
+        needs: AccessLevel,
         sessions: &Sessions,
         now: Instant,
-    ) -> Result<Who, Refusal> {
-        self.check_browser(asking)?;
-        let is_here = asking.from.is_some_and(|from| from.to_canonical().is_loopback());
-        let is_here = is_here && !asking.is_forwarded;
-        let may_come = asking.has_tls && self.asks_who();
+    ) -> Result<Principal, Refusal> {
+        self.check_browser(request)?;
+        let is_here = request.peer_ip.is_some_and(|from| from.to_canonical().is_loopback());
+        let is_here = is_here && !request.is_forwarded;
+        let may_come = request.has_tls && self.requires_auth();
         if !(is_here || may_come) {
-            return Err(Refusal::Elsewhere);
+            return Err(Refusal::Remote);
         }
-        let who = self.who(asking, sessions, now);
-        match (needs, who) {
-            (Needs::Open | Needs::Nobody, who) => Ok(who.unwrap_or_default()),
-            (_, None) => Err(Refusal::Unknown),
-            (Needs::Named, Some(who)) if who.name.is_none() => Err(Refusal::Nameless),
-            (Needs::Role(role), Some(who)) if !who.may(role) => Err(Refusal::Role(role)),
-            (_, Some(who)) => Ok(who),
+        let principal = self.authenticate(request, sessions, now);
+        match (needs, principal) {
+            (AccessLevel::Open | AccessLevel::Anonymous, principal) => {
+                Ok(principal.unwrap_or_default())
+            }
+            (_, None) => Err(Refusal::Unauthenticated),
+            (AccessLevel::NamedUser, Some(principal)) if principal.name.is_none() => {
+                Err(Refusal::NoUsers)
+            }
+            (AccessLevel::Role(role), Some(principal)) if !principal.has_role(role) => {
+                Err(Refusal::Role(role))
+            }
+            (_, Some(principal)) => Ok(principal),
         }
     }
 
     /// Refuses unknown host names and cross-origin requests, so that a foreign web page cannot read
     /// or change anything.
-    fn check_browser(&self, asking: &Asking<'_>) -> Result<(), Refusal> {
-        let host = asking.host.unwrap_or_default();
+    fn check_browser(&self, request: &AccessRequest<'_>) -> Result<(), Refusal> {
+        let host = request.host.unwrap_or_default();
         if !self.hosts.contains(&without_port(host).to_lowercase()) {
             return Err(Refusal::Host);
         }
-        let scheme = if asking.has_tls { "https" } else { "http" };
+        let scheme = if request.has_tls { "https" } else { "http" };
         let own = format!("{scheme}://{host}");
-        let is_foreign = asking.origin.is_some_and(|origin| !origin.eq_ignore_ascii_case(&own));
-        let is_led = asking.changes && asking.site.is_some_and(|site| site != "same-origin");
+        let is_foreign = request.origin.is_some_and(|origin| !origin.eq_ignore_ascii_case(&own));
+        let is_led =
+            request.is_mutating && request.fetch_site.is_some_and(|site| site != "same-origin");
         if is_foreign || is_led { Err(Refusal::Origin) } else { Ok(()) }
     }
 
-    fn who(&self, asking: &Asking<'_>, sessions: &Sessions, now: Instant) -> Option<Who> {
-        if !self.asks_who() {
-            return Some(Who { name: None, roles: BTreeSet::from([Role::View]) });
+    fn authenticate(
+        &self,
+        request: &AccessRequest<'_>,
+        sessions: &Sessions,
+        now: Instant,
+    ) -> Option<Principal> {
+        if !self.requires_auth() {
+            return Some(Principal { name: None, roles: BTreeSet::from([Role::View]) });
         }
-        if let Some(authorization) = asking.authorization {
+        if let Some(authorization) = request.authorization {
             // Invalid credentials do not fall back to a certificate or a session.
-            return self.of_token(authorization.strip_prefix("Bearer ")?.trim());
+            return self.user_for_token(authorization.strip_prefix("Bearer ")?.trim());
         }
-        let of_certificate = asking.certificate.and_then(|shown| {
-            self.known.iter().find(|known| known.certificate.as_deref() == Some(shown))
+        let of_certificate = request.certificate.and_then(|shown| {
+            self.users.iter().find(|known| known.certificate.as_deref() == Some(shown))
         });
-        let name = || sessions.name(asking.cookie?, now);
-        let of_session = || self.known.iter().find(|known| Some(&known.name) == name().as_ref());
-        of_certificate.or_else(of_session).map(Known::who)
+        let name = || sessions.user_name(request.cookie?, now);
+        let of_session = || self.users.iter().find(|known| Some(&known.name) == name().as_ref());
+        of_certificate.or_else(of_session).map(ConfiguredUser::principal)
     }
 
     /// Returns the user who owns `token`.
-    pub(super) fn of_token(&self, token: &str) -> Option<Who> {
+    pub(super) fn user_for_token(&self, token: &str) -> Option<Principal> {
         // `blake3::Hash` compares in constant time.
         let shown = blake3::hash(token.as_bytes());
-        self.known.iter().find(|known| known.token == Some(shown)).map(Known::who)
+        self.users.iter().find(|known| known.token == Some(shown)).map(ConfiguredUser::principal)
     }
 }
 
-impl Known {
-    fn who(&self) -> Who {
-        Who { name: Some(self.name.clone()), roles: self.roles.clone() }
+impl ConfiguredUser {
+    fn principal(&self) -> Principal {
+        Principal { name: Some(self.name.clone()), roles: self.roles.clone() }
     }
 }
 
@@ -273,7 +285,7 @@ pub(super) struct Sessions(BTreeMap<[u8; 32], (String, Instant)>);
 impl Sessions {
     /// Starts a session for a user and returns the cookie value. At the session limit, the oldest
     /// session is evicted.
-    pub(super) fn begin(&mut self, name: &str, now: Instant) -> Option<String> {
+    pub(super) fn start(&mut self, name: &str, now: Instant) -> Option<String> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).ok()?;
         let secret = blake3::Hash::from_bytes(secret).to_hex().to_string();
@@ -282,28 +294,28 @@ impl Sessions {
             let first = self.0.iter().min_by_key(|(_, (_, until))| *until).map(|(key, _)| *key);
             first.map(|key| self.0.remove(&key));
         }
-        self.0.insert(key(&secret), (name.to_owned(), now + SESSION_MAX));
+        self.0.insert(session_key(&secret), (name.to_owned(), now + SESSION_LIFETIME));
         Some(secret)
     }
 
     /// Ends the session named in a `Cookie` header.
     pub(super) fn end(&mut self, cookies: &str) {
-        if let Some(secret) = value(cookies) {
-            self.0.remove(&key(secret));
+        if let Some(secret) = cookie_value(cookies) {
+            self.0.remove(&session_key(secret));
         }
     }
 
-    fn name(&self, cookies: &str, now: Instant) -> Option<String> {
-        let (name, until) = self.0.get(&key(value(cookies)?))?;
+    fn user_name(&self, cookies: &str, now: Instant) -> Option<String> {
+        let (name, until) = self.0.get(&session_key(cookie_value(cookies)?))?;
         (now < *until).then(|| name.clone())
     }
 }
 
-fn key(secret: &str) -> [u8; 32] {
+fn session_key(secret: &str) -> [u8; 32] {
     *blake3::hash(secret.as_bytes()).as_bytes()
 }
 
-fn value(cookies: &str) -> Option<&str> {
+fn cookie_value(cookies: &str) -> Option<&str> {
     let mut pairs = cookies.split(';').filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(name, _)| *name == COOKIE).map(|(_, value)| value)
 }
@@ -314,7 +326,7 @@ mod tests {
 
     const TOKEN: &str = "0123456789abcdef-of-ops";
 
-    fn rules(with_access: bool) -> Rules {
+    fn rules(with_access: bool) -> AccessRules {
         let mut http = Http { hosts: vec!["Node-1".to_owned()], ..Http::default() };
         if with_access {
             let yaml = format!(
@@ -323,92 +335,110 @@ mod tests {
             http.access = serde_saphyr::from_str::<Http>(&yaml).unwrap().access;
         }
         let own = "10.0.0.7:8379".parse().unwrap();
-        let (rules, faults) = Rules::new(&http, own, &|_| None);
-        assert_eq!(faults, Vec::<String>::new());
+        let (rules, errors) = AccessRules::new(&http, own, &|_| None);
+        assert_eq!(errors, Vec::<String>::new());
         rules
     }
 
-    fn here<'a>() -> Asking<'a> {
+    fn local_request<'a>() -> AccessRequest<'a> {
         let from = Some("127.0.0.1".parse().unwrap());
-        Asking { from, host: Some("localhost:8379"), ..Asking::default() }
+        AccessRequest { peer_ip: from, host: Some("localhost:8379"), ..AccessRequest::default() }
     }
 
     #[track_caller]
-    fn check(with_access: bool, asking: Asking<'_>, role: Role, want: Result<&str, Refusal>) {
+    fn check(
+        with_access: bool,
+        request: AccessRequest<'_>,
+        role: Role,
+        want: Result<&str, Refusal>,
+    ) {
         let rules = rules(with_access);
-        let found = rules.decide(&asking, Needs::Role(role), &Sessions::default(), Instant::now());
-        let found = found.map(|who| who.name.unwrap_or_default());
+        let found = rules.authorize(
+            &request,
+            AccessLevel::Role(role),
+            &Sessions::default(),
+            Instant::now(),
+        );
+        let found = found.map(|principal| principal.name.unwrap_or_default());
         assert_eq!(found.as_deref().map_err(|refusal| *refusal), want);
     }
 
     #[test]
-    fn whoever_is_here_may_look_where_nobody_is_named() {
-        check(false, here(), Role::View, Ok(""));
-        check(false, here(), Role::Operate, Err(Refusal::Role(Role::Operate)));
-        check(false, here(), Role::SeeSecrets, Err(Refusal::Role(Role::SeeSecrets)));
-        check(true, here(), Role::View, Err(Refusal::Unknown));
+    fn local_client_may_view_without_users() {
+        check(false, local_request(), Role::View, Ok(""));
+        check(false, local_request(), Role::Operate, Err(Refusal::Role(Role::Operate)));
+        check(false, local_request(), Role::SeeSecrets, Err(Refusal::Role(Role::SeeSecrets)));
+        check(true, local_request(), Role::View, Err(Refusal::Unauthenticated));
         // A proxied request only appears to be local.
-        check(false, Asking { is_forwarded: true, ..here() }, Role::View, Err(Refusal::Elsewhere));
+        check(
+            false,
+            AccessRequest { is_forwarded: true, ..local_request() },
+            Role::View,
+            Err(Refusal::Remote),
+        );
     }
 
     #[test]
-    fn from_elsewhere_it_takes_tls_and_somebody() {
+    fn remote_access_requires_tls_and_user() {
         let from = Some("10.0.0.9".parse().unwrap());
         let bearer = format!("Bearer {TOKEN}");
-        let there = Asking { from, host: Some("node-1:8379"), ..Asking::default() };
-        check(false, there, Role::View, Err(Refusal::Elsewhere));
-        check(false, Asking { has_tls: true, ..there }, Role::View, Err(Refusal::Elsewhere));
-        let shown = Asking { authorization: Some(&bearer), ..there };
-        check(true, shown, Role::View, Err(Refusal::Elsewhere));
-        let by_tls = Asking { has_tls: true, ..shown };
+        let remote =
+            AccessRequest { peer_ip: from, host: Some("node-1:8379"), ..AccessRequest::default() };
+        check(false, remote, Role::View, Err(Refusal::Remote));
+        check(false, AccessRequest { has_tls: true, ..remote }, Role::View, Err(Refusal::Remote));
+        let shown = AccessRequest { authorization: Some(&bearer), ..remote };
+        check(true, shown, Role::View, Err(Refusal::Remote));
+        let by_tls = AccessRequest { has_tls: true, ..shown };
         check(true, by_tls, Role::View, Ok("ops"));
         check(true, by_tls, Role::Operate, Ok("ops"));
         check(true, by_tls, Role::SeeSecrets, Err(Refusal::Role(Role::SeeSecrets)));
-        let certificate = Asking { has_tls: true, certificate: Some("al"), ..there };
+        let certificate = AccessRequest { has_tls: true, certificate: Some("al"), ..remote };
         check(true, certificate, Role::View, Ok("alice"));
         check(true, certificate, Role::Operate, Err(Refusal::Role(Role::Operate)));
         // A valid certificate does not compensate for an invalid token.
-        let both = Asking { authorization: Some("Bearer x"), ..certificate };
-        check(true, both, Role::View, Err(Refusal::Unknown));
+        let both = AccessRequest { authorization: Some("Bearer x"), ..certificate };
+        check(true, both, Role::View, Err(Refusal::Unauthenticated));
     }
 
     /// Covers DNS rebinding and cross-origin requests.
     #[test]
-    fn pages_of_others_are_refused() {
-        let host = |host| Asking { host: Some(host), ..here() };
+    fn refuses_foreign_hosts_and_origins() {
+        let host = |host| AccessRequest { host: Some(host), ..local_request() };
         for good in ["LOCALHOST", "127.0.0.1:1", "[::1]:8379", "node-1", "10.0.0.7:8379"] {
             check(false, host(good), Role::View, Ok(""));
         }
         for bad in ["evil.example", "localhost.evil.example:8379", "", "8379"] {
             check(false, host(bad), Role::View, Err(Refusal::Host));
         }
-        let origin = |origin| Asking { origin: Some(origin), ..here() };
+        let origin = |origin| AccessRequest { origin: Some(origin), ..local_request() };
         check(false, origin("http://localhost:8379"), Role::View, Ok(""));
         for bad in ["http://localhost", "https://localhost:8379", "null", "http://evil.example"] {
             check(false, origin(bad), Role::View, Err(Refusal::Origin));
         }
-        let led = Asking { site: Some("cross-site"), ..here() };
+        let led = AccessRequest { fetch_site: Some("cross-site"), ..local_request() };
         check(false, led, Role::View, Ok(""));
-        check(false, Asking { changes: true, ..led }, Role::View, Err(Refusal::Origin));
+        check(false, AccessRequest { is_mutating: true, ..led }, Role::View, Err(Refusal::Origin));
     }
 
     #[test]
-    fn a_browser_is_known_by_its_cookie_for_a_while() {
+    fn session_cookie_is_valid_until_expiry() {
         let (rules, now) = (rules(true), Instant::now());
         let mut sessions = Sessions::default();
-        let name = rules.of_token(TOKEN).unwrap().name.unwrap();
-        let secret = sessions.begin(&name, now).unwrap();
+        let name = rules.user_for_token(TOKEN).unwrap().name.unwrap();
+        let secret = sessions.start(&name, now).unwrap();
         let cookie = format!("other=1; {COOKIE}={secret}");
-        let asking = Asking { cookie: Some(&cookie), ..here() };
+        let request = AccessRequest { cookie: Some(&cookie), ..local_request() };
         let decide = |sessions: &Sessions, now| {
-            rules.decide(&asking, Needs::Role(Role::Operate), sessions, now).map(|who| who.name)
+            rules
+                .authorize(&request, AccessLevel::Role(Role::Operate), sessions, now)
+                .map(|principal| principal.name)
         };
         assert_eq!(decide(&sessions, now), Ok(Some("ops".to_owned())));
-        assert_eq!(decide(&sessions, now + SESSION_MAX), Err(Refusal::Unknown));
+        assert_eq!(decide(&sessions, now + SESSION_LIFETIME), Err(Refusal::Unauthenticated));
         sessions.end(&cookie);
-        assert_eq!(decide(&sessions, now), Err(Refusal::Unknown));
+        assert_eq!(decide(&sessions, now), Err(Refusal::Unauthenticated));
         for _ in 0..2 * SESSIONS_MAX {
-            sessions.begin("ops", now).unwrap();
+            sessions.start("ops", now).unwrap();
         }
         assert_eq!(sessions.0.len(), SESSIONS_MAX);
     }

@@ -1,35 +1,35 @@
 //! JSON API handlers. The dashboard pages are built from the same views.
 
 use super::Server;
-use super::asked::Asked;
-use super::commands::{Command, Source};
+use super::asked::ApiRequest;
+use super::commands::{Command, RestoreSource};
 use super::reply::Reply;
 use crate::alarms::Alarm;
 use crate::board::{ClusterState, JobState};
 use crate::config::Archive;
-use crate::guard::Request;
+use crate::guard::JobRequest;
 use crate::health::{Member, Next};
 use crate::overview::{self, ClusterView, Standing};
-use crate::points::{Points, Restorable, Span, Stored};
+use crate::points::{ArchivePoints, Restorable, Span, Stored};
 use crate::records::{self, Outcome, Record};
-use crate::usage::Days;
-use crate::words::command;
+use crate::usage::DailyUsage;
+use crate::words::command_line;
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// Default number of base backups in a response.
-const BASES: usize = 1000;
+const BASES_DEFAULT: usize = 1000;
 pub(super) const BASES_MAX: usize = 50_000;
 /// Default number of job runs in a response.
-const RECORDS: usize = 200;
+const RECORDS_DEFAULT: usize = 200;
 pub(super) const RECORDS_MAX: usize = 5000;
 
 /// Margin by which a later archive must be ahead of an earlier one to be chosen by default.
-const AHEAD: SignedDuration = SignedDuration::from_secs(60);
+const ARCHIVE_LEAD_MIN: SignedDuration = SignedDuration::from_secs(60);
 
-type Answer = Result<Reply, Reply>;
+type ApiResult = Result<Reply, Reply>;
 
 /// Status of the agent, with the number of clusters in each state.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -186,15 +186,15 @@ pub(super) struct Day {
 
 impl Server {
     /// Calls `look` with the state of the cluster in the request path, or returns 404.
-    pub(super) fn cluster<T>(
+    pub(super) fn with_cluster<T>(
         &self,
-        asked: &Asked,
-        look: impl FnOnce(&str, &ClusterState) -> T,
+        req: &ApiRequest,
+        access: impl FnOnce(&str, &ClusterState) -> T,
     ) -> Result<T, Reply> {
-        let name = asked.cluster.as_deref().unwrap_or_default();
-        let board = self.shared.board();
-        board.clusters.get(name).map(|state| look(name, state)).ok_or_else(|| {
-            Reply::fault(
+        let name = req.cluster.as_deref().unwrap_or_default();
+        let board = self.shared.lock();
+        board.clusters.get(name).map(|state| access(name, state)).ok_or_else(|| {
+            Reply::error(
                 404,
                 format!("cluster {name} not found"),
                 "see /api/v1/clusters for the list of clusters",
@@ -204,27 +204,30 @@ impl Server {
 
     /// Returns the requested archive with its listing time and restore points. Defaults to the
     /// archive with the newest restore point.
-    pub(super) fn points(&self, asked: &Asked) -> Result<(Archive, Timestamp, Points), Reply> {
-        let found = self.cluster(asked, |_, state| {
+    pub(super) fn select_archive(
+        &self,
+        req: &ApiRequest,
+    ) -> Result<(Archive, Timestamp, ArchivePoints), Reply> {
+        let found = self.with_cluster(req, |_, state| {
             let archives = state.cluster.iter().flat_map(|cluster| &cluster.archives);
-            let named = asked.field("archive");
+            let named = req.field("archive");
             let wanted = archives.filter(|archive| named.is_none_or(|name| archive.name == name));
-            let points = wanted.map(|archive| match state.points(&archive.place) {
+            let points = wanted.map(|archive| match state.restore_points(&archive.place) {
                 Some((listed, points)) => Ok((archive.clone(), listed, points)),
                 None => {
-                    let holding = state.holdings.get(&archive.place);
+                    let holding = state.listings.get(&archive.place);
                     let why =
                         holding.and_then(|it| it.failure.as_ref()).map(|(_, why)| why.clone());
                     Err(why.unwrap_or_else(|| "the first listing has not finished yet".to_owned()))
                 }
             });
-            let newest = |it: &Result<(_, _, Points), _>| {
+            let newest = |it: &Result<(_, _, ArchivePoints), _>| {
                 it.as_ref().ok().and_then(|(_, _, points)| points.newest()).map(|it| it.at)
             };
             // Archives always differ slightly, so prefer the first one unless another is clearly
             // newer.
             let is_ahead = |next: Option<Timestamp>, one| match (next, one) {
-                (Some(next), Some(one)) => next.duration_since(one) > AHEAD,
+                (Some(next), Some(one)) => next.duration_since(one) > ARCHIVE_LEAD_MIN,
                 (next, one) => next > one,
             };
             points.reduce(
@@ -235,12 +238,12 @@ impl Server {
         })?;
         match found {
             Some(Ok(found)) => Ok(found),
-            Some(Err(why)) => Err(Reply::fault(
+            Some(Err(why)) => Err(Reply::error(
                 503,
                 format!("cannot list the archive: {why}"),
                 "fix the reported error, if any; the agent retries automatically",
             )),
-            None => Err(Reply::fault(
+            None => Err(Reply::error(
                 404,
                 "archive not found",
                 "see the cluster's overview page for its archives",
@@ -249,29 +252,33 @@ impl Server {
     }
 
     /// Returns the locally known job runs that match the request. `usual` is the default limit.
-    pub(super) fn records(&self, asked: &Asked, usual: usize) -> Result<RecordsView, Reply> {
-        let name = self.cluster(asked, |name, _| name.to_owned())?;
+    pub(super) fn query_records(
+        &self,
+        req: &ApiRequest,
+        default_limit: usize,
+    ) -> Result<RecordsView, Reply> {
+        let name = self.with_cluster(req, |name, _| name.to_owned())?;
         let outcome = |text: &str| {
             serde_json::from_value::<Outcome>(serde_json::Value::String(text.to_owned())).ok()
         };
-        let wanted = records::Wanted {
-            job: asked.field("job").map(str::to_owned),
-            outcome: asked.parsed(
+        let wanted = records::RecordFilter {
+            job: req.field("job").map(str::to_owned),
+            outcome: req.parse_field(
                 "outcome",
                 outcome,
                 "one of done, failed, refused, away or interrupted",
             )?,
-            from: asked.time("from")?.unwrap_or_else(|| {
+            from: req.time("from")?.unwrap_or_else(|| {
                 let month = SignedDuration::from_hours(31 * 24);
-                asked.now.checked_sub(month).unwrap_or(Timestamp::UNIX_EPOCH)
+                req.now.checked_sub(month).unwrap_or(Timestamp::UNIX_EPOCH)
             }),
-            to: asked.time("to")?.unwrap_or(asked.now),
-            limit: asked.number("limit", RECORDS_MAX)?.unwrap_or(usual),
+            to: req.time("to")?.unwrap_or(req.now),
+            limit: req.number("limit", RECORDS_MAX)?.unwrap_or(default_limit),
         };
         let directory = self.settings.state.join("clusters").join(&name);
-        let found = records::known(&directory, &name, &wanted);
+        let found = records::query_merged(&directory, &name, &wanted);
         let (records, more) = found.map_err(|fault| {
-            Reply::fault(
+            Reply::error(
                 503,
                 format!("cannot read the job history: {fault}"),
                 "check the agent's state directory and its disk",
@@ -281,44 +288,44 @@ impl Server {
     }
 }
 
-pub(super) fn status(server: &Server, asked: &Asked) -> Answer {
+pub(super) fn status(server: &Server, req: &ApiRequest) -> ApiResult {
     let mut clusters = BTreeMap::new();
-    for view in server.clusters(asked) {
+    for view in server.clusters(req) {
         *clusters.entry(view.standing).or_default() += 1;
     }
-    let board = server.shared.board();
+    let board = server.shared.lock();
     Ok(Reply::json(&Status {
         version: env!("CARGO_PKG_VERSION"),
         host: server.settings.host.clone(),
-        began: board.began,
+        began: board.started_at,
         clusters,
-        alarms: board.alarms.clone(),
+        alarms: board.alerts.clone(),
     }))
 }
 
-pub(super) fn clusters(server: &Server, asked: &Asked) -> Answer {
-    Ok(Reply::json(&server.clusters(asked)))
+pub(super) fn clusters(server: &Server, req: &ApiRequest) -> ApiResult {
+    Ok(Reply::json(&server.clusters(req)))
 }
 
 /// Returns the summary of the cluster in the request path.
-pub(super) fn view(server: &Server, asked: &Asked) -> Result<ClusterView, Reply> {
-    server.cluster(asked, |_, _| ())?;
-    let board = server.shared.board();
-    let name = asked.cluster.as_deref().unwrap_or_default();
-    let state = board.clusters.get(name).ok_or_else(Reply::broken)?;
-    Ok(overview::view(name, state, &board, asked.now))
+pub(super) fn cluster_view(server: &Server, req: &ApiRequest) -> Result<ClusterView, Reply> {
+    server.with_cluster(req, |_, _| ())?;
+    let board = server.shared.lock();
+    let name = req.cluster.as_deref().unwrap_or_default();
+    let state = board.clusters.get(name).ok_or_else(Reply::internal_error)?;
+    Ok(overview::view(name, state, &board, req.now))
 }
 
-pub(super) fn cluster(server: &Server, asked: &Asked) -> Answer {
-    view(server, asked).map(|view| Reply::json(&view))
+pub(super) fn cluster(server: &Server, req: &ApiRequest) -> ApiResult {
+    cluster_view(server, req).map(|view| Reply::json(&view))
 }
 
-pub(super) fn points(server: &Server, asked: &Asked) -> Answer {
-    let (archive, listed, points) = server.points(asked)?;
-    let from = asked.time("from")?.unwrap_or(Timestamp::MIN);
-    let to = asked.time("to")?.unwrap_or(Timestamp::MAX);
-    let limit = asked.number("limit", BASES_MAX)?.unwrap_or(BASES);
-    let within = points.within(from, to);
+pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
+    let (archive, listed, points) = server.select_archive(req)?;
+    let from = req.time("from")?.unwrap_or(Timestamp::MIN);
+    let to = req.time("to")?.unwrap_or(Timestamp::MAX);
+    let limit = req.number("limit", BASES_MAX)?.unwrap_or(BASES_DEFAULT);
+    let within = points.bases_within(from, to);
     let shown = within.get(within.len().saturating_sub(limit)..).unwrap_or_default();
     let base = |it: &crate::points::BasePoint| BaseView {
         at: it.at,
@@ -341,84 +348,84 @@ pub(super) fn points(server: &Server, asked: &Asked) -> Answer {
 }
 
 /// Resolves `at` to a restore point of the archive, with the commands that restore it.
-pub(super) fn moment_of(
+pub(super) fn moment_view(
     server: &Server,
-    asked: &Asked,
+    req: &ApiRequest,
     archive: &Archive,
-    points: &Points,
+    points: &ArchivePoints,
     at: Option<Timestamp>,
 ) -> Result<Option<MomentView>, Reply> {
     let Some(restorable) = points.at(at.unwrap_or(Timestamp::MAX)) else { return Ok(None) };
-    let (restorable, commands) = server.cluster(asked, |_, state| {
-        let around = state.capture.as_ref().map(|capture| capture.around(restorable.at));
+    let (restorable, commands) = server.with_cluster(req, |_, state| {
+        let around = state.capture.as_ref().map(|capture| capture.revisions_around(restorable.at));
         let members = state.health.report.members.iter().map(|member| member.name.clone());
         let members: Vec<_> = members.filter(|name| !name.is_empty()).collect();
-        let source = state.cluster.as_ref().map(|cluster| Source {
+        let source = state.cluster.as_ref().map(|cluster| RestoreSource {
             config: &server.settings.config,
             cluster,
             archive,
-            is_sealed: points.sealed,
+            is_encrypted: points.is_encrypted,
             members: &members,
         });
         let commands = source.map(|source| source.commands(at)).unwrap_or_default();
-        (restorable.known_between(around.unwrap_or_default()), commands)
+        (restorable.narrowed_to(around.unwrap_or_default()), commands)
     })?;
     Ok(Some(MomentView { restorable, commands }))
 }
 
-pub(super) fn moment(server: &Server, asked: &Asked) -> Answer {
-    let (archive, _, points) = server.points(asked)?;
-    let at = asked.time("at")?;
+pub(super) fn moment(server: &Server, req: &ApiRequest) -> ApiResult {
+    let (archive, _, points) = server.select_archive(req)?;
+    let at = req.time("at")?;
     let nothing = || {
-        Reply::fault(
+        Reply::error(
             404,
             "no restore point exists at or before the requested time",
             "choose a later time",
         )
     };
-    let found = moment_of(server, asked, &archive, &points, at)?;
+    let found = moment_view(server, req, &archive, &points, at)?;
     found.map(|found| Reply::json(&found)).ok_or_else(nothing)
 }
 
-pub(super) fn members_of(server: &Server, asked: &Asked) -> Result<MembersView, Reply> {
-    server.cluster(asked, |_, state| MembersView {
-        at: state.health.at,
+pub(super) fn members_view(server: &Server, req: &ApiRequest) -> Result<MembersView, Reply> {
+    server.with_cluster(req, |_, state| MembersView {
+        at: state.health.checked_at,
         failure: state.health.failure.as_ref().map(|(_, why)| why.clone()),
         members: state.health.report.members.clone(),
-        compared: state.capture.as_ref().and_then(|capture| capture.compared.clone()),
-        next: state.health.wanted.as_ref().map(|(_, next)| next.clone()),
+        compared: state.capture.as_ref().and_then(|capture| capture.last_hash_check.clone()),
+        next: state.health.needed_action.as_ref().map(|(_, next)| next.clone()),
     })
 }
 
-pub(super) fn members(server: &Server, asked: &Asked) -> Answer {
-    members_of(server, asked).map(|view| Reply::json(&view))
+pub(super) fn members(server: &Server, req: &ApiRequest) -> ApiResult {
+    members_view(server, req).map(|view| Reply::json(&view))
 }
 
-pub(super) fn jobs_of(server: &Server, asked: &Asked) -> Result<Vec<JobView>, Reply> {
+pub(super) fn job_views(server: &Server, req: &ApiRequest) -> Result<Vec<JobView>, Reply> {
     let view = |(name, job): (&String, &JobState)| {
-        let last = job.last.as_ref();
+        let last = job.last_run.as_ref();
         JobView {
             name: name.clone(),
-            running: job.running,
-            next: job.next.filter(|next| *next < Timestamp::MAX),
-            succeeded: job.succeeded,
+            running: job.running_since,
+            next: job.next_run.filter(|next| *next < Timestamp::MAX),
+            succeeded: job.last_success,
             outcome: last.map(|last| last.outcome),
             reason: last.and_then(|last| last.reason.clone()),
         }
     };
-    server.cluster(asked, |_, state| state.jobs.iter().map(view).collect())
+    server.with_cluster(req, |_, state| state.jobs.iter().map(view).collect())
 }
 
-pub(super) fn jobs(server: &Server, asked: &Asked) -> Answer {
-    jobs_of(server, asked).map(|view| Reply::json(&view))
+pub(super) fn jobs(server: &Server, req: &ApiRequest) -> ApiResult {
+    job_views(server, req).map(|view| Reply::json(&view))
 }
 
 /// Name prefixes of the jobs that can be run on demand. Jobs that delete data are excluded.
-const ASKED_FOR: [&str; 4] = ["base", "snapshot-", "verify-", "drill-"];
+const ON_DEMAND_JOBS: [&str; 4] = ["base", "snapshot-", "verify-", "drill-"];
 
 /// Whether a job can be run on demand.
-pub(super) fn is_asked_for(job: &str) -> bool {
-    ASKED_FOR.iter().any(|begin| job.starts_with(begin))
+pub(super) fn is_on_demand(job: &str) -> bool {
+    ON_DEMAND_JOBS.iter().any(|begin| job.starts_with(begin))
 }
 
 /// An accepted request to run a job now.
@@ -431,27 +438,27 @@ pub(super) struct RunView {
 }
 
 /// Queues a job. The agent starts it within a second, or after the job that is currently running.
-pub(super) fn run_now(server: &Server, asked: &Asked) -> Result<RunView, Reply> {
-    let job = asked.field("job").unwrap_or_default().to_owned();
-    let found = server.cluster(asked, |name, state| {
-        state.jobs.get(&job).map(|job| (name.to_owned(), job.running.is_some()))
+pub(super) fn run_now(server: &Server, req: &ApiRequest) -> Result<RunView, Reply> {
+    let job = req.field("job").unwrap_or_default().to_owned();
+    let found = server.with_cluster(req, |name, state| {
+        state.jobs.get(&job).map(|job| (name.to_owned(), job.running_since.is_some()))
     })?;
-    let Some((name, runs)) = found.filter(|_| is_asked_for(&job)) else {
+    let Some((name, runs)) = found.filter(|_| is_on_demand(&job)) else {
         let remedy = "choose a base backup, snapshot, verification or drill job from the cluster's list of \
              jobs";
-        return Err(Reply::fault(404, "the job does not exist or cannot be run on demand", remedy));
+        return Err(Reply::error(404, "the job does not exist or cannot be run on demand", remedy));
     };
     if runs {
-        return Err(Reply::fault(
+        return Err(Reply::error(
             409,
             "the job is already running",
             "wait for the job to finish, then check the job history",
         ));
     }
-    let request = Request { asked: records::now(), job: Some(job.clone()) };
+    let request = JobRequest { asked: records::now(), job: Some(job.clone()) };
     let state = server.settings.state.join("clusters").join(name);
-    request.ask(&state).map_err(|error| {
-        Reply::fault(
+    request.submit(&state).map_err(|error| {
+        Reply::error(
             503,
             format!("cannot queue the job: {error}"),
             "check the agent's state directory and its disk",
@@ -460,24 +467,24 @@ pub(super) fn run_now(server: &Server, asked: &Asked) -> Result<RunView, Reply> 
     Ok(RunView { job, asked: request.asked })
 }
 
-pub(super) fn run(server: &Server, asked: &Asked) -> Answer {
-    run_now(server, asked).map(|view| Reply::json(&view).with_status(202))
+pub(super) fn run(server: &Server, req: &ApiRequest) -> ApiResult {
+    run_now(server, req).map(|view| Reply::json(&view).with_status(202))
 }
 
-pub(super) fn records(server: &Server, asked: &Asked) -> Answer {
-    server.records(asked, RECORDS).map(|view| Reply::json(&view))
+pub(super) fn records(server: &Server, req: &ApiRequest) -> ApiResult {
+    server.query_records(req, RECORDS_DEFAULT).map(|view| Reply::json(&view))
 }
 
-pub(super) fn drills(server: &Server, asked: &Asked) -> Answer {
-    let mut asked = asked.clone();
-    asked.fields.insert(0, ("job".to_owned(), "drill-".to_owned()));
-    records(server, &asked)
+pub(super) fn drills(server: &Server, req: &ApiRequest) -> ApiResult {
+    let mut req = req.clone();
+    req.fields.insert(0, ("job".to_owned(), "drill-".to_owned()));
+    records(server, &req)
 }
 
 /// Returns the job history as CSV. Cells are escaped so that spreadsheets do not evaluate them as
 /// formulas.
-pub(super) fn records_csv(server: &Server, asked: &Asked) -> Answer {
-    let view = server.records(asked, RECORDS_MAX)?;
+pub(super) fn records_csv(server: &Server, req: &ApiRequest) -> ApiResult {
+    let view = server.query_records(req, RECORDS_MAX)?;
     let mut out =
         "due,began,ended,job,outcome,made,bytes,host,attempt,reason,command\r\n".to_owned();
     for record in &view.records {
@@ -488,23 +495,23 @@ pub(super) fn records_csv(server: &Server, asked: &Asked) -> Answer {
             record.ended.to_string(),
             record.job.clone(),
             record.outcome.name().to_owned(),
-            record.made().unwrap_or_default(),
+            record.summary().unwrap_or_default(),
             bytes.unwrap_or_default(),
             record.host.clone(),
             record.attempt.to_string(),
             record.reason.clone().unwrap_or_default(),
-            command(&record.command),
+            command_line(&record.command),
         ];
-        out += &cells.map(|cell| csv(&cell)).join(",");
+        out += &cells.map(|cell| escape_csv(&cell)).join(",");
         out += "\r\n";
     }
-    let name = asked.cluster.as_deref().unwrap_or_default();
+    let name = req.cluster.as_deref().unwrap_or_default();
     let file = format!("attachment; filename=\"{name}-records.csv\"");
     let reply = Reply::bytes("text/csv; charset=utf-8", out);
-    Ok(reply.with(axum::http::header::CONTENT_DISPOSITION, file))
+    Ok(reply.with_header(axum::http::header::CONTENT_DISPOSITION, file))
 }
 
-fn csv(cell: &str) -> String {
+fn escape_csv(cell: &str) -> String {
     let guarded = if cell.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
     match cell.contains([',', '"', '\n', '\r']) || !guarded.is_empty() {
         true => format!("\"{guarded}{}\"", cell.replace('"', "\"\"")),
@@ -512,14 +519,14 @@ fn csv(cell: &str) -> String {
     }
 }
 
-pub(super) fn storage_of(server: &Server, asked: &Asked) -> Result<Vec<StorageView>, Reply> {
-    server.cluster(asked, |_, state| {
+pub(super) fn storage_views(server: &Server, req: &ApiRequest) -> Result<Vec<StorageView>, Reply> {
+    server.with_cluster(req, |_, state| {
         let archives = state.cluster.iter().flat_map(|cluster| &cluster.archives);
         let view = |archive: &Archive| {
-            let (_, points) = state.points(&archive.place)?;
-            let line = state.archives.get(&archive.place).map(|it| it.line.record_bytes);
+            let (_, points) = state.restore_points(&archive.place)?;
+            let line = state.archives.get(&archive.place).map(|it| it.status.record_bytes);
             let since = state.capture.as_ref().map(|capture| capture.since);
-            let hours = since.map(|since| asked.now.duration_since(since).as_secs_f64() / 3600.0);
+            let hours = since.map(|since| req.now.duration_since(since).as_secs_f64() / 3600.0);
             let rate = line.zip(hours.filter(|hours| *hours > 0.01));
             Some(StorageView {
                 archive: archive.name.clone(),
@@ -527,14 +534,14 @@ pub(super) fn storage_of(server: &Server, asked: &Asked) -> Result<Vec<StorageVi
                 stored: points.stored,
                 size: points.bases.last().map_or(0, |base| base.size),
                 log_bytes_per_hour: rate.map(|(bytes, hours)| (bytes as f64 / hours) as u64),
-                days: days(&points, &state.holdings.get(&archive.place)?.days),
+                days: days(&points, &state.listings.get(&archive.place)?.daily_usage),
             })
         };
         archives.filter_map(view).collect()
     })
 }
 
-fn days(points: &Points, usage: &Days) -> Vec<Day> {
+fn days(points: &ArchivePoints, usage: &DailyUsage) -> Vec<Day> {
     let mut days: BTreeMap<String, Day> = BTreeMap::new();
     let day_of = |at: Timestamp| at.as_second().div_euclid(86_400);
     for of_day in points.bases.chunk_by(|one, next| day_of(one.at) == day_of(next.at)) {
@@ -551,24 +558,24 @@ fn days(points: &Points, usage: &Days) -> Vec<Day> {
     days.into_iter().map(|(name, day)| Day { day: name, ..day }).collect()
 }
 
-pub(super) fn storage(server: &Server, asked: &Asked) -> Answer {
-    storage_of(server, asked).map(|view| Reply::json(&view))
+pub(super) fn storage(server: &Server, req: &ApiRequest) -> ApiResult {
+    storage_views(server, req).map(|view| Reply::json(&view))
 }
 
-pub(super) fn metrics(server: &Server, asked: &Asked) -> Answer {
+pub(super) fn metrics(server: &Server, req: &ApiRequest) -> ApiResult {
     let page = {
-        let board = server.shared.board();
-        crate::metrics::render(&board, &board.alarms, asked.now)
+        let board = server.shared.lock();
+        crate::metrics::render(&board, &board.alerts, req.now)
     };
     // Content type of the Prometheus text format.
     Ok(Reply::bytes("text/plain; version=0.0.4; charset=utf-8", page))
 }
 
-pub(super) fn healthz(_: &Server, _: &Asked) -> Answer {
+pub(super) fn healthz(_: &Server, _: &ApiRequest) -> ApiResult {
     Ok(Reply::bytes("text/plain; charset=utf-8", "ok\n"))
 }
 
-pub(super) fn description(_: &Server, _: &Asked) -> Answer {
+pub(super) fn description(_: &Server, _: &ApiRequest) -> ApiResult {
     Ok(Reply::json(&super::openapi::description()))
 }
 
@@ -577,9 +584,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_no_formulas() {
-        assert_eq!(csv("plain text"), "plain text");
-        assert_eq!(csv("a \"b\", c"), "\"a \"\"b\"\", c\"");
-        assert_eq!(csv("=cmd()"), "\"'=cmd()\"");
+    fn csv_cells_escape_formulas() {
+        assert_eq!(escape_csv("plain text"), "plain text");
+        assert_eq!(escape_csv("a \"b\", c"), "\"a \"\"b\"\", c\"");
+        assert_eq!(escape_csv("=cmd()"), "\"'=cmd()\"");
     }
 }

@@ -1,6 +1,6 @@
 //! A parsed HTTP request and its parameters.
 
-use super::access::Who;
+use super::access::Principal;
 use super::reply::Reply;
 use axum::http::Uri;
 use jiff::Timestamp;
@@ -8,13 +8,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// A request that has passed access control.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct ApiRequest {
     /// The requesting user.
-    pub(super) who: Who,
-    pub(super) from: IpAddr,
+    pub(super) principal: Principal,
+    pub(super) peer_ip: IpAddr,
     pub(super) has_tls: bool,
     /// Whether the request was forwarded by a dashboard that combines several agents.
-    pub(super) is_of_many: bool,
+    pub(super) is_proxied: bool,
     pub(super) path: String,
     /// Name of the cluster in the request path, if any.
     pub(super) cluster: Option<String>,
@@ -24,25 +24,30 @@ pub(super) struct Asked {
     pub(super) now: Timestamp,
     /// Time when the page was first rendered. Ages are rendered relative to it, and the browser
     /// keeps them current.
-    pub(super) drawn: Timestamp,
+    pub(super) rendered_at: Timestamp,
 }
 
-impl Asked {
-    pub(super) fn new(uri: &Uri, body: &[u8], cluster: Option<String>, who: Who) -> Self {
+impl ApiRequest {
+    pub(super) fn new(
+        uri: &Uri,
+        body: &[u8],
+        cluster: Option<String>,
+        principal: Principal,
+    ) -> Self {
         let query = uri.query().unwrap_or_default().as_bytes();
         let fields = form_urlencoded::parse(query).chain(form_urlencoded::parse(body));
         let now = crate::records::now();
         Self {
-            who,
-            from: Ipv4Addr::UNSPECIFIED.into(),
+            principal,
+            peer_ip: Ipv4Addr::UNSPECIFIED.into(),
             has_tls: false,
-            is_of_many: false,
+            is_proxied: false,
             path: uri.path().to_owned(),
             cluster,
             fields: fields.map(|(name, value)| (name.into(), value.into())).collect(),
             cookie: None,
             now,
-            drawn: now,
+            rendered_at: now,
         }
     }
 
@@ -53,7 +58,7 @@ impl Asked {
     }
 
     /// Parses an optional parameter. `want` describes the expected value in the 400 response.
-    pub(super) fn parsed<T>(
+    pub(super) fn parse_field<T>(
         &self,
         name: &str,
         parse: impl FnOnce(&str) -> Option<T>,
@@ -61,7 +66,7 @@ impl Asked {
     ) -> Result<Option<T>, Reply> {
         let Some(text) = self.field(name) else { return Ok(None) };
         let wrong = || {
-            Reply::fault(
+            Reply::error(
                 400,
                 format!("invalid parameter {name}: expected {want}"),
                 "see /api/openapi.json for the valid parameters",
@@ -73,13 +78,13 @@ impl Asked {
     /// Parses an optional time parameter. A time without a zone is UTC.
     pub(super) fn time(&self, name: &str) -> Result<Option<Timestamp>, Reply> {
         let want = "a time such as 2026-11-20T10:00:00Z";
-        self.parsed(name, time, want)
+        self.parse_field(name, time, want)
     }
 
     /// Parses an optional integer parameter from 1 to `max`.
     pub(super) fn number(&self, name: &str, max: usize) -> Result<Option<usize>, Reply> {
         let parse = |text: &str| text.parse().ok().filter(|it| (1..=max).contains(it));
-        self.parsed(name, parse, &format!("an integer from 1 to {max}"))
+        self.parse_field(name, parse, &format!("an integer from 1 to {max}"))
     }
 }
 
@@ -97,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_people_and_browsers_write_them() {
+    fn parses_rfc3339_and_browser_times() {
         let ten = "2026-11-20T10:00:00Z".parse().ok();
         for text in ["2026-11-20T10:00:00Z", "2026-11-20T10:00", "2026-11-20 10:00:00"] {
             assert_eq!(time(text), ten, "{text}");
@@ -105,9 +110,9 @@ mod tests {
         assert_eq!(time("2026-11-20T11:00:00+01:00"), ten);
         assert_eq!(time("yesterday"), None);
         let uri = "/x?at=2026-11-20T10%3A00&limit=0".parse().unwrap();
-        let asked = Asked::new(&uri, b"token=a+b", None, Who::default());
-        assert_eq!(asked.time("at").ok().flatten(), ten);
-        assert_eq!(asked.field("token"), Some("a b"));
-        assert!(asked.number("limit", 9).is_err() && asked.number("none", 9).is_ok());
+        let request = ApiRequest::new(&uri, b"token=a+b", None, Principal::default());
+        assert_eq!(request.time("at").ok().flatten(), ten);
+        assert_eq!(request.field("token"), Some("a b"));
+        assert!(request.number("limit", 9).is_err() && request.number("none", 9).is_ok());
     }
 }

@@ -1,14 +1,14 @@
 //! Builds the restore commands that the dashboard shows for a cluster, archive and time.
 
 use crate::config::{Archive, Cluster};
-use crate::words::{command, iso};
+use crate::words::{command_line, format_rfc3339};
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::Path;
 
 /// Placeholder for the private key file, whose path only the user knows.
-const IDENTITY: &str = "IDENTITY-FILE";
+const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 
 /// A command line with its description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -21,24 +21,24 @@ pub(super) struct Command {
 
 /// The configured archive that the commands read from.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct RestoreSource<'a> {
     pub config: &'a Path,
     pub cluster: &'a Cluster,
     pub archive: &'a Archive,
     /// Whether the archive is encrypted, so that reading it requires a private key.
-    pub is_sealed: bool,
+    pub is_encrypted: bool,
     /// Names of the cluster's members. Empty if unknown.
     pub members: &'a [String],
 }
 
-impl Source<'_> {
+impl RestoreSource<'_> {
     /// Returns the commands that restore the state at `at`, or the newest restore point if `at` is
     /// `None`.
     pub(super) fn commands(&self, at: Option<Timestamp>) -> Vec<Command> {
-        let at = at.map_or_else(|| "latest".to_owned(), iso);
+        let at = at.map_or_else(|| "latest".to_owned(), format_rfc3339);
         let point = format!("{}@{at}", self.archive.place);
-        let whole = |does, words: &[&str]| Command { does, command: self.typed(words) };
-        let hosts = self.hosts();
+        let whole = |does, args: &[&str]| Command { does, command: self.command_line(args) };
+        let hosts = self.host_flags();
         let mut recover = vec!["recover", &*point];
         recover.extend(hosts.iter().map(|host| &**host));
         let look = [&*recover, &["--dry-run"]].concat();
@@ -69,19 +69,19 @@ impl Source<'_> {
     }
 
     /// Formats a shell command, adding the flags needed to open the archive.
-    pub(super) fn typed(&self, words: &[&str]) -> String {
+    pub(super) fn command_line(&self, args: &[&str]) -> String {
         let (config, name) = (self.config.display().to_string(), &*self.cluster.name);
-        let mut words: Vec<_> = ["rekindle"].iter().chain(words).copied().collect();
-        if self.is_sealed && self.archive.identities.is_empty() {
-            words.extend(["--identity", IDENTITY]);
+        let mut args: Vec<_> = ["rekindle"].iter().chain(args).copied().collect();
+        if self.is_encrypted && self.archive.identities.is_empty() {
+            args.extend(["--identity", IDENTITY_PLACEHOLDER]);
         }
-        words.extend(["--config", &config, "--config-cluster", name]);
-        command(&words)
+        args.extend(["--config", &config, "--config-cluster", name]);
+        command_line(&args)
     }
 
     /// Returns `--host` flags with placeholders, because only the user knows the members' SSH host
     /// names.
-    fn hosts(&self) -> Vec<String> {
+    fn host_flags(&self) -> Vec<String> {
         if self.members.len() < 2 {
             return Vec::new();
         }
@@ -96,28 +96,28 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn commands_are_of_this_cluster_and_this_archive() {
+    fn commands_name_cluster_and_archive() {
         let yaml =
             "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: '/my backup'}]}\n";
         let config = Config::parse(yaml).unwrap();
         let cluster = &config.clusters[0];
         let members = ["m1", "m2"].map(str::to_owned);
-        let source = Source {
+        let source = RestoreSource {
             config: Path::new("/etc/rekindle/config.yaml"),
             cluster,
             archive: &cluster.archives[0],
-            is_sealed: true,
+            is_encrypted: true,
             members: &members,
         };
-        let told = source.commands("2026-11-20T10:00:00.5Z".parse().ok());
-        let told: Vec<_> = told.iter().map(|it| &*it.command).collect();
+        let rendered = source.commands("2026-11-20T10:00:00.5Z".parse().ok());
+        let rendered: Vec<_> = rendered.iter().map(|it| &*it.command).collect();
         let also =
             "--identity IDENTITY-FILE --config /etc/rekindle/config.yaml --config-cluster prod";
         let point = "'/my backup@2026-11-20T10:00:00Z'";
         let recover =
             "rekindle recover '/my backup@2026-11-20T10:00:00Z' --host=here --host=HOST-OF-m2";
         assert_eq!(
-            told,
+            rendered,
             [
                 format!("{recover} --dry-run {also}"),
                 format!("{recover} {also}"),

@@ -21,9 +21,9 @@ use tokio_rustls::TlsAcceptor;
 /// Maximum number of open connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 256;
 /// Timeout for a TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying a failed `accept`, for example after running out of file descriptors.
-const AFTER_FAULT: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The client of a connection.
 #[derive(Clone, Debug)]
@@ -33,11 +33,11 @@ pub(super) struct Peer {
     /// Common name of the client certificate, if the client presented a valid one.
     pub certificate: Option<String>,
     /// Permit that counts this connection against [`CONNECTIONS_MAX`].
-    _place: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl Connected<IncomingStream<'_, Door>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, Door>) -> Self {
+impl Connected<IncomingStream<'_, HttpListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, HttpListener>) -> Self {
         stream.remote_addr().clone()
     }
 }
@@ -46,77 +46,77 @@ impl Connected<IncomingStream<'_, Door>> for Peer {
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-type Entered = (Box<dyn Stream>, Peer);
+type Accepted = (Box<dyn Stream>, Peer);
 
 /// A listener that yields connections after their handshake. Handshakes run concurrently, so a slow
 /// client blocks no other.
-pub(super) struct Door {
-    own: SocketAddr,
-    entered: Receiver<Entered>,
+pub(super) struct HttpListener {
+    local_address: SocketAddr,
+    incoming: Receiver<Accepted>,
 }
 
-impl Door {
+impl HttpListener {
     /// Starts accepting connections. Must be called inside a Tokio runtime.
     pub(super) fn open(
         listener: std::net::TcpListener,
         tls: Option<Arc<ServerConfig>>,
     ) -> io::Result<Self> {
-        let own = listener.local_addr()?;
+        let local_address = listener.local_addr()?;
         let listener = TcpListener::from_std(listener)?;
-        let (enter, entered) = channel(1);
-        tokio::spawn(accept(listener, tls.map(TlsAcceptor::from), enter));
-        Ok(Self { own, entered })
+        let (sender, incoming) = channel(1);
+        tokio::spawn(accept(listener, tls.map(TlsAcceptor::from), sender));
+        Ok(Self { local_address, incoming })
     }
 }
 
-impl Listener for Door {
+impl Listener for HttpListener {
     type Io = Box<dyn Stream>;
     type Addr = Peer;
 
-    async fn accept(&mut self) -> Entered {
-        match self.entered.recv().await {
-            Some(entered) => entered,
+    async fn accept(&mut self) -> Accepted {
+        match self.incoming.recv().await {
+            Some(incoming) => incoming,
             // The accept task has ended, which happens only at shutdown.
             None => std::future::pending().await,
         }
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
-        let place = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(io::Error::other)?;
-        let address = self.own.ip();
-        Ok(Peer { address, has_tls: false, certificate: None, _place: Arc::new(place) })
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(io::Error::other)?;
+        let address = self.local_address.ip();
+        Ok(Peer { address, has_tls: false, certificate: None, _permit: Arc::new(permit) })
     }
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, enter: Sender<Entered>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sender: Sender<Accepted>) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let Ok((stream, address)) = listener.accept().await else {
-            tokio::time::sleep(AFTER_FAULT).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let peer = Peer {
             address: address.ip(),
             has_tls: tls.is_some(),
             certificate: None,
-            _place: Arc::new(place),
+            _permit: Arc::new(permit),
         };
-        let (tls, enter) = (tls.clone(), enter.clone());
+        let (tls, sender) = (tls.clone(), sender.clone());
         tokio::spawn(async move {
-            let entered = match tls {
+            let incoming = match tls {
                 None => Some((Box::new(stream) as Box<dyn Stream>, peer)),
-                Some(tls) => shake_hands(&tls, stream, peer).await,
+                Some(tls) => handshake(&tls, stream, peer).await,
             };
-            if let Some(entered) = entered {
-                let _ = enter.send(entered).await;
+            if let Some(incoming) = incoming {
+                let _ = sender.send(incoming).await;
             }
         });
     }
 }
 
-async fn shake_hands(tls: &TlsAcceptor, stream: TcpStream, peer: Peer) -> Option<Entered> {
-    let agreed = tokio::time::timeout(HANDSHAKE_MAX, tls.accept(stream)).await;
+async fn handshake(tls: &TlsAcceptor, stream: TcpStream, peer: Peer) -> Option<Accepted> {
+    let agreed = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await;
     let stream = agreed.ok()?.ok()?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|shown| shown.first());
     let certificate = shown.and_then(|shown| common_name(shown));
@@ -133,18 +133,19 @@ fn common_name(certificate: &[u8]) -> Option<String> {
 ///
 /// # Errors
 /// Fails if a file cannot be read, or if the key does not match the certificate.
-pub(super) fn tls(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
-    let fault = |path: &Path, why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+pub(super) fn load_tls_config(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
+    let file_error =
+        |path: &Path, why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
     let certificates = |path: &Path| {
         let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-        let read: Vec<CertificateDer<'static>> = read.map_err(|error| fault(path, &error))?;
+        let read: Vec<CertificateDer<'static>> = read.map_err(|error| file_error(path, &error))?;
         if read.is_empty() {
-            Err(fault(path, &"the file contains no PEM certificate"))
+            Err(file_error(path, &"the file contains no PEM certificate"))
         } else {
             Ok(read)
         }
     };
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|it| fault(&files.key, &it))?;
+    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|it| file_error(&files.key, &it))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().map_err(|it| it.to_string())?;
@@ -153,17 +154,17 @@ pub(super) fn tls(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
         Some(path) => {
             let mut roots = RootCertStore::empty();
             for root in certificates(path)? {
-                roots.add(root).map_err(|error| fault(path, &error))?;
+                roots.add(root).map_err(|error| file_error(path, &error))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
             // A client without a certificate can authenticate with a token.
             let verifier = verifier.allow_unauthenticated().build();
-            builder.with_client_cert_verifier(verifier.map_err(|error| fault(path, &error))?)
+            builder.with_client_cert_verifier(verifier.map_err(|error| file_error(path, &error))?)
         }
     };
     let mut config = builder
         .with_single_cert(certificates(&files.cert)?, key)
-        .map_err(|error| fault(&files.cert, &error))?;
+        .map_err(|error| file_error(&files.cert, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

@@ -6,13 +6,13 @@
 
 use super::Server;
 use super::access::Refusal;
-use super::asked::Asked;
+use super::asked::ApiRequest;
 use super::reply::Reply;
-use crate::child::{Ended, OUTPUT_MAX};
+use crate::child::{ChildOutput, OUTPUT_MAX};
 use crate::config::{Archive, Role};
-use crate::guard::{Level, kept};
-use crate::jobs::{What, jobs_of};
-use crate::words::iso;
+use crate::guard::{Level, saved_config_path};
+use crate::jobs::{JobWork, jobs_of};
+use crate::words::format_rfc3339;
 use jiff::Timestamp;
 use rekindle_k8s::ObjectKey;
 use schemars::JsonSchema;
@@ -23,15 +23,15 @@ use std::io;
 use std::sync::Arc;
 
 /// Runs a `rekindle` command with the given arguments and waits for it to exit.
-pub type Run = Arc<dyn Fn(&[String]) -> io::Result<Ended> + Send + Sync>;
+pub type CommandRunner = Arc<dyn Fn(&[String]) -> io::Result<ChildOutput> + Send + Sync>;
 
 /// Default number of keys in a response.
-const KEYS: usize = 1000;
+const KEYS_DEFAULT: usize = 1000;
 pub(super) const KEYS_MAX: usize = 50_000;
 /// Key prefix of Kubernetes objects.
-const KUBERNETES: &str = "/registry";
+const KUBERNETES_PREFIX: &str = "/registry";
 
-type Answer = Result<Reply, Reply>;
+type BrowseResult = Result<Reply, Reply>;
 
 /// Number and size of the keys under a prefix and under each of its direct sub-prefixes.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -174,105 +174,109 @@ pub(super) struct Fate {
 }
 
 /// An archive that is being inspected for one request.
-pub(super) struct Inside<'a> {
+pub(super) struct ArchiveBrowser<'a> {
     server: &'a Server,
-    pub asked: &'a Asked,
+    pub request: &'a ApiRequest,
     pub archive: Archive,
 }
 
-impl<'a> Inside<'a> {
+impl<'a> ArchiveBrowser<'a> {
     /// Selects the requested archive, or by default the one with the newest restore point.
-    pub(super) fn of(server: &'a Server, asked: &'a Asked) -> Result<Self, Reply> {
-        let (archive, ..) = server.points(asked)?;
-        Ok(Self { server, asked, archive })
+    pub(super) fn new(server: &'a Server, request: &'a ApiRequest) -> Result<Self, Reply> {
+        let (archive, ..) = server.select_archive(request)?;
+        Ok(Self { server, request, archive })
     }
 
     /// Returns `ARCHIVE@TIME` for the time in the parameter `field`, or `ARCHIVE@latest` if it is
     /// not set.
     pub(super) fn source(&self, field: &str) -> Result<String, Reply> {
-        let at = self.asked.time(field)?.map_or_else(|| "latest".to_owned(), iso);
+        let at = self.request.time(field)?.map_or_else(|| "latest".to_owned(), format_rfc3339);
         Ok(format!("{}@{at}", self.archive.place))
     }
 
     pub(super) fn prefixes(&self, prefix: &str) -> Result<String, Reply> {
-        let words = ["keys", "--tree", "--depth=1", "--write-out=json"];
-        self.ask(&words, &[&self.source("at")?, prefix])
+        let args = ["keys", "--tree", "--depth=1", "--write-out=json"];
+        self.run_command(&args, &[&self.source("at")?, prefix])
     }
 
     pub(super) fn keys(&self, prefix: &str) -> Result<String, Reply> {
-        let limit = self.asked.number("limit", KEYS_MAX)?.unwrap_or(KEYS);
-        let words = ["keys", &format!("--limit={limit}"), "--write-out=json"];
-        self.ask(&words, &[&self.source("at")?, prefix])
+        let limit = self.request.number("limit", KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
+        let args = ["keys", &format!("--limit={limit}"), "--write-out=json"];
+        self.run_command(&args, &[&self.source("at")?, prefix])
     }
 
     /// Returns a Kubernetes object as redacted YAML, or any raw value if the user may see secrets
     /// and requested them.
     pub(super) fn value(&self, key: &str) -> Result<String, Reply> {
-        let shown = if self.sees(key)? { "--show-secrets" } else { "-oyaml" };
-        self.ask(&["get", shown], &[&self.source("at")?, key])
+        let shown = if self.may_show_secrets(key)? { "--show-secrets" } else { "-oyaml" };
+        self.run_command(&["get", shown], &[&self.source("at")?, key])
     }
 
     pub(super) fn history(&self, key: &str) -> Result<String, Reply> {
-        let mut words = vec!["history", "--write-out=json"];
-        words.extend(self.sees(key)?.then_some("--show-secrets"));
-        self.ask(&words, &[&format!("{}@latest", self.archive.place), key])
+        let mut args = vec!["history", "--write-out=json"];
+        args.extend(self.may_show_secrets(key)?.then_some("--show-secrets"));
+        self.run_command(&args, &[&format!("{}@latest", self.archive.place), key])
     }
 
     pub(super) fn differences(&self, prefix: &str) -> Result<String, Reply> {
-        if self.asked.field("from").is_none() {
-            return Err(Reply::fault(
+        if self.request.field("from").is_none() {
+            return Err(Reply::error(
                 400,
                 "missing parameter: from",
                 "set `from` to the start time of the comparison",
             ));
         }
         let (from, to) = (self.source("from")?, self.source("to")?);
-        self.ask(&["diff", "--write-out=json"], &[&from, &to, prefix])
+        self.run_command(&["diff", "--write-out=json"], &[&from, &to, prefix])
     }
 
     /// Returns the plan for restoring into a new single-member cluster.
     pub(super) fn restore_plan(&self) -> Result<String, Reply> {
         let directory = self.server.settings.state.join("restored");
         let directory = format!("--data-dir={}", directory.display());
-        let words = ["restore", "--dry-run", "--allow-live-peers", "--skip-space-check"];
-        self.ask(&[&words[..], &["--name=restored", &directory]].concat(), &[&self.source("at")?])
+        let args = ["restore", "--dry-run", "--allow-live-peers", "--skip-space-check"];
+        self.run_command(
+            &[&args[..], &["--name=restored", &directory]].concat(),
+            &[&self.source("at")?],
+        )
     }
 
     /// Returns the plan of the next scheduled prune, by running the job's own command with
     /// `--dry-run`.
     pub(super) fn prune_plan(&self) -> Result<String, Reply> {
         let name = format!("prune-{}", self.archive.name);
-        let cluster = self.server.cluster(self.asked, |_, state| state.cluster.clone())?;
+        let cluster = self.server.with_cluster(self.request, |_, state| state.cluster.clone())?;
         let jobs = cluster.map(|cluster| jobs_of(&cluster).unwrap_or_default());
         let job = jobs.into_iter().flatten().find(|job| job.name == name);
-        let Some(What::Commands(commands)) = job.map(|job| job.what) else {
+        let Some(JobWork::Commands(commands)) = job.map(|job| job.work) else {
             let remedy = "add `prune: {}` to the archive in the configuration; without it, all restore \
                  points are kept";
-            return Err(Reply::fault(404, "this archive has no scheduled prune job", remedy));
+            return Err(Reply::error(404, "this archive has no scheduled prune job", remedy));
         };
-        let words = commands.iter().flatten().map(|word| match &**word {
+        let args = commands.iter().flatten().map(|word| match &**word {
             "--yes" => "--dry-run",
             word => word,
         });
-        self.ask(&words.chain(["--write-out=json"]).collect::<Vec<_>>(), &[])
+        self.run_command(&args.chain(["--write-out=json"]).collect::<Vec<_>>(), &[])
     }
 
     /// Whether to show secrets: the user must have the role and request them, and the access is
     /// logged. Otherwise, keys that are not Kubernetes objects are refused, because any of them may
     /// hold a secret.
-    fn sees(&self, key: &str) -> Result<bool, Reply> {
-        let who = &self.asked.who;
-        match (self.asked.field("secrets") == Some("shown"), who.may(Role::SeeSecrets)) {
+    fn may_show_secrets(&self, key: &str) -> Result<bool, Reply> {
+        let who = &self.request.principal;
+        match (self.request.field("secrets") == Some("shown"), who.has_role(Role::SeeSecrets)) {
             (true, false) => Err(Reply::refused(Refusal::Role(Role::SeeSecrets))),
             (true, true) => {
-                let (name, from) = (who.name.as_deref().unwrap_or("anonymous"), self.asked.from);
+                let (name, from) =
+                    (who.name.as_deref().unwrap_or("anonymous"), self.request.peer_ip);
                 let text =
                     format!("user {name} at {from} used role {}: {key:?}", Role::SeeSecrets.name());
-                self.server.say(Level::Info, self.asked.cluster.clone(), text);
+                self.server.log(Level::Info, self.request.cluster.clone(), text);
                 Ok(true)
             }
-            (false, _) if object(key).is_some() => Ok(false),
-            (false, _) => Err(Reply::fault(
+            (false, _) if parse_object_key(key).is_some() => Ok(false),
+            (false, _) => Err(Reply::error(
                 403,
                 "the value is hidden: it is not a Kubernetes object, so it may contain a secret",
                 "sign in as a user with the role readSecrets, and add secrets=shown to the request",
@@ -282,34 +286,35 @@ impl<'a> Inside<'a> {
 
     /// Runs a command and returns its standard output. `operands` come from the request, so they
     /// are placed after `--`.
-    fn ask(&self, words: &[&str], operands: &[&str]) -> Result<String, Reply> {
+    fn run_command(&self, args: &[&str], operands: &[&str]) -> Result<String, Reply> {
         if operands.iter().any(|it| it.contains('\0')) {
-            return Err(Reply::fault(
+            return Err(Reply::error(
                 400,
                 "invalid key or prefix: it contains a NUL byte",
                 "remove the NUL byte from the request",
             ));
         }
-        let config = kept(&self.server.settings.state).display().to_string();
-        let cluster = self.asked.cluster.as_deref().unwrap_or_default();
+        let config = saved_config_path(&self.server.settings.state).display().to_string();
+        let cluster = self.request.cluster.as_deref().unwrap_or_default();
         let own = ["--config", &config, "--config-cluster", cluster, "--"];
-        let words = words.iter().chain(&own).chain(operands).map(ToString::to_string);
-        let ended = (self.server.settings.run)(&words.collect::<Vec<_>>());
+        let args = args.iter().chain(&own).chain(operands).map(ToString::to_string);
+        let ended = (self.server.settings.run)(&args.collect::<Vec<_>>());
         match ended {
             Ok(ended) if ended.code == Some(0) && ended.stdout.len() as u64 >= OUTPUT_MAX => {
-                Err(Reply::fault(
+                Err(Reply::error(
                     413,
                     "the result is too large",
                     "use a longer prefix to select fewer keys",
                 ))
             }
             Ok(ended) if ended.code == Some(0) => Ok(ended.stdout),
-            Ok(ended) => Err(failed(&ended)),
+            Ok(ended) => Err(error_reply(&ended)),
             Err(error) => {
-                let what = format!("cannot start a rekindle process to read the archive: {error}");
-                Err(Reply::fault(
+                let message =
+                    format!("cannot start a rekindle process to read the archive: {error}");
+                Err(Reply::error(
                     503,
-                    what,
+                    message,
                     "check the rekindle binary and the resource limits on the agent's host",
                 ))
             }
@@ -318,15 +323,15 @@ impl<'a> Inside<'a> {
 }
 
 /// Parses a key as the name of a Kubernetes object.
-pub(super) fn object(key: &str) -> Option<ObjectKey> {
-    ObjectKey::parse(key.as_bytes(), KUBERNETES)
+pub(super) fn parse_object_key(key: &str) -> Option<ObjectKey> {
+    ObjectKey::parse(key.as_bytes(), KUBERNETES_PREFIX)
 }
 
 /// Converts a failed command into an error response. The exit codes are defined in
 /// `crates/cli/src/failure.rs`.
-fn failed(ended: &Ended) -> Reply {
-    if ended.too_long {
-        return Reply::fault(
+fn error_reply(ended: &ChildOutput) -> Reply {
+    if ended.timed_out {
+        return Reply::error(
             503,
             "reading the archive timed out",
             "run the command, such as `rekindle keys`, on the agent's host instead",
@@ -340,67 +345,71 @@ fn failed(ended: &Ended) -> Reply {
         _ => 503,
     };
     let failure = ended.failure.as_ref();
-    let what =
+    let message =
         failure.map_or("the rekindle process failed without an error message", |it| &it.message);
     let remedy = failure.and_then(|it| it.remedy.as_deref());
-    Reply::fault(status, what, remedy.unwrap_or("check the archive with `rekindle archive verify`"))
+    Reply::error(
+        status,
+        message,
+        remedy.unwrap_or("check the archive with `rekindle archive verify`"),
+    )
 }
 
 /// Parses a command's JSON output for rendering.
-pub(super) fn read<T: DeserializeOwned>(printed: &str) -> Result<T, Reply> {
-    serde_json::from_str(printed).map_err(|error| {
-        let what = format!("cannot parse the output of the rekindle process: {error}");
-        Reply::fault(
+pub(super) fn parse_output<T: DeserializeOwned>(stdout: &str) -> Result<T, Reply> {
+    serde_json::from_str(stdout).map_err(|error| {
+        let message = format!("cannot parse the output of the rekindle process: {error}");
+        Reply::error(
             500,
-            what,
+            message,
             "restart the agent; the rekindle binary was probably replaced while the agent was \
              running",
         )
     })
 }
 
-fn json(printed: String) -> Reply {
-    Reply::bytes("application/json", printed)
+fn json_reply(stdout: String) -> Reply {
+    Reply::bytes("application/json", stdout)
 }
 
-fn text(printed: String) -> Reply {
-    Reply::bytes("text/plain; charset=utf-8", printed)
+fn text_reply(stdout: String) -> Reply {
+    Reply::bytes("text/plain; charset=utf-8", stdout)
 }
 
-fn key(asked: &Asked) -> Result<&str, Reply> {
-    asked
+fn key(request: &ApiRequest) -> Result<&str, Reply> {
+    request
         .field("key")
-        .ok_or_else(|| Reply::fault(400, "missing parameter: key", "set `key` to an etcd key"))
+        .ok_or_else(|| Reply::error(400, "missing parameter: key", "set `key` to an etcd key"))
 }
 
-fn prefix(asked: &Asked) -> &str {
-    asked.field("prefix").unwrap_or_default()
+fn prefix(request: &ApiRequest) -> &str {
+    request.field("prefix").unwrap_or_default()
 }
 
-pub(super) fn prefixes(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.prefixes(prefix(asked)).map(json)
+pub(super) fn prefixes(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.prefixes(prefix(request)).map(json_reply)
 }
 
-pub(super) fn keys(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.keys(prefix(asked)).map(json)
+pub(super) fn keys(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.keys(prefix(request)).map(json_reply)
 }
 
-pub(super) fn value(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.value(key(asked)?).map(text)
+pub(super) fn value(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.value(key(request)?).map(text_reply)
 }
 
-pub(super) fn history(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.history(key(asked)?).map(json)
+pub(super) fn history(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.history(key(request)?).map(json_reply)
 }
 
-pub(super) fn differences(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.differences(prefix(asked)).map(json)
+pub(super) fn differences(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.differences(prefix(request)).map(json_reply)
 }
 
-pub(super) fn restore_plan(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.restore_plan().map(text)
+pub(super) fn restore_plan(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.restore_plan().map(text_reply)
 }
 
-pub(super) fn prune_plan(server: &Server, asked: &Asked) -> Answer {
-    Inside::of(server, asked)?.prune_plan().map(json)
+pub(super) fn prune_plan(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.prune_plan().map(json_reply)
 }

@@ -1,10 +1,10 @@
 //! Live updates: sends the changed parts of a dashboard page as server-sent events.
 
 use super::Server;
-use super::asked::Asked;
+use super::asked::ApiRequest;
 use super::pages::Page;
 use super::reply::Reply;
-use super::routes::{self, Call, Route};
+use super::routes::{self, Handler, Route};
 use crate::records::now;
 use axum::body::Body;
 use axum::http::{Method, Uri};
@@ -16,35 +16,35 @@ use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Interval between checks for changes.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between keep-alive events. The browser reports a lost connection after missing a few.
-const BEAT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum duration of a stream. The browser then reconnects and is authenticated again.
-const LASTS: Duration = Duration::from_secs(3600);
+const STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A client that is subscribed to a page.
-struct Looking {
+struct Subscriber {
     server: Arc<Server>,
     /// The request that renders the subscribed page.
-    asked: Asked,
+    request: ApiRequest,
     route: &'static Route,
     /// Digests of the page parts that the client has.
-    known: Vec<String>,
-    began: Instant,
-    beat: Instant,
-    _place: OwnedSemaphorePermit,
+    part_digests: Vec<String>,
+    started_at: Instant,
+    last_keep_alive: Instant,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Returns the URI of the page to update, and the cluster in its path.
-pub(super) fn page_of(asked: &Asked) -> Option<(Uri, Option<String>)> {
-    let uri: Uri = asked.field("of")?.parse().ok()?;
+pub(super) fn page_of(request: &ApiRequest) -> Option<(Uri, Option<String>)> {
+    let uri: Uri = request.field("of")?.parse().ok()?;
     let cluster = routes::find(&Method::GET, uri.path()).ok().and_then(|(_, cluster)| cluster);
     Some((uri, cluster))
 }
 
-pub(super) fn begin(server: Arc<Server>, asked: Asked) -> Reply {
-    let Some((uri, _)) = page_of(&asked) else {
-        return Reply::fault(
+pub(super) fn subscribe(server: Arc<Server>, request: ApiRequest) -> Reply {
+    let Some((uri, _)) = page_of(&request) else {
+        return Reply::error(
             400,
             "invalid parameter `of`: expected the path of a dashboard page",
             "open the dashboard directly",
@@ -54,56 +54,67 @@ pub(super) fn begin(server: Arc<Server>, asked: Asked) -> Reply {
         Ok(found) => found,
         Err(reply) => return reply,
     };
-    let Ok(place) = Arc::clone(&server.live).try_acquire_owned() else {
-        return Reply::fault(
+    let Ok(place) = Arc::clone(&server.stream_permits).try_acquire_owned() else {
+        return Reply::error(
             503,
             "too many clients are receiving live updates",
             "reload the page to see current data",
         );
     };
-    let known = asked.field("known").unwrap_or_default().split('.').map(str::to_owned).collect();
-    let drawn = asked.time("drawn").ok().flatten().unwrap_or(asked.now);
-    let page = Asked { drawn, ..Asked::new(&uri, &[], cluster, asked.who) };
+    let known = request.field("known").unwrap_or_default().split('.').map(str::to_owned).collect();
+    let drawn = request.time("drawn").ok().flatten().unwrap_or(request.now);
+    let page =
+        ApiRequest { rendered_at: drawn, ..ApiRequest::new(&uri, &[], cluster, request.principal) };
     let (began, beat) = (Instant::now(), Instant::now());
-    let looking = Looking { server, asked: page, route, known, began, beat, _place: place };
-    let events = stream::unfold(looking, |mut looking| async move {
-        let events = looking.next().await?;
-        Some((Ok::<_, Infallible>(events), looking))
+    let subscriber = Subscriber {
+        server,
+        request: page,
+        route,
+        part_digests: known,
+        started_at: began,
+        last_keep_alive: beat,
+        _permit: place,
+    };
+    let events = stream::unfold(subscriber, |mut subscriber| async move {
+        let events = subscriber.next().await?;
+        Some((Ok::<_, Infallible>(events), subscriber))
     });
     Reply::stream("text/event-stream", Body::from_stream(events))
 }
 
-impl Looking {
+impl Subscriber {
     /// Waits for the next changes or keep-alive event. Returns `None` when the stream has expired.
     async fn next(&mut self) -> Option<String> {
         loop {
             let events = self.changes();
             if !events.is_empty() {
-                self.beat = Instant::now();
+                self.last_keep_alive = Instant::now();
                 return Some(events);
             }
-            if self.beat.elapsed() >= BEAT {
-                self.beat = Instant::now();
+            if self.last_keep_alive.elapsed() >= KEEP_ALIVE_INTERVAL {
+                self.last_keep_alive = Instant::now();
                 return Some("event: beat\ndata:\n\n".to_owned());
             }
-            if self.began.elapsed() >= LASTS {
+            if self.started_at.elapsed() >= STREAM_LIFETIME {
                 return None;
             }
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn changes(&mut self) -> String {
-        let Call::Page(call) = self.route.call else { return String::new() };
-        self.asked.now = now();
-        let Ok(Page { parts, .. }) = call(&self.server, &self.asked) else { return String::new() };
+        let Handler::Page(call) = self.route.handler else { return String::new() };
+        self.request.now = now();
+        let Ok(Page { parts, .. }) = call(&self.server, &self.request) else {
+            return String::new();
+        };
         let mut events = String::new();
-        self.known.resize(parts.len(), String::new());
-        for (part, known) in parts.iter().zip(&mut self.known) {
+        self.part_digests.resize(parts.len(), String::new());
+        for (part, known) in parts.iter().zip(&mut self.part_digests) {
             let digest = part.digest();
             if *known != digest {
-                let told = json!({ "id": part.id, "html": part.html.0 });
-                events += &format!("event: part\ndata: {told}\n\n");
+                let update = json!({ "id": part.id, "html": part.html.0 });
+                events += &format!("event: part\ndata: {update}\n\n");
                 *known = digest;
             }
         }

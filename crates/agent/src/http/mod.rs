@@ -23,21 +23,21 @@ mod routes;
 mod tests;
 
 use crate::config::{Http, Role, ServerTls};
-use crate::guard::{Level, Log, LogLine, Shared};
+use crate::guard::{Level, Log, LogLine, SharedState};
 use crate::panics;
-use access::{Asking, Needs, Refusal, Rules, Sessions, Who};
-use asked::Asked;
+use access::{AccessLevel, AccessRequest, AccessRules, Principal, Refusal, Sessions};
+use asked::ApiRequest;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
-use door::{Door, Peer};
-pub use inside::Run;
-pub use others::{Answer, Others, Unanswered};
-use rate::Rate;
+use door::{HttpListener, Peer};
+pub use inside::CommandRunner;
+pub use others::{ForwardError, ForwardFuture, RemoteAgents};
+use rate::RateLimiter;
 use reply::Reply;
-use routes::{Call, Route};
+use routes::{Handler, Route};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -46,21 +46,21 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 
 /// Request rate limit per IP address: the burst size, and the sustained rate per second.
-const REQUESTS: (u32, f64) = (2000, 1000.0);
+const REQUEST_RATE: (u32, f64) = (2000, 1000.0);
 /// Rate limit per IP address for logging invalid tokens: the burst size, and the sustained rate per
 /// second.
-const WRONG: (u32, f64) = (10, 0.5);
+const BAD_TOKEN_LOG_RATE: (u32, f64) = (10, 0.5);
 /// Maximum size of a request body, in bytes.
 const BODY_MAX: usize = 16 << 10;
 /// Maximum number of concurrent requests that read the local disk. The same limit applies
 /// separately to requests that read an archive.
-const SLOW_MAX: usize = 2;
+const BLOCKING_REQUESTS_MAX: usize = 2;
 /// Maximum number of concurrent live update streams.
-const LIVE_MAX: usize = 64;
+const LIVE_STREAMS_MAX: usize = 64;
 
 /// Settings of the HTTP server.
 #[derive(Clone)]
-pub struct Settings {
+pub struct ServerSettings {
     /// Address to listen on.
     pub listen: SocketAddr,
     /// TLS files. If `None`, the server uses plain HTTP.
@@ -74,35 +74,36 @@ pub struct Settings {
     /// Destination of audit messages and warnings.
     pub log: Log,
     /// Runs the commands that read backup contents.
-    pub run: Run,
+    pub run: CommandRunner,
     /// Remote agents whose clusters are shown instead of local ones.
-    pub others: Option<Arc<dyn Others>>,
+    pub remote_agents: Option<Arc<dyn RemoteAgents>>,
 }
 
 /// State shared by all requests.
 struct Server {
-    shared: Shared,
-    settings: Settings,
-    own: SocketAddr,
+    shared: SharedState,
+    settings: ServerSettings,
+    local_address: SocketAddr,
     /// Cached access rules, with the configuration that they were built from.
-    rules: Mutex<(Arc<Http>, Arc<Rules>)>,
+    rules: Mutex<(Arc<Http>, Arc<AccessRules>)>,
     sessions: Mutex<Sessions>,
-    rate: Mutex<Rate>,
-    wrong: Mutex<Rate>,
-    slow: Semaphore,
+    request_limiter: Mutex<RateLimiter>,
+    bad_token_limiter: Mutex<RateLimiter>,
+    disk_permits: Semaphore,
     /// Limits requests that read an archive. Separate from `slow`, so that unresponsive storage
     /// does not block local reads.
-    far: Semaphore,
+    archive_permits: Semaphore,
     /// Limits live update streams.
-    live: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
 }
 
 /// Starts the server in its own thread and returns the bound address.
 ///
 /// # Errors
 /// Fails if the address cannot be bound or the TLS files are invalid.
-pub fn start(settings: Settings, shared: Shared) -> io::Result<SocketAddr> {
-    let tls = settings.tls.as_ref().map(door::tls).transpose().map_err(io::Error::other)?;
+pub fn start(settings: ServerSettings, shared: SharedState) -> io::Result<SocketAddr> {
+    let tls =
+        settings.tls.as_ref().map(door::load_tls_config).transpose().map_err(io::Error::other)?;
     let listener = std::net::TcpListener::bind(settings.listen)?;
     listener.set_nonblocking(true)?;
     let own = listener.local_addr()?;
@@ -110,19 +111,19 @@ pub fn start(settings: Settings, shared: Shared) -> io::Result<SocketAddr> {
     let server = Arc::new(Server {
         shared,
         settings,
-        own,
+        local_address: own,
         rules: Mutex::default(),
         sessions: Mutex::default(),
-        rate: Mutex::new(Rate::new(REQUESTS.0, REQUESTS.1)),
-        wrong: Mutex::new(Rate::new(WRONG.0, WRONG.1)),
-        slow: Semaphore::new(SLOW_MAX),
-        far: Semaphore::new(SLOW_MAX),
-        live: Arc::new(Semaphore::new(LIVE_MAX)),
+        request_limiter: Mutex::new(RateLimiter::new(REQUEST_RATE.0, REQUEST_RATE.1)),
+        bad_token_limiter: Mutex::new(RateLimiter::new(BAD_TOKEN_LOG_RATE.0, BAD_TOKEN_LOG_RATE.1)),
+        disk_permits: Semaphore::new(BLOCKING_REQUESTS_MAX),
+        archive_permits: Semaphore::new(BLOCKING_REQUESTS_MAX),
+        stream_permits: Arc::new(Semaphore::new(LIVE_STREAMS_MAX)),
     });
     let router = Router::new().fallback(serve).with_state(server);
     let service = router.into_make_service_with_connect_info::<Peer>();
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
-        runtime.block_on(async { axum::serve(Door::open(listener, tls)?, service).await })
+        runtime.block_on(async { axum::serve(HttpListener::open(listener, tls)?, service).await })
     })?;
     Ok(own)
 }
@@ -138,23 +139,23 @@ async fn serve(
 ) -> Response {
     let is_api = request.uri().path().starts_with("/api/");
     // A panic in a handler must not terminate the agent.
-    let reply = panics::catch_async(answer(&server, &peer, request)).await;
-    reply.unwrap_or_else(|_| Reply::broken()).into_response(is_api)
+    let reply = panics::catch_async(handle(&server, &peer, request)).await;
+    reply.unwrap_or_else(|_| Reply::internal_error()).into_response(is_api)
 }
 
-async fn answer(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
+async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
     let now = Instant::now();
-    if let Err(wait) = locked(&server.rate).take(peer.address, now) {
-        return Reply::too_often(wait);
+    if let Err(wait) = locked(&server.request_limiter).take(peer.address, now) {
+        return Reply::too_many_requests(wait);
     }
     let (head, body) = request.into_parts();
     let found = routes::find(&head.method, head.uri.path());
-    let needs = found.as_ref().map_or(Needs::Role(Role::View), |(route, _)| route.needs);
-    let who = match needs {
-        Needs::Open => Who::default(),
-        _ => match server.who(peer, &head.headers, &head.method, needs, now) {
-            Ok(who) => who,
-            Err(reply) => return reply.for_path(head.uri.path()),
+    let needs = found.as_ref().map_or(AccessLevel::Role(Role::View), |(route, _)| route.access);
+    let principal = match needs {
+        AccessLevel::Open => Principal::default(),
+        _ => match server.authorize(peer, &head.headers, &head.method, needs, now) {
+            Ok(principal) => principal,
+            Err(reply) => return reply.or_sign_in_form(head.uri.path()),
         },
     };
     let (route, cluster) = match found {
@@ -162,63 +163,71 @@ async fn answer(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         Err(reply) => return reply,
     };
     let Ok(body) = to_bytes(body, BODY_MAX).await else {
-        return Reply::fault(413, "the request body is too large", "send at most 16 KiB");
+        return Reply::error(413, "the request body is too large", "send at most 16 KiB");
     };
-    let cookie = text(&head.headers, "cookie").map(str::to_owned);
-    let asked = Asked::new(&head.uri, &body, cluster, who);
-    let is_of_many = head.headers.contains_key(header::FORWARDED);
-    let asked = Asked { from: peer.address, cookie, has_tls: peer.has_tls, is_of_many, ..asked };
-    server.audit(route, &asked);
+    let cookie = header_text(&head.headers, "cookie").map(str::to_owned);
+    let req = ApiRequest::new(&head.uri, &body, cluster, principal);
+    let is_proxied = head.headers.contains_key(header::FORWARDED);
+    let req =
+        ApiRequest { peer_ip: peer.address, cookie, has_tls: peer.has_tls, is_proxied, ..req };
+    server.audit(route, &req);
     let request = Request::from_parts(head, body);
-    if let Some(reply) = others::answer(server, route, &asked, request).await {
+    if let Some(reply) = others::forward(server, route, &req, request).await {
         return reply;
     }
-    match route.call {
-        Call::Now(call) => call(server, &asked).unwrap_or_else(|reply| reply),
-        Call::Page(call) => match call(server, &asked) {
-            Ok(page) => pages::whole(server, &asked, page),
+    match route.handler {
+        Handler::Immediate(call) => call(server, &req).unwrap_or_else(|reply| reply),
+        Handler::Page(call) => match call(server, &req) {
+            Ok(page) => pages::render_page(server, &req, page),
             Err(reply) => reply,
         },
-        Call::Slow(call) => slowly(server, needs, move |server| call(server, &asked)).await,
-        Call::SlowPage(call) => {
-            slowly(server, needs, move |server| {
-                call(server, &asked).map(|page| pages::whole(server, &asked, page))
+        Handler::Blocking(call) => {
+            run_blocking(server, needs, move |server| call(server, &req)).await
+        }
+        Handler::BlockingPage(call) => {
+            run_blocking(server, needs, move |server| {
+                call(server, &req).map(|page| pages::render_page(server, &req, page))
             })
             .await
         }
-        Call::Live => live::begin(Arc::clone(server), asked),
+        Handler::Live => live::subscribe(Arc::clone(server), req),
     }
 }
 
 /// Runs blocking work that reads a disk or an archive on a separate thread, with limited
 /// concurrency.
-async fn slowly(
+async fn run_blocking(
     server: &Arc<Server>,
-    needs: Needs,
+    needs: AccessLevel,
     work: impl FnOnce(&Server) -> Result<Reply, Reply> + Send + 'static,
 ) -> Reply {
-    let places = if needs == Needs::Named { &server.far } else { &server.slow };
-    let Ok(_place) = places.acquire().await else { return Reply::broken() };
+    let places = if needs == AccessLevel::NamedUser {
+        &server.archive_permits
+    } else {
+        &server.disk_permits
+    };
+    let Ok(_place) = places.acquire().await else { return Reply::internal_error() };
     let server = Arc::clone(server);
     match tokio::task::spawn_blocking(move || panics::catch(|| work(&server))).await {
         Ok(Ok(Ok(reply) | Err(reply))) => reply,
-        _ => Reply::broken(),
+        _ => Reply::internal_error(),
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
 impl Server {
     /// Returns the access rules, rebuilding them if the configuration was reloaded.
-    fn rules(&self) -> Arc<Rules> {
-        let http = Arc::clone(&self.shared.board().http);
+    fn rules(&self) -> Arc<AccessRules> {
+        let http = Arc::clone(&self.shared.lock().http);
         let mut known = locked(&self.rules);
         if !Arc::ptr_eq(&known.0, &http) {
-            let (rules, faults) = Rules::new(&http, self.own, &|name| std::env::var(name).ok());
+            let (rules, faults) =
+                AccessRules::new(&http, self.local_address, &|name| std::env::var(name).ok());
             for fault in faults {
-                self.say(
+                self.log(
                     Level::Warning,
                     None,
                     format!("http.access: {fault}; this token is disabled"),
@@ -229,53 +238,53 @@ impl Server {
         Arc::clone(&known.1)
     }
 
-    fn who(
+    fn authorize(
         &self,
         peer: &Peer,
         headers: &HeaderMap,
         method: &Method,
-        needs: Needs,
+        needs: AccessLevel,
         now: Instant,
-    ) -> Result<Who, Reply> {
-        let authorization = text(headers, "authorization");
-        let asking = Asking {
-            from: Some(peer.address),
+    ) -> Result<Principal, Reply> {
+        let authorization = header_text(headers, "authorization");
+        let asking = AccessRequest {
+            peer_ip: Some(peer.address),
             has_tls: peer.has_tls,
             is_forwarded: ["forwarded", "x-forwarded-for", "x-real-ip"]
                 .iter()
                 .any(|name| headers.contains_key(*name)),
             certificate: peer.certificate.as_deref(),
-            host: text(headers, "host"),
-            origin: text(headers, "origin"),
-            site: text(headers, "sec-fetch-site"),
+            host: header_text(headers, "host"),
+            origin: header_text(headers, "origin"),
+            fetch_site: header_text(headers, "sec-fetch-site"),
             authorization,
-            cookie: text(headers, "cookie"),
-            changes: method != Method::GET && method != Method::HEAD,
+            cookie: header_text(headers, "cookie"),
+            is_mutating: method != Method::GET && method != Method::HEAD,
         };
-        let decided = self.rules().decide(&asking, needs, &locked(&self.sessions), now);
+        let decided = self.rules().authorize(&asking, needs, &locked(&self.sessions), now);
         decided.map_err(|refusal| {
-            if refusal == Refusal::Unknown && authorization.is_some() {
-                self.say_wrong(peer.address, now);
+            if refusal == Refusal::Unauthenticated && authorization.is_some() {
+                self.log_bad_token(peer.address, now);
             }
             Reply::refused(refusal)
         })
     }
 
     /// Logs requests that start a job or read secrets.
-    fn audit(&self, route: &Route, asked: &Asked) {
-        if let Needs::Role(role @ (Role::Operate | Role::SeeSecrets)) = route.needs {
-            let name = asked.who.name.as_deref().unwrap_or("anonymous");
-            let (from, verb, path) = (asked.from, route.verb.name(), &asked.path);
+    fn audit(&self, route: &Route, req: &ApiRequest) {
+        if let AccessLevel::Role(role @ (Role::Operate | Role::SeeSecrets)) = route.access {
+            let name = req.principal.name.as_deref().unwrap_or("anonymous");
+            let (from, verb, path) = (req.peer_ip, route.verb.name(), &req.path);
             let text = format!("user {name} at {from} used role {}: {verb} {path}", role.name());
-            self.say(Level::Info, asked.cluster.clone(), text);
+            self.log(Level::Info, req.cluster.clone(), text);
         }
     }
 
     /// Logs an invalid token. The client is not locked out, because tokens are too long to guess
     /// and other clients may share its address.
-    fn say_wrong(&self, from: IpAddr, now: Instant) {
-        if locked(&self.wrong).take(from, now).is_ok() {
-            self.say(
+    fn log_bad_token(&self, from: IpAddr, now: Instant) {
+        if locked(&self.bad_token_limiter).take(from, now).is_ok() {
+            self.log(
                 Level::Warning,
                 None,
                 format!("authentication failed: {from} sent an invalid token"),
@@ -283,7 +292,7 @@ impl Server {
         }
     }
 
-    fn say(&self, level: Level, cluster: Option<String>, text: String) {
+    fn log(&self, level: Level, cluster: Option<String>, text: String) {
         (self.settings.log)(LogLine { level, cluster, job: None, text });
     }
 }

@@ -1,10 +1,10 @@
 //! Generates the OpenAPI 3.1 description from the route table.
 
-use super::access::Needs;
+use super::access::AccessLevel;
 use super::api::{BASES_MAX, RECORDS_MAX};
 use super::inside::KEYS_MAX;
 use super::reply::Fault;
-use super::routes::{Answer, ROUTES, Route, Verb};
+use super::routes::{ROUTES, ResponseType, Route, Verb};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
@@ -51,16 +51,16 @@ pub(super) fn description() -> Value {
     let fault = generator.subschema_for::<Fault>();
     let mut paths = Map::new();
     for route in ROUTES.iter().filter(|route| route.path.starts_with("/api/")) {
-        let answer = match route.answer {
-            Answer::Json(answer) => {
+        let answer = match route.response {
+            ResponseType::Json(answer) => {
                 json!({ "application/json": { "schema": answer(&mut generator) } })
             }
-            Answer::Text(kind) => json!({ kind: { "schema": { "type": "string" } } }),
+            ResponseType::Text(kind) => json!({ kind: { "schema": { "type": "string" } } }),
         };
         let done = if route.verb == Verb::Post { "202" } else { "200" };
         let operation = json!({
-            "summary": route.about,
-            "description": needs(route),
+            "summary": route.summary,
+            "description": describe_access(route),
             "parameters": parameters(route),
             "responses": {
                 done: { "description": "The request succeeded.", "content": answer },
@@ -92,11 +92,11 @@ pub(super) fn description() -> Value {
     })
 }
 
-fn needs(route: &Route) -> String {
-    match route.needs {
-        Needs::Role(role) => format!("Requires the role {}.", role.name()),
-        Needs::Named => "Requires a user who is listed in http.access.".to_owned(),
-        Needs::Open | Needs::Nobody => "Requires no authentication.".to_owned(),
+fn describe_access(route: &Route) -> String {
+    match route.access {
+        AccessLevel::Role(role) => format!("Requires the role {}.", role.name()),
+        AccessLevel::NamedUser => "Requires a user who is listed in http.access.".to_owned(),
+        AccessLevel::Open | AccessLevel::Anonymous => "Requires no authentication.".to_owned(),
     }
 }
 
@@ -115,7 +115,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     };
     let fields = FIELDS.iter().filter(|(name, ..)| route.fields.contains(name));
     let fields = fields.map(|(name, about, kind)| {
-        let is_inside = route.needs == Needs::Named;
+        let is_inside = route.access == AccessLevel::NamedUser;
         let must = route.verb == Verb::Post || is_inside && ["key", "from"].contains(name);
         let schema = match *kind {
             "integer" => json!({ "type": "integer", "minimum": 1, "maximum": limit }),

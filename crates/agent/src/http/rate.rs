@@ -9,32 +9,32 @@ const ADDRESSES_MAX: usize = 10_000;
 
 /// A token bucket for each IP address.
 #[derive(Debug)]
-pub(super) struct Rate {
+pub(super) struct RateLimiter {
     burst: f64,
     per_second: f64,
-    left: BTreeMap<IpAddr, (f64, Instant)>,
+    tokens: BTreeMap<IpAddr, (f64, Instant)>,
 }
 
-impl Rate {
+impl RateLimiter {
     pub(super) fn new(burst: u32, per_second: f64) -> Self {
-        Self { burst: f64::from(burst), per_second, left: BTreeMap::new() }
+        Self { burst: f64::from(burst), per_second, tokens: BTreeMap::new() }
     }
 
     /// Takes one token. If the bucket is empty, returns the time until the next token is available.
     pub(super) fn take(&mut self, from: IpAddr, now: Instant) -> Result<(), Duration> {
-        let left = self.left(from, now);
+        let left = self.tokens(from, now);
         if left < 1.0 {
             return Err(Duration::from_secs_f64((1.0 - left) / self.per_second));
         }
-        self.left.insert(from, (left - 1.0, now));
+        self.tokens.insert(from, (left - 1.0, now));
         Ok(())
     }
 
-    fn left(&mut self, from: IpAddr, now: Instant) -> f64 {
-        if self.left.len() >= ADDRESSES_MAX && !self.left.contains_key(&from) {
-            self.left.clear();
+    fn tokens(&mut self, from: IpAddr, now: Instant) -> f64 {
+        if self.tokens.len() >= ADDRESSES_MAX && !self.tokens.contains_key(&from) {
+            self.tokens.clear();
         }
-        let Some((left, at)) = self.left.get(&from) else { return self.burst };
+        let Some((left, at)) = self.tokens.get(&from) else { return self.burst };
         let grown = now.saturating_duration_since(*at).as_secs_f64() * self.per_second;
         (left + grown).min(self.burst)
     }
@@ -45,8 +45,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asks_too_often_waits_and_nobody_else_does() {
-        let (mut rate, now) = (Rate::new(2, 4.0), Instant::now());
+    fn limits_each_address_independently() {
+        let (mut rate, now) = (RateLimiter::new(2, 4.0), Instant::now());
         let [one, other] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
         assert!(rate.take(one, now).is_ok() && rate.take(one, now).is_ok());
         assert_eq!(rate.take(one, now), Err(Duration::from_millis(250)));

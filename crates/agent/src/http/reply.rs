@@ -12,14 +12,14 @@ use std::time::Duration;
 
 /// Content security policy: only same-origin resources and scripts, and no embedding in other
 /// pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// An HTTP response under construction.
 #[derive(Debug)]
 pub(super) struct Reply {
     status: u16,
-    kind: &'static str,
+    content_type: &'static str,
     headers: Vec<(HeaderName, String)>,
     body: Content,
 }
@@ -29,9 +29,9 @@ enum Content {
     Bytes(Vec<u8>),
     Stream(Body),
     /// A complete response from a remote agent, including its headers.
-    OfOthers(Box<Response<Body>>),
+    Proxied(Box<Response<Body>>),
     /// An error, rendered as JSON for API requests and as a page otherwise.
-    Fault(Fault),
+    Error(Fault),
 }
 
 /// An error response.
@@ -47,7 +47,7 @@ impl Reply {
     pub(super) fn json(value: &impl Serialize) -> Self {
         match serde_json::to_vec(value) {
             Ok(bytes) => Self::bytes("application/json", bytes),
-            Err(_) => Self::broken(),
+            Err(_) => Self::internal_error(),
         }
     }
 
@@ -56,25 +56,30 @@ impl Reply {
     }
 
     pub(super) fn bytes(kind: &'static str, bytes: impl Into<Vec<u8>>) -> Self {
-        Self { status: 200, kind, headers: Vec::new(), body: Content::Bytes(bytes.into()) }
+        Self {
+            status: 200,
+            content_type: kind,
+            headers: Vec::new(),
+            body: Content::Bytes(bytes.into()),
+        }
     }
 
     pub(super) fn stream(kind: &'static str, body: Body) -> Self {
-        Self { status: 200, kind, headers: Vec::new(), body: Content::Stream(body) }
+        Self { status: 200, content_type: kind, headers: Vec::new(), body: Content::Stream(body) }
     }
 
-    pub(super) fn of_others(response: Response<Body>) -> Self {
-        let body = Content::OfOthers(Box::new(response));
-        Self { status: 200, kind: "", headers: Vec::new(), body }
+    pub(super) fn proxied(response: Response<Body>) -> Self {
+        let body = Content::Proxied(Box::new(response));
+        Self { status: 200, content_type: "", headers: Vec::new(), body }
     }
 
-    pub(super) fn fault(status: u16, error: impl Into<String>, remedy: &str) -> Self {
+    pub(super) fn error(status: u16, error: impl Into<String>, remedy: &str) -> Self {
         let fault = Fault { error: error.into(), remedy: remedy.to_owned() };
-        Self { status, kind: "", headers: Vec::new(), body: Content::Fault(fault) }
+        Self { status, content_type: "", headers: Vec::new(), body: Content::Error(fault) }
     }
 
-    pub(super) fn broken() -> Self {
-        Self::fault(
+    pub(super) fn internal_error() -> Self {
+        Self::error(
             500,
             "internal error in the agent",
             "retry the request, and check the agent log",
@@ -82,24 +87,24 @@ impl Reply {
     }
 
     pub(super) fn refused(refusal: Refusal) -> Self {
-        let (error, remedy) = refusal.words();
-        let reply = Self::fault(refusal.status(), error, remedy);
+        let (error, remedy) = refusal.message_and_remedy();
+        let reply = Self::error(refusal.status(), error, remedy);
         match refusal {
-            Refusal::Unknown => reply.with(header::WWW_AUTHENTICATE, "Bearer"),
+            Refusal::Unauthenticated => reply.with_header(header::WWW_AUTHENTICATE, "Bearer"),
             _ => reply,
         }
     }
 
-    pub(super) fn too_often(wait: Duration) -> Self {
+    pub(super) fn too_many_requests(wait: Duration) -> Self {
         let seconds = wait.as_secs_f64().ceil().max(1.0);
-        Self::fault(429, "too many requests", "wait a few seconds, then retry")
-            .with(header::RETRY_AFTER, seconds)
+        Self::error(429, "too many requests", "wait a few seconds, then retry")
+            .with_header(header::RETRY_AFTER, seconds)
     }
 
     /// Returns the error, if this is an error response.
-    pub(super) fn why(&self) -> Option<&Fault> {
+    pub(super) fn as_error(&self) -> Option<&Fault> {
         match &self.body {
-            Content::Fault(fault) => Some(fault),
+            Content::Error(fault) => Some(fault),
             _ => None,
         }
     }
@@ -110,21 +115,21 @@ impl Reply {
     }
 
     /// Redirects to `to` with 303 See Other.
-    pub(super) fn go(to: &str) -> Self {
-        Self { status: 303, ..Self::bytes("text/plain", "") }.with(header::LOCATION, to)
+    pub(super) fn redirect(to: &str) -> Self {
+        Self { status: 303, ..Self::bytes("text/plain", "") }.with_header(header::LOCATION, to)
     }
 
     pub(super) fn with_status(self, status: u16) -> Self {
         Self { status, ..self }
     }
 
-    pub(super) fn with(mut self, name: HeaderName, value: impl ToString) -> Self {
+    pub(super) fn with_header(mut self, name: HeaderName, value: impl ToString) -> Self {
         self.headers.push((name, value.to_string()));
         self
     }
 
     /// Replaces a 401 response with the sign-in form if `path` is a dashboard page.
-    pub(super) fn for_path(self, path: &str) -> Self {
+    pub(super) fn or_sign_in_form(self, path: &str) -> Self {
         if self.status != 401 || path.starts_with("/api/") || path == "/live" {
             return self;
         }
@@ -134,14 +139,14 @@ impl Reply {
 
     pub(super) fn into_response(self, is_api: bool) -> Response<Body> {
         let (kind, body) = match self.body {
-            Content::Bytes(bytes) => (self.kind, Body::from(bytes)),
-            Content::Stream(body) => (self.kind, body),
-            Content::OfOthers(response) => return *response,
-            Content::Fault(fault) if is_api => {
+            Content::Bytes(bytes) => (self.content_type, Body::from(bytes)),
+            Content::Stream(body) => (self.content_type, body),
+            Content::Proxied(response) => return *response,
+            Content::Error(fault) if is_api => {
                 ("application/json", Body::from(serde_json::to_vec(&fault).unwrap_or_default()))
             }
-            Content::Fault(fault) => {
-                let page = pages::fault(self.status, &fault).into_string();
+            Content::Error(fault) => {
+                let page = pages::error_page(self.status, &fault).into_string();
                 ("text/html; charset=utf-8", Body::from(page))
             }
         };
@@ -151,7 +156,7 @@ impl Reply {
         let headers = response.headers_mut();
         let fixed = [
             (header::CONTENT_TYPE, kind),
-            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::CONTENT_SECURITY_POLICY, CSP),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             // With `no-referrer` browsers send `Origin: null` with forms, and are refused.
             (header::REFERRER_POLICY, "same-origin"),

@@ -1,7 +1,7 @@
 //! The table of all HTTP endpoints.
 
-use super::access::Needs;
-use super::asked::Asked;
+use super::access::AccessLevel;
+use super::asked::ApiRequest;
 use super::reply::Reply;
 use super::{Server, api, inside, pages};
 use crate::config::Role;
@@ -32,22 +32,22 @@ impl Verb {
 
 /// Handler of a route, by how it must be run.
 #[derive(Clone, Copy)]
-pub(super) enum Call {
+pub(super) enum Handler {
     /// Responds immediately from memory.
-    Now(fn(&Server, &Asked) -> Result<Reply, Reply>),
+    Immediate(fn(&Server, &ApiRequest) -> Result<Reply, Reply>),
     /// Renders a page from memory. Such pages support live updates.
-    Page(fn(&Server, &Asked) -> Result<pages::Page, Reply>),
+    Page(fn(&Server, &ApiRequest) -> Result<pages::Page, Reply>),
     /// Reads the local disk or an archive, so it runs on a blocking thread.
-    Slow(fn(&Server, &Asked) -> Result<Reply, Reply>),
-    /// Like `Slow`, but renders a page.
-    SlowPage(fn(&Server, &Asked) -> Result<pages::Page, Reply>),
+    Blocking(fn(&Server, &ApiRequest) -> Result<Reply, Reply>),
+    /// Like `Blocking`, but renders a page.
+    BlockingPage(fn(&Server, &ApiRequest) -> Result<pages::Page, Reply>),
     /// Streams the changes of a page while the client is connected.
     Live,
 }
 
 /// Response type of a route, for the OpenAPI description.
 #[derive(Clone, Copy)]
-pub(super) enum Answer {
+pub(super) enum ResponseType {
     /// JSON with this schema.
     Json(fn(&mut SchemaGenerator) -> Schema),
     /// Text with this media type.
@@ -61,345 +61,378 @@ pub(super) struct Route {
     /// Path pattern, in which `{cluster}` matches a cluster name.
     pub path: &'static str,
     /// Access requirement of the endpoint.
-    pub needs: Needs,
+    pub access: AccessLevel,
     /// One-line summary for the OpenAPI description.
-    pub about: &'static str,
+    pub summary: &'static str,
     /// Names of the accepted query or form parameters.
     pub fields: &'static [&'static str],
     /// Type of a successful response.
-    pub answer: Answer,
+    pub response: ResponseType,
     /// Handler of the endpoint.
-    pub call: Call,
+    pub handler: Handler,
 }
 
-const HTML: Answer = Answer::Text("text/html");
+const HTML: ResponseType = ResponseType::Text("text/html");
 
-fn of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
+fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<T>()
 }
 
-const VIEW: Needs = Needs::Role(Role::View);
+const VIEW: AccessLevel = AccessLevel::Role(Role::View);
 
-const fn open(path: &'static str, about: &'static str, call: Call) -> Route {
-    Route { verb: Verb::Get, path, needs: Needs::Open, about, fields: &[], answer: HTML, call }
+const fn open(path: &'static str, summary: &'static str, handler: Handler) -> Route {
+    Route {
+        verb: Verb::Get,
+        path,
+        access: AccessLevel::Open,
+        summary,
+        fields: &[],
+        response: HTML,
+        handler,
+    }
 }
 
 const fn page(
     path: &'static str,
-    about: &'static str,
+    summary: &'static str,
     fields: &'static [&'static str],
-    call: Call,
+    handler: Handler,
 ) -> Route {
-    Route { verb: Verb::Get, path, needs: VIEW, about, fields, answer: HTML, call }
+    Route { verb: Verb::Get, path, access: VIEW, summary, fields, response: HTML, handler }
 }
 
-const fn look(
+const fn api_route(
     path: &'static str,
-    about: &'static str,
+    summary: &'static str,
     fields: &'static [&'static str],
-    answer: fn(&mut SchemaGenerator) -> Schema,
-    call: Call,
+    response: fn(&mut SchemaGenerator) -> Schema,
+    handler: Handler,
 ) -> Route {
-    Route { verb: Verb::Get, path, needs: VIEW, about, fields, answer: Answer::Json(answer), call }
+    Route {
+        verb: Verb::Get,
+        path,
+        access: VIEW,
+        summary,
+        fields,
+        response: ResponseType::Json(response),
+        handler,
+    }
 }
 
-const fn anybody(
+const fn anonymous(
     verb: Verb,
     path: &'static str,
-    about: &'static str,
+    summary: &'static str,
     fields: &'static [&'static str],
-    call: Call,
+    handler: Handler,
 ) -> Route {
-    Route { verb, path, needs: Needs::Nobody, about, fields, answer: HTML, call }
+    Route { verb, path, access: AccessLevel::Anonymous, summary, fields, response: HTML, handler }
 }
 
 const fn operate(
     path: &'static str,
-    about: &'static str,
+    summary: &'static str,
     fields: &'static [&'static str],
-    answer: Answer,
-    call: Call,
+    response: ResponseType,
+    handler: Handler,
 ) -> Route {
-    let needs = Needs::Role(Role::Operate);
-    Route { verb: Verb::Post, path, needs, about, fields, answer, call }
+    let needs = AccessLevel::Role(Role::Operate);
+    Route { verb: Verb::Post, path, access: needs, summary, fields, response, handler }
 }
 
 /// Builds a route that reads backup contents, which only configured users may access.
-const fn inside(
+const fn browse_route(
     path: &'static str,
-    about: &'static str,
+    summary: &'static str,
     fields: &'static [&'static str],
-    answer: Answer,
-    call: Call,
+    response: ResponseType,
+    handler: Handler,
 ) -> Route {
-    Route { verb: Verb::Get, path, needs: Needs::Named, about, fields, answer, call }
+    Route {
+        verb: Verb::Get,
+        path,
+        access: AccessLevel::NamedUser,
+        summary,
+        fields,
+        response,
+        handler,
+    }
 }
 
-const RECORDS: &[&str] = &["job", "outcome", "from", "to", "limit"];
+const RECORD_FILTERS: &[&str] = &["job", "outcome", "from", "to", "limit"];
 
 /// All endpoints of the HTTP server.
 pub(super) const ROUTES: &[Route] = &[
-    open("/metrics", "Get metrics in the Prometheus text format.", Call::Now(api::metrics)),
-    open("/healthz", "Check that the agent is running.", Call::Now(api::healthz)),
-    look(
+    open(
+        "/metrics",
+        "Get metrics in the Prometheus text format.",
+        Handler::Immediate(api::metrics),
+    ),
+    open("/healthz", "Check that the agent is running.", Handler::Immediate(api::healthz)),
+    api_route(
         "/api/v1/status",
         "Get the agent's status and the number of clusters in each state.",
         &[],
-        of::<api::Status>,
-        Call::Now(api::status),
+        schema::<api::Status>,
+        Handler::Immediate(api::status),
     ),
-    look(
+    api_route(
         "/api/v1/clusters",
         "List all clusters, most critical first.",
         &[],
-        of::<Vec<ClusterView>>,
-        Call::Now(api::clusters),
+        schema::<Vec<ClusterView>>,
+        Handler::Immediate(api::clusters),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}",
         "Get the backup status of a cluster.",
         &[],
-        of::<ClusterView>,
-        Call::Now(api::cluster),
+        schema::<ClusterView>,
+        Handler::Immediate(api::cluster),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/points",
         "List an archive's base backups, the time ranges that allow point-in-time recovery, and \
          the gaps between those ranges.",
         &["archive", "from", "to", "limit"],
-        of::<api::PointsView>,
-        Call::Now(api::points),
+        schema::<api::PointsView>,
+        Handler::Immediate(api::points),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/moment",
         "Get the restore point for a time, and the commands that restore it.",
         &["archive", "at"],
-        of::<api::MomentView>,
-        Call::Now(api::moment),
+        schema::<api::MomentView>,
+        Handler::Immediate(api::moment),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/members",
         "Get the health of the cluster's members.",
         &[],
-        of::<api::MembersView>,
-        Call::Now(api::members),
+        schema::<api::MembersView>,
+        Handler::Immediate(api::members),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/jobs",
         "List the cluster's scheduled jobs.",
         &[],
-        of::<Vec<api::JobView>>,
-        Call::Now(api::jobs),
+        schema::<Vec<api::JobView>>,
+        Handler::Immediate(api::jobs),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/storage",
         "Get the storage usage of the cluster's archives.",
         &[],
-        of::<Vec<api::StorageView>>,
-        Call::Now(api::storage),
+        schema::<Vec<api::StorageView>>,
+        Handler::Immediate(api::storage),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/records",
         "List the job runs that this agent knows of, with their results.",
-        RECORDS,
-        of::<api::RecordsView>,
-        Call::Slow(api::records),
+        RECORD_FILTERS,
+        schema::<api::RecordsView>,
+        Handler::Blocking(api::records),
     ),
-    look(
+    api_route(
         "/api/v1/clusters/{cluster}/drills",
         "List the drills that this agent knows of, with their results.",
         &["outcome", "from", "to", "limit"],
-        of::<api::RecordsView>,
-        Call::Slow(api::drills),
+        schema::<api::RecordsView>,
+        Handler::Blocking(api::drills),
     ),
     operate(
         "/api/v1/clusters/{cluster}/runs",
         "Run a base backup, snapshot, verification or drill job now.",
         &["job"],
-        Answer::Json(of::<api::RunView>),
-        Call::Slow(api::run),
+        ResponseType::Json(schema::<api::RunView>),
+        Handler::Blocking(api::run),
     ),
     operate(
         "/clusters/{cluster}/runs",
         "Run a job now from the dashboard.",
         &["job"],
         HTML,
-        Call::Slow(pages::run),
+        Handler::Blocking(pages::run),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/prefixes",
         "Get the number and size of the keys under each prefix that ends with a slash.",
         &["archive", "at", "prefix"],
-        Answer::Json(of::<inside::Prefixes>),
-        Call::Slow(inside::prefixes),
+        ResponseType::Json(schema::<inside::Prefixes>),
+        Handler::Blocking(inside::prefixes),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/keys",
         "List the keys of a restore point, without values.",
         &["archive", "at", "prefix", "limit"],
-        Answer::Json(of::<inside::Keys>),
-        Call::Slow(inside::keys),
+        ResponseType::Json(schema::<inside::Keys>),
+        Handler::Blocking(inside::keys),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/value",
         "Get a Kubernetes object as YAML, or the value of any key with secrets=shown.",
         &["archive", "at", "key", "secrets"],
-        Answer::Text("text/plain"),
-        Call::Slow(inside::value),
+        ResponseType::Text("text/plain"),
+        Handler::Blocking(inside::value),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/history",
         "Get the change history of a key.",
         &["archive", "key", "secrets"],
-        Answer::Json(of::<inside::History>),
-        Call::Slow(inside::history),
+        ResponseType::Json(schema::<inside::History>),
+        Handler::Blocking(inside::history),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/changes",
         "List the keys that differ between two points in time.",
         &["archive", "from", "to", "prefix"],
-        Answer::Json(of::<inside::Differences>),
-        Call::Slow(inside::differences),
+        ResponseType::Json(schema::<inside::Differences>),
+        Handler::Blocking(inside::differences),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/restore-plan",
         "Preview a restore without performing it.",
         &["archive", "at"],
-        Answer::Text("text/plain"),
-        Call::Slow(inside::restore_plan),
+        ResponseType::Text("text/plain"),
+        Handler::Blocking(inside::restore_plan),
     ),
-    inside(
+    browse_route(
         "/api/v1/clusters/{cluster}/prune-plan",
         "Preview the next prune without performing it.",
         &["archive"],
-        Answer::Json(of::<inside::PrunePlan>),
-        Call::Slow(inside::prune_plan),
+        ResponseType::Json(schema::<inside::PrunePlan>),
+        Handler::Blocking(inside::prune_plan),
     ),
     Route {
-        answer: Answer::Text("text/csv"),
+        response: ResponseType::Text("text/csv"),
         ..page(
             "/api/v1/clusters/{cluster}/records.csv",
             "Download the job history as CSV.",
-            RECORDS,
-            Call::Slow(api::records_csv),
+            RECORD_FILTERS,
+            Handler::Blocking(api::records_csv),
         )
     },
-    look(
+    api_route(
         "/api/openapi.json",
         "Get this OpenAPI description.",
         &[],
-        of::<Value>,
-        Call::Now(api::description),
+        schema::<Value>,
+        Handler::Immediate(api::description),
     ),
-    page("/", "Show all clusters, or redirect to the only cluster.", &[], Call::Page(pages::first)),
+    page(
+        "/",
+        "Show all clusters, or redirect to the only cluster.",
+        &[],
+        Handler::Page(pages::index),
+    ),
     page(
         "/clusters/{cluster}",
         "Show the backup status of a cluster.",
         &["asked"],
-        Call::Page(pages::cluster),
+        Handler::Page(pages::cluster),
     ),
     page(
         "/clusters/{cluster}/points",
         "Show the restore points on a time axis.",
         &["archive", "from", "to", "at"],
-        Call::Page(pages::points),
+        Handler::Page(pages::points),
     ),
-    inside(
+    browse_route(
         "/clusters/{cluster}/inside",
         "Browse the keys of a restore point.",
         &["archive", "at", "prefix"],
         HTML,
-        Call::SlowPage(pages::inside),
+        Handler::BlockingPage(pages::browse),
     ),
-    inside(
+    browse_route(
         "/clusters/{cluster}/value",
         "Show a key's value at a point in time, and its history.",
         &["archive", "at", "key", "secrets"],
         HTML,
-        Call::SlowPage(pages::value),
+        Handler::BlockingPage(pages::value),
     ),
-    inside(
+    browse_route(
         "/clusters/{cluster}/changes",
         "Show the keys that differ between two points in time.",
         &["archive", "from", "to", "prefix"],
         HTML,
-        Call::SlowPage(pages::differences),
+        Handler::BlockingPage(pages::differences),
     ),
-    inside(
+    browse_route(
         "/clusters/{cluster}/restore-plan",
         "Show the plan of a restore.",
         &["archive", "at"],
         HTML,
-        Call::SlowPage(pages::restore_plan),
+        Handler::BlockingPage(pages::restore_plan),
     ),
-    inside(
+    browse_route(
         "/clusters/{cluster}/prune-plan",
         "Show the plan of the next prune.",
         &["archive"],
         HTML,
-        Call::SlowPage(pages::prune_plan),
+        Handler::BlockingPage(pages::prune_plan),
     ),
     page(
         "/clusters/{cluster}/records",
         "Show the job history.",
-        RECORDS,
-        Call::SlowPage(pages::records),
+        RECORD_FILTERS,
+        Handler::BlockingPage(pages::records),
     ),
     page(
         "/clusters/{cluster}/members",
         "Show the health of the members.",
         &[],
-        Call::Page(pages::members),
+        Handler::Page(pages::members),
     ),
     page(
         "/clusters/{cluster}/drills",
         "Show drills and their results.",
         &[],
-        Call::SlowPage(pages::drills),
+        Handler::BlockingPage(pages::drills),
     ),
     page(
         "/clusters/{cluster}/storage",
         "Show the storage usage of the archives.",
         &[],
-        Call::Page(pages::storage),
+        Handler::Page(pages::storage),
     ),
-    page("/live", "Stream live updates of a dashboard page.", &["of"], Call::Live),
-    anybody(
+    page("/live", "Stream live updates of a dashboard page.", &["of"], Handler::Live),
+    anonymous(
         Verb::Get,
         "/assets/style.css",
         "Get the dashboard's stylesheet.",
         &[],
-        Call::Now(pages::style),
+        Handler::Immediate(pages::style),
     ),
-    anybody(
+    anonymous(
         Verb::Get,
         "/assets/script.js",
         "Get the script that updates dashboard pages.",
         &[],
-        Call::Now(pages::script),
+        Handler::Immediate(pages::script),
     ),
-    anybody(
+    anonymous(
         Verb::Get,
         "/assets/icon.svg",
         "Get the dashboard's icon.",
         &[],
-        Call::Now(pages::icon),
+        Handler::Immediate(pages::icon),
     ),
-    anybody(
+    anonymous(
         Verb::Get,
         "/sign-in",
         "Show the sign-in form.",
         &["next"],
-        Call::Now(pages::sign_in_page),
+        Handler::Immediate(pages::sign_in_page),
     ),
-    anybody(
+    anonymous(
         Verb::Post,
         "/sign-in",
         "Sign in with a token.",
         &["token", "next"],
-        Call::Now(pages::begin_session),
+        Handler::Immediate(pages::start_session),
     ),
-    anybody(Verb::Post, "/sign-out", "Sign out.", &[], Call::Now(pages::end_session)),
+    anonymous(Verb::Post, "/sign-out", "Sign out.", &[], Handler::Immediate(pages::end_session)),
 ];
 
 /// Finds the route for a request, and the cluster name in its path.
@@ -418,14 +451,14 @@ pub(super) fn find(method: &Method, path: &str) -> Result<(&'static Route, Optio
     }
     Err(match other {
         Some(verb) => {
-            let reply = Reply::fault(
+            let reply = Reply::error(
                 405,
                 "this HTTP method is not allowed for the path",
                 "see /api/openapi.json for the supported methods",
             );
-            reply.with(axum::http::header::ALLOW, verb)
+            reply.with_header(axum::http::header::ALLOW, verb)
         }
-        None => Reply::fault(404, "page not found", "check the URL, or open the dashboard at /"),
+        None => Reply::error(404, "page not found", "check the URL, or open the dashboard at /"),
     })
 }
 
@@ -444,7 +477,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_clusters() {
+    fn extracts_cluster_from_path() {
         let found = |path| find(&Method::GET, path).ok().map(|(route, name)| (route.path, name));
         let cluster = Some("prod".to_owned());
         assert_eq!(found("/clusters/prod"), Some(("/clusters/{cluster}", cluster.clone())));

@@ -2,14 +2,16 @@
 //! automatically.
 
 use super::routes::{ROUTES, Route, Verb};
-use super::{Answer, Others, Settings, Unanswered, access::Needs, start};
-use crate::board::{Board, ClusterState, Holding, JobState};
-use crate::child::Ended;
+use super::{
+    ForwardError, ForwardFuture, RemoteAgents, ServerSettings, access::AccessLevel, start,
+};
+use crate::board::{AgentState, ArchiveListing, ClusterState, JobState};
+use crate::child::ChildOutput;
 use crate::config::{Config, Http, Role, ServerTls};
-use crate::guard::{LogLine, Shared};
+use crate::guard::{LogLine, SharedState};
 use crate::overview::ClusterView;
-use crate::points::{BasePoint, Points};
-use crate::records::{Agent, Outcome, Record, Run, now, put};
+use crate::points::{ArchivePoints, BasePoint};
+use crate::records::{AgentIdentity, JobRun, Outcome, Record, now, put};
 use axum::body::Bytes;
 use axum::http::{Request, Response};
 use jiff::{SignedDuration, Timestamp};
@@ -23,10 +25,10 @@ mod inside;
 mod tls;
 
 /// A running test server, with its board and captured log lines.
-struct Served {
+struct TestServer {
     address: SocketAddr,
-    said: Arc<Mutex<Vec<LogLine>>>,
-    shared: Shared,
+    log_lines: Arc<Mutex<Vec<LogLine>>>,
+    shared: SharedState,
     state: tempfile::TempDir,
 }
 
@@ -41,7 +43,7 @@ fn token(role: Role) -> String {
     format!("Authorization: Bearer {}-0123456789abcdef", role.name())
 }
 
-fn minute(number: i64) -> Timestamp {
+fn minutes_ago(number: i64) -> Timestamp {
     now().checked_sub(SignedDuration::from_mins(number)).unwrap()
 }
 
@@ -51,51 +53,56 @@ fn cluster() -> ClusterState {
     let cluster = Config::parse(yaml).unwrap().clusters.remove(0);
     let base = |number: i64| BasePoint {
         id: number.unsigned_abs(),
-        at: minute(100 - number),
+        at: minutes_ago(100 - number),
         revision: number,
         size: 1000,
         new_bytes: 10,
         erased: false,
     };
-    let points = Points { bases: Arc::new((0..100).map(base).collect()), ..Points::default() };
+    let points =
+        ArchivePoints { bases: Arc::new((0..100).map(base).collect()), ..ArchivePoints::default() };
     let points = Some((now(), Arc::new(points)));
-    let holding = Holding { points, ..Holding::default() };
+    let holding = ArchiveListing { points, ..ArchiveListing::default() };
     let mut state = ClusterState { cluster: Some(Arc::new(cluster)), ..ClusterState::default() };
-    state.holdings.insert("/backup".to_owned(), holding);
+    state.listings.insert("/backup".to_owned(), holding);
     for job in ["drill-main", "prune-main"] {
         state.jobs.insert(job.to_owned(), JobState::default());
     }
     state
 }
 
-fn serve(access: &str) -> Served {
+fn serve(access: &str) -> TestServer {
     serve_with(access, None)
 }
 
-fn serve_with(access: &str, others: Option<Arc<dyn Others>>) -> Served {
-    serve_behind(access, others, None)
+fn serve_with(access: &str, others: Option<Arc<dyn RemoteAgents>>) -> TestServer {
+    serve_with_tls(access, others, None)
 }
 
-fn serve_behind(access: &str, others: Option<Arc<dyn Others>>, tls: Option<ServerTls>) -> Served {
+fn serve_with_tls(
+    access: &str,
+    others: Option<Arc<dyn RemoteAgents>>,
+    tls: Option<ServerTls>,
+) -> TestServer {
     let state = tempfile::tempdir().unwrap();
     let own = state.path().join("clusters/prod");
     std::fs::create_dir_all(&own).unwrap();
-    let run = Run {
+    let run = JobRun {
         cluster: "prod".to_owned(),
         job: "drill-main".to_owned(),
-        slot: minute(5),
+        slot: minutes_ago(5),
         attempt: 1,
     };
-    let agent = Agent { id: "1".to_owned(), host: "h".to_owned() };
-    let mut record = Record::new(&run, &agent, minute(5), minute(4), Outcome::Failed);
+    let agent = AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
+    let mut record = Record::new(&run, &agent, minutes_ago(5), minutes_ago(4), Outcome::Failed);
     record.reason = Some("<script>alert(1)</script>, \"quoted\"".to_owned());
     put(&Store::directory(&own).unwrap(), &record).unwrap();
-    let mut board = Board::new(minute(200));
+    let mut board = AgentState::new(minutes_ago(200));
     board.clusters.insert("prod".to_owned(), cluster());
     board.http = Arc::new(serde_saphyr::from_str::<Http>(access).unwrap());
-    let (shared, said) = (Shared::new(board), Arc::<Mutex<Vec<_>>>::default());
+    let (shared, said) = (SharedState::new(board), Arc::<Mutex<Vec<_>>>::default());
     let heard = Arc::clone(&said);
-    let settings = Settings {
+    let settings = ServerSettings {
         listen: "127.0.0.1:0".parse().unwrap(),
         tls,
         config: "/etc/rekindle/config.yaml".into(),
@@ -103,16 +110,16 @@ fn serve_behind(access: &str, others: Option<Arc<dyn Others>>, tls: Option<Serve
         host: "node-1".to_owned(),
         log: Arc::new(move |line| heard.lock().unwrap().push(line)),
         run: Arc::new(inside::run),
-        others,
+        remote_agents: others,
     };
     let address = start(settings, shared.clone()).unwrap();
-    Served { address, said, shared, state }
+    TestServer { address, log_lines: said, shared, state }
 }
 
 /// Sends a request and returns the status, the lower-cased headers and the body. Event streams
 /// return an empty body.
-fn ask(
-    served: &Served,
+fn send_request(
+    served: &TestServer,
     verb: &str,
     path: &str,
     headers: &[&str],
@@ -158,30 +165,34 @@ fn path_of(route: &Route) -> String {
 /// Requests every route with each role, without credentials, cross-origin, with a foreign host name
 /// and through a proxy.
 #[test]
-fn every_route_by_everybody() {
+fn every_route_enforces_access_control() {
     let served = serve(ACCESS);
     for route in ROUTES {
         let (verb, path) = (route.verb.name(), path_of(route));
-        let status = |headers: &[&str]| ask(&served, verb, &path, headers, "").0;
+        let status = |headers: &[&str]| send_request(&served, verb, &path, headers, "").0;
         let check = |who: &str, headers: &[&str], want: &[u16]| {
             let found = status(headers);
             assert!(want.contains(&found), "{verb} {path} by {who}: {found}, not {want:?}");
         };
         let good = [200, 202, 303];
-        match route.needs {
-            Needs::Open => {
+        match route.access {
+            AccessLevel::Open => {
                 check("an anonymous client", &[], &good);
                 check("a scraper that uses another host name", &["Host: x"], &good);
                 continue;
             }
             // Signing in without a token returns 401.
-            Needs::Nobody => check("an anonymous client", &[], &[200, 303, 401]),
-            needs @ (Needs::Role(_) | Needs::Named) => {
+            AccessLevel::Anonymous => check("an anonymous client", &[], &[200, 303, 401]),
+            needs @ (AccessLevel::Role(_) | AccessLevel::NamedUser) => {
                 check("a client without credentials", &[], &[401]);
                 check("a client with an invalid token", &["Authorization: Bearer guessed"], &[401]);
                 for role in Role::ALL {
-                    let may =
-                        [Needs::Named, Needs::Role(Role::View), Needs::Role(role)].contains(&needs);
+                    let may = [
+                        AccessLevel::NamedUser,
+                        AccessLevel::Role(Role::View),
+                        AccessLevel::Role(role),
+                    ]
+                    .contains(&needs);
                     check(role.name(), &[&token(role)], if may { &good } else { &[403] });
                 }
             }
@@ -195,26 +206,28 @@ fn every_route_by_everybody() {
 
 /// Without configured users, local clients get anonymous view access and nothing more.
 #[test]
-fn whoever_is_here_may_look() {
+fn local_anonymous_client_may_only_view() {
     let served = serve("{}");
     for route in ROUTES.iter().filter(|route| route.verb == Verb::Get) {
-        let (status, head, body) = ask(&served, "GET", &path_of(route), &[], "");
-        let want = match route.needs {
-            Needs::Role(Role::View) | Needs::Open | Needs::Nobody => [200, 303],
-            Needs::Role(_) | Needs::Named => [403, 403],
+        let (status, head, body) = send_request(&served, "GET", &path_of(route), &[], "");
+        let want = match route.access {
+            AccessLevel::Role(Role::View) | AccessLevel::Open | AccessLevel::Anonymous => {
+                [200, 303]
+            }
+            AccessLevel::Role(_) | AccessLevel::NamedUser => [403, 403],
         };
         assert!(want.contains(&status), "{}: {status} {body}", route.path);
         assert!(head.contains("content-security-policy: default-src 'none'"), "{head}");
         let is_page = head.contains("text/html");
         assert!(!is_page || !body.contains("<script>alert"), "{}", route.path);
     }
-    let (status, ..) = ask(&served, "DELETE", "/clusters/prod", &[], "");
+    let (status, ..) = send_request(&served, "DELETE", "/clusters/prod", &[], "");
     assert_eq!(status, 405);
 }
 
 /// Invalid parameters return a 4xx status, never a server error.
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_parameters_return_client_errors() {
     let served = serve(ACCESS);
     let shown = token(Role::SeeSecrets);
     let long = "x".repeat(5000);
@@ -223,32 +236,32 @@ fn what_makes_no_sense_is_refused() {
     for route in ROUTES.iter().filter(|route| route.path != "/live") {
         let (verb, path) = (route.verb.name(), path_of(route));
         // An unauthorized request is refused before its parameters are read.
-        let is_read = route.needs != Needs::Role(Role::Operate);
+        let is_read = route.access != AccessLevel::Role(Role::Operate);
         for field in route.fields {
             for value in bad {
                 let asked = format!("{}?{field}={value}", path.split('?').next().unwrap());
-                let (status, _, body) = ask(&served, verb, &asked, &[&shown], "");
+                let (status, _, body) = send_request(&served, verb, &asked, &[&shown], "");
                 assert!(status < 500, "{asked}: {status} {body}");
                 let is_time = ["at", "from", "to"].contains(field);
                 assert!(!(is_time && is_read) || status == 400, "{asked}: {status}");
             }
         }
-        let (status, _, _) = ask(&served, verb, &path, &[&shown], &"x".repeat(20_000));
+        let (status, _, _) = send_request(&served, verb, &path, &[&shown], &"x".repeat(20_000));
         assert_eq!(status, if is_read { 413 } else { 403 }, "{path}");
     }
     for nothing in ["/clusters/other", "/api/v1/clusters/other/points", "/clusters/..%2f", "/x"] {
-        assert_eq!(ask(&served, "GET", nothing, &[&shown], "").0, 404, "{nothing}");
+        assert_eq!(send_request(&served, "GET", nothing, &[&shown], "").0, 404, "{nothing}");
     }
 }
 
 /// Secrets are shown only with the role and on explicit request, and each access is logged.
 #[test]
-fn secrets_are_for_those_who_may_see_them_and_ask() {
+fn secrets_require_role_and_explicit_request() {
     let served = serve(ACCESS);
     let (view, sees) = (token(Role::View), token(Role::SeeSecrets));
     for page in ["/api/v1/clusters/prod/value", "/api/v1/clusters/prod/history"] {
         let status = |who: &str, fields: &str| {
-            ask(&served, "GET", &format!("{page}?{fields}"), &[who], "").0
+            send_request(&served, "GET", &format!("{page}?{fields}"), &[who], "").0
         };
         let (object, other) = ("key=/registry/secrets/shop/db", "key=/app/password");
         let shown = |key| format!("{key}&secrets=shown");
@@ -257,7 +270,7 @@ fn secrets_are_for_those_who_may_see_them_and_ask() {
         assert_eq!([status(&sees, object), status(&sees, &shown(object))], [200, 200], "{page}");
         assert_eq!([status(&sees, other), status(&sees, &shown(other))], [403, 200], "{page}");
     }
-    let said = served.said.lock().unwrap();
+    let said = served.log_lines.lock().unwrap();
     let audit = format!("used role {}: \"/app/password\"", Role::SeeSecrets.name());
     let told = said.iter().filter(|line| line.text.contains(&audit));
     assert_eq!(told.count(), 2, "{said:?}");
@@ -266,11 +279,11 @@ fn secrets_are_for_those_who_may_see_them_and_ask() {
 #[test]
 fn a_browser_signs_in_and_out() {
     let served = serve(ACCESS);
-    let (status, head, page) = ask(&served, "GET", "/clusters/prod", &[], "");
+    let (status, head, page) = send_request(&served, "GET", "/clusters/prod", &[], "");
     assert!(status == 401 && page.contains("action=\"/sign-in\""), "{page}");
     assert!(head.contains("www-authenticate"), "{head}");
     let sign_in = |token: &str, next: &str| {
-        ask(&served, "POST", "/sign-in", &[], &format!("token={token}&next={next}"))
+        send_request(&served, "POST", "/sign-in", &[], &format!("token={token}&next={next}"))
     };
     assert_eq!(sign_in("nobodys", "/").0, 401);
     let (status, head, _) = sign_in("operate-0123456789abcdef", "//evil.example");
@@ -278,22 +291,28 @@ fn a_browser_signs_in_and_out() {
     let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
     assert!(cookie.contains("httponly") && cookie.contains("samesite=strict"), "{cookie}");
     let cookie = format!("Cookie: {}", cookie.split(';').next().unwrap());
-    let (status, _, page) = ask(&served, "GET", "/clusters/prod", &[&cookie], "");
+    let (status, _, page) = send_request(&served, "GET", "/clusters/prod", &[&cookie], "");
     assert!(status == 200 && page.contains("Sign out operate"), "{page}");
-    assert_eq!(ask(&served, "POST", "/sign-out", &[&cookie], "").0, 303);
-    assert_eq!(ask(&served, "GET", "/clusters/prod", &[&cookie], "").0, 401);
-    let said = served.said.lock().unwrap();
+    assert_eq!(send_request(&served, "POST", "/sign-out", &[&cookie], "").0, 303);
+    assert_eq!(send_request(&served, "GET", "/clusters/prod", &[&cookie], "").0, 401);
+    let said = served.log_lines.lock().unwrap();
     assert!(said.iter().any(|line| line.text.contains("operate at 127.0.0.1 signed in")));
     assert!(!said.iter().any(|line| line.text.contains("0123456789")), "{said:?}");
 }
 
 /// Jobs that delete data cannot be started over HTTP by any user.
 #[test]
-fn jobs_are_asked_for_as_a_person_on_the_host_asks() {
+fn run_now_queues_only_non_destructive_jobs() {
     let served = serve(ACCESS);
     let shown = token(Role::Operate);
     let run = |job: &str| {
-        ask(&served, "POST", "/api/v1/clusters/prod/runs", &[&shown], &format!("job={job}"))
+        send_request(
+            &served,
+            "POST",
+            "/api/v1/clusters/prod/runs",
+            &[&shown],
+            &format!("job={job}"),
+        )
     };
     let (status, _, body) = run("drill-main");
     assert!(status == 202 && body.contains("drill-main"), "{body}");
@@ -304,37 +323,37 @@ fn jobs_are_asked_for_as_a_person_on_the_host_asks() {
     assert_eq!(request["job"], "drill-main");
     assert_eq!([run("prune-main").0, run("other").0, run("").0], [404; 3]);
     assert_eq!(std::fs::read_dir(&requests).unwrap().count(), 1);
-    let said = served.said.lock().unwrap();
+    let said = served.log_lines.lock().unwrap();
     let audit = "user operate at 127.0.0.1 used role operate: POST /api/v1/clusters/prod/runs";
     assert!(said.iter().any(|line| line.text == audit), "{said:?}");
 }
 
 /// A reloaded configuration revokes a token immediately.
 #[test]
-fn who_may_no_more_may_no_more() {
+fn reload_revokes_token() {
     let served = serve(ACCESS);
     let shown = token(Role::View);
-    let status = || ask(&served, "GET", "/", &[&shown], "").0;
+    let status = || send_request(&served, "GET", "/", &[&shown], "").0;
     assert_eq!(status(), 303);
     let others = ACCESS.replace("view-0", "another-0");
-    served.shared.board().http = Arc::new(serde_saphyr::from_str::<Http>(&others).unwrap());
+    served.shared.lock().http = Arc::new(serde_saphyr::from_str::<Http>(&others).unwrap());
     assert_eq!(status(), 401);
 }
 
 /// Live updates contain the changed parts of a page and no others.
 #[test]
-fn a_page_is_kept_fresh() {
+fn live_updates_send_only_changed_parts() {
     let served = serve("{}");
-    let (_, _, page) = ask(&served, "GET", "/clusters/prod", &[], "");
+    let (_, _, page) = send_request(&served, "GET", "/clusters/prod", &[], "");
     let (_, live) = page.split_once("data-live=\"").unwrap();
     let live = live.split('"').next().unwrap().replace("&amp;", "&");
     let mut stream = TcpStream::connect(served.address).unwrap();
     write!(stream, "GET {live} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     assert!(lines.by_ref().any(|line| line.contains("text/event-stream")));
-    let mut board = served.shared.board();
+    let mut board = served.shared.lock();
     board.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
-    board.alarms = vec![crate::alarms::Alarm {
+    board.alerts = vec![crate::alarms::Alarm {
         name: "Paused",
         severity: crate::alarms::Severity::Warning,
         cluster: "prod".to_owned(),
@@ -357,21 +376,21 @@ fn a_page_is_kept_fresh() {
 }
 
 /// Fake remote agents that echo each request.
-struct Far;
+struct FakeAgents;
 
-impl Others for Far {
+impl RemoteAgents for FakeAgents {
     fn clusters(&self) -> Vec<ClusterView> {
         ["far", "gone"]
             .map(|name| ClusterView { name: name.to_owned(), ..ClusterView::default() })
             .into()
     }
 
-    fn answer(&self, cluster: Option<&str>, request: Request<Bytes>) -> Answer {
+    fn forward(&self, cluster: Option<&str>, request: Request<Bytes>) -> ForwardFuture {
         let said =
             format!("{cluster:?} {} {} {:?}", request.method(), request.uri(), request.body());
-        let missing = Unanswered {
+        let missing = ForwardError {
             status: 404,
-            what: "no agent backs up this cluster".to_owned(),
+            message: "no agent backs up this cluster".to_owned(),
             remedy: "wait",
         };
         let is_gone = cluster == Some("gone");
@@ -381,10 +400,10 @@ impl Others for Far {
 
 /// The forwarding server applies its own access control to remote clusters.
 #[test]
-fn clusters_of_others_are_shown_to_who_may_see_them() {
-    let served = serve_with(ACCESS, Some(Arc::new(Far)));
+fn remote_clusters_use_local_access_control() {
+    let served = serve_with(ACCESS, Some(Arc::new(FakeAgents)));
     let (view, operate) = (token(Role::View), token(Role::Operate));
-    let get = |path: &str| ask(&served, "GET", path, &[&view], "");
+    let get = |path: &str| send_request(&served, "GET", path, &[&view], "");
     let (status, _, page) = get("/");
     assert!(
         status == 200 && page.contains("/clusters/far") && page.contains("/clusters/gone"),
@@ -395,12 +414,12 @@ fn clusters_of_others_are_shown_to_who_may_see_them() {
         ["/clusters/far/points?at=1", "/live?of=/clusters/far&known=a", "/api/v1/clusters/far"]
     {
         assert_eq!(get(path).2, format!("Some(\"far\") GET {path} b\"\""));
-        assert_eq!(ask(&served, "GET", path, &[], "").0, 401, "{path}");
+        assert_eq!(send_request(&served, "GET", path, &[], "").0, 401, "{path}");
     }
-    assert_eq!(ask(&served, "GET", "/metrics", &[], "").2, "None GET /metrics b\"\"");
+    assert_eq!(send_request(&served, "GET", "/metrics", &[], "").2, "None GET /metrics b\"\"");
     let (status, _, page) = get("/clusters/gone");
     assert!(status == 404 && page.contains("no agent backs up this cluster"), "{page}");
-    let run = |who: &str| ask(&served, "POST", "/clusters/far/runs", &[who], "job=base");
+    let run = |who: &str| send_request(&served, "POST", "/clusters/far/runs", &[who], "job=base");
     assert_eq!(run(&view).0, 403);
     assert_eq!(run(&operate).2, "Some(\"far\") POST /clusters/far/runs b\"job=base\"");
 }

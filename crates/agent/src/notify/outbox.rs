@@ -2,7 +2,7 @@
 //!
 //! Each alert is retried on its own schedule, so a notification that the webhook never accepts delays no other.
 
-use crate::alarms::Key;
+use crate::alarms::AlertKey;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const RESOLVED_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 /// One request to a webhook.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Notification {
-    pub alert: Key,
+    pub alert: AlertKey,
     pub is_resolved: bool,
     pub body: Value,
 }
@@ -35,11 +35,11 @@ struct Pending {
 
 /// A delivery problem for the agent log.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Problem {
+pub(super) enum DeliveryProblem {
     /// The first attempt failed. Later failures of the same notification are not reported.
-    Failed { alert: Key, cause: String },
+    Failed { alert: AlertKey, cause: String },
     /// The notification was dropped after [`RESOLVED_EXPIRY`].
-    Expired { alert: Key, cause: String },
+    Expired { alert: AlertKey, cause: String },
 }
 
 /// The undelivered notifications of one webhook, with one entry per alert.
@@ -67,7 +67,7 @@ impl Outbox {
         &mut self,
         now: Instant,
         mut send: impl FnMut(&Notification) -> Result<(), String>,
-    ) -> Option<Problem> {
+    ) -> Option<DeliveryProblem> {
         let due = self.0.iter_mut().enumerate().filter(|(_, pending)| pending.due <= now);
         let (index, pending) = due.min_by_key(|(_, it)| (it.failures > 0, it.due))?;
         pending.earlier.take_if(|earlier| send(earlier).is_ok());
@@ -80,12 +80,12 @@ impl Outbox {
         let alert = pending.latest.alert.clone();
         if pending.latest.is_resolved && now.duration_since(pending.added) >= RESOLVED_EXPIRY {
             self.0.remove(index);
-            return Some(Problem::Expired { alert, cause });
+            return Some(DeliveryProblem::Expired { alert, cause });
         }
         let delay = RETRY_MIN.saturating_mul(2_u32.saturating_pow(pending.failures));
         pending.due = now + delay.min(RETRY_MAX);
         pending.failures = pending.failures.saturating_add(1);
-        (pending.failures == 1).then_some(Problem::Failed { alert, cause })
+        (pending.failures == 1).then_some(DeliveryProblem::Failed { alert, cause })
     }
 }
 
@@ -94,18 +94,18 @@ mod tests {
     use super::*;
 
     /// An outbox on a simulated clock. `+a` is alert `a` firing, `-a` is `a` resolved.
-    struct Scene {
+    struct Fixture {
         outbox: Outbox,
         now: Instant,
-        problems: Vec<Problem>,
+        problems: Vec<DeliveryProblem>,
     }
 
-    impl Scene {
+    impl Fixture {
         fn with(notifications: &[&str]) -> Self {
-            let mut scene =
+            let mut fixture =
                 Self { outbox: Outbox::default(), now: Instant::now(), problems: Vec::new() };
-            notifications.iter().for_each(|text| scene.add(text));
-            scene
+            notifications.iter().for_each(|text| fixture.add(text));
+            fixture
         }
 
         fn add(&mut self, text: &str) {
@@ -134,41 +134,44 @@ mod tests {
 
     #[test]
     fn a_firing_alert_arrives_within_30_seconds_after_any_outage() {
-        let mut scene = Scene::with(&["+a"]);
-        assert!(scene.run(7 * DAY, |_| false).is_empty());
-        assert_eq!(scene.run(30, |_| true), ["+a"]);
-        assert_eq!((scene.problems.len(), scene.outbox.next_due()), (1, None));
+        let mut fixture = Fixture::with(&["+a"]);
+        assert!(fixture.run(7 * DAY, |_| false).is_empty());
+        assert_eq!(fixture.run(30, |_| true), ["+a"]);
+        assert_eq!((fixture.problems.len(), fixture.outbox.next_due()), (1, None));
     }
 
     #[test]
     fn a_rejected_notification_delays_no_other() {
-        let mut scene = Scene::with(&["+a", "+b"]);
-        assert_eq!(scene.run(0, |text| text != "+a"), ["+b"]);
-        scene.add("-a");
-        assert_eq!(scene.run(0, |text| text != "+a"), ["-a"]);
-        assert!(scene.run(DAY, |_| true).is_empty(), "a resolved alert must not fire again");
+        let mut fixture = Fixture::with(&["+a", "+b"]);
+        assert_eq!(fixture.run(0, |text| text != "+a"), ["+b"]);
+        fixture.add("-a");
+        assert_eq!(fixture.run(0, |text| text != "+a"), ["-a"]);
+        assert!(fixture.run(DAY, |_| true).is_empty(), "a resolved alert must not fire again");
     }
 
     #[test]
     fn a_new_notification_goes_before_overdue_retries() {
-        let mut scene = Scene::with(&["+a", "+b"]);
-        scene.run(0, |_| false);
-        scene.now += RETRY_MAX;
-        scene.add("+c");
-        assert_eq!(scene.run(0, |_| true), ["+c", "+a", "+b"]);
+        let mut fixture = Fixture::with(&["+a", "+b"]);
+        fixture.run(0, |_| false);
+        fixture.now += RETRY_MAX;
+        fixture.add("+c");
+        assert_eq!(fixture.run(0, |_| true), ["+c", "+a", "+b"]);
     }
 
     #[test]
     fn the_last_two_states_of_an_alert_arrive_in_order() {
-        assert_eq!(Scene::with(&["+a", "+a", "-a"]).run(0, |_| true), ["+a", "-a"]);
-        assert_eq!(Scene::with(&["+a", "-a", "+a", "+a"]).run(0, |_| true), ["-a", "+a"]);
+        assert_eq!(Fixture::with(&["+a", "+a", "-a"]).run(0, |_| true), ["+a", "-a"]);
+        assert_eq!(Fixture::with(&["+a", "-a", "+a", "+a"]).run(0, |_| true), ["-a", "+a"]);
     }
 
     #[test]
     fn a_resolved_alert_expires_after_a_day() {
-        let mut scene = Scene::with(&["+a", "-a"]);
-        scene.run(DAY + 30, |_| false);
-        assert!(matches!(scene.problems[..], [Problem::Failed { .. }, Problem::Expired { .. }]));
-        assert_eq!(scene.outbox.next_due(), None);
+        let mut fixture = Fixture::with(&["+a", "-a"]);
+        fixture.run(DAY + 30, |_| false);
+        assert!(matches!(
+            fixture.problems[..],
+            [DeliveryProblem::Failed { .. }, DeliveryProblem::Expired { .. }]
+        ));
+        assert_eq!(fixture.outbox.next_due(), None);
     }
 }

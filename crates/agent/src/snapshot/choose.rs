@@ -12,28 +12,28 @@ pub struct Candidate {
 
 /// The result of [`choose`]. Numbers are indexes into the candidates.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum MemberChoice {
     /// The candidates to try, in order.
-    From(Vec<usize>),
+    Eligible(Vec<usize>),
     /// Every eligible member is below the minimum revision, but may catch up.
-    Behind {
+    Lagging {
         /// The candidate with the highest revision.
         nearest: usize,
         /// That candidate's revision.
         revision: i64,
     },
     /// No member is eligible.
-    Nobody,
+    NoneEligible,
 }
 
 /// An etcd alarm that a member reports, about itself or another member.
 #[derive(Debug, PartialEq, Eq)]
-struct Raised<'a> {
+struct MemberAlarm<'a> {
     member: u64,
     alarm: &'a str,
 }
 
-impl<'a> Raised<'a> {
+impl<'a> MemberAlarm<'a> {
     /// Parses an alarm in etcd's `Maintenance.Status`: `memberID:9 alarm:NOSPACE `. Go's protobuf
     /// library adds extra spaces at random.
     fn parse(complaint: &'a str) -> Option<Self> {
@@ -48,15 +48,17 @@ impl<'a> Raised<'a> {
 }
 
 /// All errors and alarms that the candidates report, as messages without duplicates.
-pub fn complaints(candidates: &[Candidate]) -> BTreeSet<String> {
-    let words = |complaint: &str| match Raised::parse(complaint) {
-        Some(Raised { member, alarm }) => format!("member {member:x} has an active {alarm} alarm"),
+pub fn status_errors(candidates: &[Candidate]) -> BTreeSet<String> {
+    let words = |complaint: &str| match MemberAlarm::parse(complaint) {
+        Some(MemberAlarm { member, alarm }) => {
+            format!("member {member:x} has an active {alarm} alarm")
+        }
         None => format!("an etcd member reports an error: {complaint}"),
     };
-    all_complaints(candidates).map(words).collect()
+    raw_status_errors(candidates).map(words).collect()
 }
 
-fn all_complaints(candidates: &[Candidate]) -> impl Iterator<Item = &str> {
+fn raw_status_errors(candidates: &[Candidate]) -> impl Iterator<Item = &str> {
     let answers = candidates.iter().filter_map(|candidate| candidate.status.as_ref().ok());
     answers.flat_map(|status| &status.errors).map(String::as_str)
 }
@@ -65,10 +67,10 @@ fn all_complaints(candidates: &[Candidate]) -> impl Iterator<Item = &str> {
 /// otherwise in the given order. Members without a leader come last, because they may have missed
 /// changes to users and roles, which create no revision. Learners are excluded, and so are members
 /// for which any candidate reports a CORRUPT alarm.
-pub fn choose(candidates: &[Candidate], floor: i64) -> Choice {
+pub fn choose(candidates: &[Candidate], floor: i64) -> MemberChoice {
     let is_corrupt = |member: u64| {
-        let corrupt = Raised { member, alarm: "CORRUPT" };
-        all_complaints(candidates).filter_map(Raised::parse).any(|raised| raised == corrupt)
+        let corrupt = MemberAlarm { member, alarm: "CORRUPT" };
+        raw_status_errors(candidates).filter_map(MemberAlarm::parse).any(|raised| raised == corrupt)
     };
     let able = candidates.iter().enumerate().filter_map(|(index, candidate)| {
         let status = candidate.status.as_ref().ok()?;
@@ -80,13 +82,13 @@ pub fn choose(candidates: &[Candidate], floor: i64) -> Choice {
         able.iter().filter(|(_, status)| status.header.revision >= floor).collect();
     ready.sort_by_key(|(_, status)| (status.leader == 0, status.leader == status.header.member_id));
     if !ready.is_empty() {
-        return Choice::From(ready.into_iter().map(|(index, _)| *index).collect());
+        return MemberChoice::Eligible(ready.into_iter().map(|(index, _)| *index).collect());
     }
     match able.iter().max_by_key(|(_, status)| status.header.revision) {
         Some((nearest, status)) => {
-            Choice::Behind { nearest: *nearest, revision: status.header.revision }
+            MemberChoice::Lagging { nearest: *nearest, revision: status.header.revision }
         }
-        None => Choice::Nobody,
+        None => MemberChoice::NoneEligible,
     }
 }
 
@@ -126,24 +128,24 @@ mod tests {
     #[test]
     fn followers_go_before_the_leader() {
         let candidates = [member(1, 10), member(2, 10), member(3, 11)];
-        assert_eq!(choose(&candidates, 10), Choice::From(vec![1, 2, 0]));
-        assert_eq!(choose(&[member(1, 10)], 10), Choice::From(vec![0]));
+        assert_eq!(choose(&candidates, 10), MemberChoice::Eligible(vec![1, 2, 0]));
+        assert_eq!(choose(&[member(1, 10)], 10), MemberChoice::Eligible(vec![0]));
     }
 
     /// Such a member may have outdated users even if it has every revision.
     #[test]
-    fn who_is_cut_off_from_the_others_comes_last() {
+    fn leaderless_member_comes_last() {
         let alone = Candidate { status: Ok(Status { leader: 0, ..status(2, 10) }) };
-        assert_eq!(choose(&[alone, member(1, 10)], 10), Choice::From(vec![1, 0]));
+        assert_eq!(choose(&[alone, member(1, 10)], 10), MemberChoice::Eligible(vec![1, 0]));
     }
 
     #[test]
-    fn who_is_behind_or_down_is_passed_over() {
+    fn skips_lagging_and_down_members() {
         let candidates = [down(), member(2, 9), member(1, 10)];
-        assert_eq!(choose(&candidates, 10), Choice::From(vec![2]));
-        assert_eq!(choose(&candidates, 11), Choice::Behind { nearest: 2, revision: 10 });
-        assert_eq!(choose(&[down(), down()], 0), Choice::Nobody);
-        assert_eq!(choose(&[], 0), Choice::Nobody);
+        assert_eq!(choose(&candidates, 10), MemberChoice::Eligible(vec![2]));
+        assert_eq!(choose(&candidates, 11), MemberChoice::Lagging { nearest: 2, revision: 10 });
+        assert_eq!(choose(&[down(), down()], 0), MemberChoice::NoneEligible);
+        assert_eq!(choose(&[], 0), MemberChoice::NoneEligible);
     }
 
     #[test]
@@ -155,15 +157,15 @@ mod tests {
             status: Ok(Status { errors: vec![corrupt.into(), full.into()], ..status(4, 10) }),
         };
         let candidates = [learner, member(3, 10), aware];
-        assert_eq!(choose(&candidates, 10), Choice::From(vec![2]));
+        assert_eq!(choose(&candidates, 10), MemberChoice::Eligible(vec![2]));
         let errors = vec![corrupt.to_owned()];
         let itself = Candidate { status: Ok(Status { errors, ..status(3, 10) }) };
-        assert_eq!(choose(&[down(), itself], 10), Choice::Nobody);
+        assert_eq!(choose(&[down(), itself], 10), MemberChoice::NoneEligible);
     }
 
     #[test]
-    fn alarms_as_etcd_writes_them() {
-        let alarm = |member, alarm| Some(Raised { member, alarm });
+    fn parses_etcd_alarm_strings() {
+        let alarm = |member, alarm| Some(MemberAlarm { member, alarm });
         for (text, want) in [
             (
                 "memberID:10276657743932975437 alarm:NOSPACE ",
@@ -175,13 +177,13 @@ mod tests {
             ("memberID:x alarm:CORRUPT", None),
             ("", None),
         ] {
-            assert_eq!(Raised::parse(text), want, "{text}");
+            assert_eq!(MemberAlarm::parse(text), want, "{text}");
         }
         let errors =
             vec!["etcdserver: no leader".to_owned(), "memberID:255 alarm:NOSPACE ".to_owned()];
         let candidate =
             || Candidate { status: Ok(Status { errors: errors.clone(), ..status(1, 1) }) };
-        let told: Vec<_> = complaints(&[candidate(), down(), candidate()]).into_iter().collect();
+        let told: Vec<_> = status_errors(&[candidate(), down(), candidate()]).into_iter().collect();
         let want = [
             "an etcd member reports an error: etcdserver: no leader",
             "member ff has an active NOSPACE alarm",

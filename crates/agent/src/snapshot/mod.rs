@@ -4,6 +4,8 @@ mod choose;
 mod pick;
 mod receive;
 
-pub use choose::{Candidate, Choice, choose, complaints};
-pub use pick::{NoMember, Strangers, ask_all, ask_all_within, pick, strangers};
-pub use receive::{ReceiveFault, Received, Sinks, next_batch, receive};
+pub use choose::{Candidate, MemberChoice, choose, status_errors};
+pub use pick::{
+    MixedClusters, NoMemberError, foreign_endpoints, pick, query_statuses, query_statuses_within,
+};
+pub use receive::{ReceiveError, ReceivedSnapshot, Sinks, next_batch, receive};

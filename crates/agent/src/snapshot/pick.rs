@@ -1,23 +1,23 @@
 //! Queries members for a snapshot source, and waits for lagging members to catch up.
 
-use super::choose::{Candidate, Choice, choose};
+use super::choose::{Candidate, MemberChoice, choose};
 use rekindle_client::{Client, Endpoint, Member, Status};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Interval for polling lagging members.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The reason why no member can supply a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum NoMember {
+pub enum NoMemberError {
     /// No member has reached the cluster's revision.
     #[error(
         "no member has caught up with revision {floor}: the closest is {nearest}, at revision \
          {revision}"
     )]
-    Behind {
+    Lagging {
         /// The minimum revision required.
         floor: i64,
         /// The endpoint with the highest revision.
@@ -27,10 +27,10 @@ pub enum NoMember {
     },
     /// The endpoints belong to different clusters.
     #[error(transparent)]
-    Strangers(#[from] Strangers),
+    MixedClusters(#[from] MixedClusters),
     /// No member is eligible.
     #[error("cannot take a snapshot from any member:{}", lines(.why))]
-    Nobody {
+    NoneEligible {
         /// The reason for each endpoint.
         why: Vec<(Endpoint, String)>,
     },
@@ -43,7 +43,7 @@ pub enum NoMember {
     "endpoints {one} and {other} belong to different clusters; specify the endpoints of one \
      cluster only"
 )]
-pub struct Strangers {
+pub struct MixedClusters {
     /// An endpoint of the first cluster.
     pub one: String,
     /// An endpoint of the second cluster.
@@ -51,11 +51,14 @@ pub struct Strangers {
 }
 
 /// Returns the endpoints whose cluster differs from that of most responding endpoints. `candidates`
-/// is the result of [`ask_all`].
+/// is the result of [`query_statuses`].
 ///
 /// # Errors
-/// [`Strangers`] if two clusters have the same number of endpoints.
-pub fn strangers(client: &Client, candidates: &[Candidate]) -> Result<Vec<Endpoint>, Strangers> {
+/// [`MixedClusters`] if two clusters have the same number of endpoints.
+pub fn foreign_endpoints(
+    client: &Client,
+    candidates: &[Candidate],
+) -> Result<Vec<Endpoint>, MixedClusters> {
     let mut clusters: BTreeMap<u64, Vec<&Endpoint>> = BTreeMap::new();
     for (member, candidate) in client.members().iter().zip(candidates) {
         if let Ok(status) = &candidate.status {
@@ -68,15 +71,15 @@ pub fn strangers(client: &Client, candidates: &[Candidate]) -> Result<Vec<Endpoi
         [one, other, ..] if one.len() == other.len() => {
             let first = |members: &[&Endpoint]| members.first().map(ToString::to_string);
             let (one, other) = (first(one).unwrap_or_default(), first(other).unwrap_or_default());
-            Err(Strangers { one, other })
+            Err(MixedClusters { one, other })
         }
         _ => Ok(clusters.into_iter().skip(1).flatten().cloned().collect()),
     }
 }
 
 /// Marks the endpoints of other clusters as unavailable.
-fn leave_out_strangers(client: &Client, candidates: &mut [Candidate]) -> Result<(), Strangers> {
-    let strangers = strangers(client, candidates)?;
+fn exclude_foreign(client: &Client, candidates: &mut [Candidate]) -> Result<(), MixedClusters> {
+    let strangers = foreign_endpoints(client, candidates)?;
     for (member, candidate) in client.members().iter().zip(candidates) {
         if strangers.contains(member.endpoint()) {
             candidate.status = Err("the endpoint belongs to a different cluster".to_owned());
@@ -90,12 +93,12 @@ fn lines(why: &[(Endpoint, String)]) -> String {
 }
 
 /// Queries the status of every member of the client.
-pub async fn ask_all(client: &Client) -> Vec<Candidate> {
-    ask_all_within(client, Duration::MAX).await
+pub async fn query_statuses(client: &Client) -> Vec<Candidate> {
+    query_statuses_within(client, Duration::MAX).await
 }
 
-/// Like [`ask_all`], with a timeout for each member.
-pub async fn ask_all_within(client: &Client, time: Duration) -> Vec<Candidate> {
+/// Like [`query_statuses`], with a timeout for each member.
+pub async fn query_statuses_within(client: &Client, time: Duration) -> Vec<Candidate> {
     // Members are queried concurrently, so an unresponsive member does not delay the others.
     let ask = |member: &Member| {
         let member = member.clone();
@@ -116,44 +119,44 @@ pub async fn ask_all_within(client: &Client, time: Duration) -> Vec<Candidate> {
 }
 
 /// Returns the members whose revision is at least `floor`, best first. `first` is the result of
-/// [`ask_all`]. Waits up to `patience` for lagging members.
+/// [`query_statuses`]. Waits up to `patience` for lagging members.
 ///
 /// # Errors
-/// See [`NoMember`].
+/// See [`NoMemberError`].
 pub async fn pick(
     client: &Client,
     first: Vec<Candidate>,
     floor: i64,
-    patience: Duration,
-) -> Result<Vec<(Member, Status)>, NoMember> {
-    let (deadline, mut candidates) = (Instant::now() + patience, first);
+    catch_up_timeout: Duration,
+) -> Result<Vec<(Member, Status)>, NoMemberError> {
+    let (deadline, mut candidates) = (Instant::now() + catch_up_timeout, first);
     loop {
-        leave_out_strangers(client, &mut candidates)?;
+        exclude_foreign(client, &mut candidates)?;
         match choose(&candidates, floor) {
-            Choice::From(order) => {
+            MemberChoice::Eligible(order) => {
                 let member = |index: usize| {
                     let status = candidates.get(index)?.status.as_ref().ok()?.clone();
                     Some((client.members().get(index)?.clone(), status))
                 };
                 return Ok(order.into_iter().filter_map(member).collect());
             }
-            Choice::Behind { .. } if Instant::now() < deadline => {
-                tokio::time::sleep(ASK_AGAIN).await;
-                candidates = ask_all(client).await;
+            MemberChoice::Lagging { .. } if Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                candidates = query_statuses(client).await;
             }
-            Choice::Behind { nearest, revision } => match client.members().get(nearest) {
+            MemberChoice::Lagging { nearest, revision } => match client.members().get(nearest) {
                 Some(member) => {
                     let nearest = member.endpoint().clone();
-                    return Err(NoMember::Behind { floor, nearest, revision });
+                    return Err(NoMemberError::Lagging { floor, nearest, revision });
                 }
-                None => return Err(nobody(client, &candidates)),
+                None => return Err(none_eligible_error(client, &candidates)),
             },
-            Choice::Nobody => return Err(nobody(client, &candidates)),
+            MemberChoice::NoneEligible => return Err(none_eligible_error(client, &candidates)),
         }
     }
 }
 
-fn nobody(client: &Client, candidates: &[Candidate]) -> NoMember {
+fn none_eligible_error(client: &Client, candidates: &[Candidate]) -> NoMemberError {
     let why = client.members().iter().zip(candidates).map(|(member, candidate)| {
         let why = match &candidate.status {
             Err(error) => error.clone(),
@@ -162,5 +165,5 @@ fn nobody(client: &Client, candidates: &[Candidate]) -> NoMember {
         };
         (member.endpoint().clone(), why)
     });
-    NoMember::Nobody { why: why.collect() }
+    NoMemberError::NoneEligible { why: why.collect() }
 }

@@ -1,8 +1,8 @@
 //! A cluster: its revisions, and a watch of them that may lie.
 
 use crate::chance::Chance;
-use rekindle_agent::capture::{From, Said};
-use rekindle_archive::Witness;
+use rekindle_agent::capture::{WatchStart, WatchUpdate};
+use rekindle_archive::SourceMember;
 use rekindle_client::{Event, EventType, KeyValue};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
 
@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
 /// A watch, as the server sees it.
 struct Watch {
     number: u64,
-    from: From,
+    from: WatchStart,
     /// What comes next, once it has begun.
     next: Option<i64>,
     /// It has said nothing of a revision.
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn open_watch(&mut self, number: u64, from: From) {
+    pub(crate) fn open_watch(&mut self, number: u64, from: WatchStart) {
         self.watch = Some(Watch { number, from, next: None, begins: true, asked: false });
     }
 
@@ -93,12 +93,12 @@ impl Cluster {
         }
     }
 
-    fn witness(&self) -> Witness {
-        Witness { cluster: ClusterId(1), member: MemberId(1), term: RaftTerm(self.term) }
+    fn witness(&self) -> SourceMember {
+        SourceMember { cluster: ClusterId(1), member: MemberId(1), term: RaftTerm(self.term) }
     }
 
     /// The next message, if there is one.
-    pub(crate) fn say(&mut self, chance: &mut Chance) -> Option<(u64, Said)> {
+    pub(crate) fn say(&mut self, chance: &mut Chance) -> Option<(u64, WatchUpdate)> {
         let (head, good, compact) = (self.head(), self.good, self.compact);
         let (witness, newest) = (self.witness(), revision(head));
         let watch = self.watch.as_mut()?;
@@ -109,12 +109,12 @@ impl Cluster {
                 return self.fall(number, false);
             }
             let from = match watch.from {
-                From::Newest => revision((head - 1).max(compact).max(1)),
-                From::Revision(revision) => revision,
+                WatchStart::Newest => revision((head - 1).max(compact).max(1)),
+                WatchStart::Revision(revision) => revision,
             };
             // There is no first revision.
             watch.next = Some(from.get().max(2));
-            return Some((number, Said::Began { from, witness, newest }));
+            return Some((number, WatchUpdate::Started { from, witness, newest }));
         };
         if next == i64::MAX || lies(chance, if self.wild { 12 } else { 60 }) {
             return self.fall(number, false);
@@ -128,7 +128,7 @@ impl Cluster {
             events.retain(|event| event.r#type == EventType::Put as i32);
             (watch.next, watch.begins) = (Some(next + 1), false);
             return (!events.is_empty())
-                .then_some((number, Said::Changes { events, witness, newest }));
+                .then_some((number, WatchUpdate::Changes { events, witness, newest }));
         }
         if next > head {
             if !watch.asked && !lies(chance, 100) {
@@ -136,11 +136,11 @@ impl Cluster {
             }
             watch.asked = false;
             // A watch that waits for what is to come says nothing.
-            let said = Said::Progress { revision: newest };
+            let said = WatchUpdate::Progress { revision: newest };
             return (next == head + 1).then_some((number, said));
         }
         if lies(chance, 100) {
-            return Some((number, Said::Progress { revision: newest }));
+            return Some((number, WatchUpdate::Progress { revision: newest }));
         }
         // Where the revision that a watch begins at is a delete and does not come, only the next base shows
         // whether it was compacted away or the cluster is another one.
@@ -154,18 +154,18 @@ impl Cluster {
             let content = &self.now()[(number - 2) as usize];
             events(number, content)
         });
-        Some((number, Said::Changes { events: events.collect(), witness, newest }))
+        Some((number, WatchUpdate::Changes { events: events.collect(), witness, newest }))
     }
 
     /// What the watch was to go on with is compacted away.
-    pub(crate) fn lose_watch(&mut self) -> Option<(u64, Said)> {
+    pub(crate) fn lose_watch(&mut self) -> Option<(u64, WatchUpdate)> {
         let number = self.watch.as_ref()?.number;
         self.fall(number, true)
     }
 
-    fn fall(&mut self, number: u64, compacted: bool) -> Option<(u64, Said)> {
+    fn fall(&mut self, number: u64, compacted: bool) -> Option<(u64, WatchUpdate)> {
         self.watch = None;
-        Some((number, Said::Ended { compacted }))
+        Some((number, WatchUpdate::Ended { compacted }))
     }
 }
 

@@ -37,7 +37,7 @@ fn live(seeds: Range<u64>) -> Seen {
 }
 
 #[test]
-fn an_archive_has_what_it_was_told_to_have() {
+fn simulated_archives_contain_expected_revisions() {
     let seeds = match number("REKINDLE_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("REKINDLE_SEEDS").unwrap_or(SEEDS),

@@ -2,10 +2,10 @@
 
 use crate::chance::Chance;
 use crate::cluster::{Cluster, Content, revision};
-use rekindle_agent::capture::{Action, Event, Machine, Notice, Now, Settings, Tail};
+use rekindle_agent::capture::{Action, CaptureSettings, Event, EventTime, Machine, Notice, Tail};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{run, segment};
-use rekindle_archive::{Cut, Witness};
+use rekindle_archive::{PendingSegment, SourceMember};
 use rekindle_etcd::{KeyValue, MemberId, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -103,7 +103,7 @@ impl Archive {
 }
 
 enum Order {
-    Write(Cut),
+    Write(PendingSegment),
     Beat,
     ShowLife,
 }
@@ -130,7 +130,7 @@ struct Making {
 
 /// What archives may still lack of a history that the cluster has left.
 struct Aside {
-    journal: Vec<Cut>,
+    journal: Vec<PendingSegment>,
     /// The timeline of each archive that it went into.
     fed: Vec<Option<u64>>,
     /// Those that may lack any of it.
@@ -144,7 +144,7 @@ pub(crate) struct World {
     cluster: Cluster,
     wall: i64,
     passed: Duration,
-    journal: Vec<Cut>,
+    journal: Vec<PendingSegment>,
     aside: Option<Aside>,
     /// Archives that were to be given what the journal has no more.
     missing: Vec<usize>,
@@ -168,15 +168,15 @@ pub(crate) struct World {
 }
 
 /// In wild worlds everything happens more often.
-fn settings(wild: bool) -> Settings {
-    Settings {
-        flush_every: Duration::from_secs(1),
+fn settings(wild: bool) -> CaptureSettings {
+    CaptureSettings {
+        flush_interval: Duration::from_secs(1),
         flush_bytes: 2000,
-        behind_max: 200,
-        behind_time: Duration::from_secs(2),
-        snapshots_every: Duration::from_secs(if wild { 1 } else { 20 }),
-        bases_every: Duration::from_secs(if wild { 3 } else { 60 }),
-        witnesses_every: Some(Duration::from_secs(2)),
+        max_lag_revisions: 200,
+        max_lag_time: Duration::from_secs(2),
+        snapshot_interval: Duration::from_secs(if wild { 1 } else { 20 }),
+        base_interval: Duration::from_secs(if wild { 3 } else { 60 }),
+        witness_interval: Some(Duration::from_secs(2)),
     }
 }
 
@@ -250,7 +250,7 @@ impl World {
             if self.chance.once_in(1000)
                 && let Some((watch, said)) = self.cluster.lose_watch()
             {
-                self.hear(Event::Watch { watch, said });
+                self.hear(Event::Watch { watch, message: said });
             }
             self.step();
             let head = self.cluster.head();
@@ -300,7 +300,7 @@ impl World {
     /// What is under way goes on, in some order.
     fn go_on(&mut self) {
         if let Some((watch, said)) = self.cluster.say(&mut self.chance) {
-            self.hear(Event::Watch { watch, said });
+            self.hear(Event::Watch { watch, message: said });
         }
         for archive in 0..ARCHIVES {
             if self.good || self.chance.once_in(2) {
@@ -319,7 +319,7 @@ impl World {
 
     fn hash(&mut self) {
         if self.bad(4) {
-            return self.hear(Event::NotHashed);
+            return self.hear(Event::HashFailed);
         }
         self.hashed = self.cluster.histories.last().unwrap().clone();
         let (took, revision) = (Duration::from_micros(10), revision(self.cluster.head()));
@@ -329,7 +329,7 @@ impl World {
 
     fn take_snapshot(&mut self) {
         if self.bad(4) {
-            return self.hear(Event::NoSnapshot);
+            return self.hear(Event::SnapshotFailed);
         }
         let contents = self.cluster.histories.last().unwrap().clone();
         let (taken, compact) = (self.cluster.head(), self.cluster.compact);
@@ -372,7 +372,7 @@ impl World {
             Some(order) if fail => archive.order = Some(order),
             Some(Order::ShowLife) => {
                 self.seen.count("life");
-                self.hear(Event::LifeShown { archive: number });
+                self.hear(Event::LivenessWritten { archive: number });
             }
             Some(Order::Beat) => {
                 let last = revision(archive.end);
@@ -410,7 +410,14 @@ impl World {
         let fed = aside.map_or(archive.fed_until, of_aside);
         let fed = fed.filter(|(timeline, _)| *timeline == archive.timeline);
         let backlog = fed.map(|(_, until)| until);
-        self.hear(Event::Opened { archive: number, end, has_hole, ours, backlog, base_age });
+        self.hear(Event::Opened {
+            archive: number,
+            end,
+            has_hole,
+            is_marked: ours,
+            backlog,
+            base_age,
+        });
     }
 
     /// What the archive is said to have is what the cluster had, in one history, without a hole.
@@ -431,7 +438,11 @@ impl World {
     /// As the archive crate does it: what contradicts what was there begins a timeline of its own.
     fn make_base(&mut self, number: usize, making: &Making) {
         if self.bad(5) {
-            return self.hear(Event::Base { archive: number, revision: None, moved: false });
+            return self.hear(Event::Base {
+                archive: number,
+                revision: None,
+                is_new_timeline: false,
+            });
         }
         let Making { snapshot, followed, left, lives, .. } = making;
         let archive = &mut self.archives[number];
@@ -487,7 +498,7 @@ impl World {
         let made = Some(revision(snapshot.revision));
         self.seen.count("base");
         self.check(number);
-        self.hear(Event::Base { archive: number, revision: made, moved });
+        self.hear(Event::Base { archive: number, revision: made, is_new_timeline: moved });
         if moved {
             self.archives[number].open = false;
             self.hear(Event::Closed { archive: number, overtaken: false });
@@ -501,13 +512,13 @@ impl World {
             self.clear_journal();
         }
         // What does not go on to the newest is taken away.
-        let breaks = |pair: &[Cut]| pair[0].last.later(1) != Some(pair[1].first);
+        let breaks = |pair: &[PendingSegment]| pair[0].last.later(1) != Some(pair[1].first);
         if let Some(last) = self.journal.windows(2).rposition(breaks) {
             self.journal.drain(..=last);
         }
         let tail = self.journal.last().map(|cut| {
             let records = records(cut).into_iter().filter(|(key, _)| key.revision == cut.last);
-            Tail::new((self.journal[0].first, cut.last), cut.witness, records.collect())
+            Tail::new((self.journal[0].first, cut.last), cut.source, records.collect())
         });
         if tail.is_some() {
             self.seen.count("resumed");
@@ -549,7 +560,7 @@ impl World {
     }
 
     fn hear(&mut self, event: Event) {
-        let now = Now { wall: Moment(self.wall), passed: self.passed };
+        let now = EventTime { wall: Moment(self.wall), elapsed: self.passed };
         for action in self.machine.step(event, now).unwrap() {
             self.act(action);
         }
@@ -561,7 +572,7 @@ impl World {
         }
         // What comes of an action is heard after all of them were done.
         while let Some(archive) = self.missing.pop() {
-            self.hear(Event::Missing { archive });
+            self.hear(Event::PieceMissing { archive });
         }
     }
 
@@ -569,9 +580,9 @@ impl World {
         match action {
             Action::Watch { watch, from, .. } => self.cluster.open_watch(watch, from),
             Action::EndWatch => self.cluster.end_watch(),
-            Action::AskProgress => self.cluster.ask(),
-            Action::LookUp { .. } => {}
-            Action::Keep(cut) => {
+            Action::RequestProgress => self.cluster.ask(),
+            Action::LookUpLease { .. } => {}
+            Action::AppendJournal(cut) => {
                 if self.journal.last().is_some_and(|last| cut.first <= last.last) {
                     self.clear_journal();
                 }
@@ -599,17 +610,17 @@ impl World {
                 (archive.fed, archive.fed_until) = (None, None);
             }
             Action::Write { archive, from } => self.write(archive, from),
-            Action::ShowLife { archive } => {
+            Action::WriteLiveness { archive } => {
                 assert!(self.archives[archive].order.is_none(), "one thing after the other");
                 self.archives[archive].order = Some(Order::ShowLife);
             }
-            Action::Beat { archive, cut } => {
+            Action::WriteHeartbeat { archive, cut } => {
                 assert!(cut.is_empty());
                 assert_eq!(cut.last.get(), self.archives[archive].end);
                 self.archives[archive].order = Some(Order::Beat);
             }
             Action::TakeSnapshot => self.asked = true,
-            Action::MakeBase { archive, followed, .. } => {
+            Action::WriteBase { archive, is_same_timeline: followed, .. } => {
                 assert!(self.tried.insert(archive), "one that fails is not tried at once again");
                 let (snapshot, slow) = (self.snapshot.clone().unwrap(), self.bad(4));
                 let archive = &mut self.archives[archive];
@@ -619,8 +630,8 @@ impl World {
                 archive.making = Some(Making { snapshot, followed, left, lives, slow });
             }
             Action::DropSnapshot => self.snapshot = None,
-            Action::AskMembers => self.hashing = true,
-            Action::Testify { archive } => {
+            Action::RequestHashes => self.hashing = true,
+            Action::StoreHashes { archive } => {
                 self.seen.count("witness");
                 let archive = &self.archives[archive];
                 let to = self.hashed.len() as i64 + 1;
@@ -633,8 +644,8 @@ impl World {
                     );
                 }
             }
-            Action::Tell(notice) => self.note(&notice),
-            Action::End => self.ended = true,
+            Action::Notify(notice) => self.note(&notice),
+            Action::Exit => self.ended = true,
         }
     }
 
@@ -655,11 +666,13 @@ impl World {
 
     fn note(&mut self, notice: &Notice) {
         match notice {
-            Notice::Following { .. } | Notice::Silent { .. } | Notice::Timeline { .. } => {}
-            Notice::Behind { .. } => self.seen.count("behind"),
-            Notice::Lagging { .. } => self.seen.count("lagging"),
-            Notice::Lost { .. } => self.seen.count("lost"),
-            Notice::AnotherHistory { .. } => self.seen.count("another history"),
+            Notice::WatchStarted { .. }
+            | Notice::MemberUnresponsive { .. }
+            | Notice::NewTimeline { .. } => {}
+            Notice::WatchLagging { .. } => self.seen.count("behind"),
+            Notice::MemberLagging { .. } => self.seen.count("lagging"),
+            Notice::RevisionsSkipped { .. } => self.seen.count("lost"),
+            Notice::Diverged { .. } => self.seen.count("another history"),
             Notice::Gap { archive, first, last } => {
                 self.seen.count("gap");
                 let of_snapshot = |it: &Rc<Snapshot>| it.compact.min(it.revision);
@@ -673,16 +686,16 @@ impl World {
     }
 }
 
-fn having(journal: &[Cut], revision: Revision) -> Option<&Cut> {
+fn having(journal: &[PendingSegment], revision: Revision) -> Option<&PendingSegment> {
     journal.iter().find(|cut| cut.first <= revision && cut.last >= revision)
 }
 
-fn records(cut: &Cut) -> Vec<(RecordKey, Vec<u8>)> {
+fn records(cut: &PendingSegment) -> Vec<(RecordKey, Vec<u8>)> {
     let (_, content) = segment::parse(&cut.content).unwrap();
-    let run = run::Run::parse_index(content).unwrap();
+    let run = run::RunIndex::parse_index(content).unwrap();
     let mut found = Vec::new();
     for (range, entry) in run.blocks() {
-        let mut records = run::Run::open(content, &range, entry).unwrap();
+        let mut records = run::RunIndex::open_block(content, &range, entry).unwrap();
         while let Some(key) = records.advance() {
             found.push((key, records.value().to_vec()));
         }
@@ -691,7 +704,7 @@ fn records(cut: &Cut) -> Vec<(RecordKey, Vec<u8>)> {
 }
 
 /// Its revisions, put into words as the cluster's are.
-fn contents(cut: &Cut) -> BTreeMap<i64, Content> {
+fn contents(cut: &PendingSegment) -> BTreeMap<i64, Content> {
     let mut contents: BTreeMap<i64, Content> = BTreeMap::new();
     for (key, value) in records(cut) {
         let name = String::from_utf8(KeyValue::parse(&value).unwrap().key.to_vec()).unwrap();
@@ -700,6 +713,6 @@ fn contents(cut: &Cut) -> BTreeMap<i64, Content> {
         let parted = if content.is_empty() { "" } else { " " };
         *content += &format!("{parted}{sign}{name}");
     }
-    let _: Witness = cut.witness;
+    let _: SourceMember = cut.source;
     contents
 }

@@ -4,7 +4,7 @@ use crate::{Failure, Merged, WITNESS, start};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Change, Cutter, LogWriter};
+use rekindle_archive::{Archive, Change, LogWriter, SegmentBuilder};
 use rekindle_etcd::KeyValue;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -30,7 +30,7 @@ struct Bytes {
 
 /// A capture, as far as it writes.
 struct Capture {
-    cutter: Cutter,
+    cutter: SegmentBuilder,
     writer: LogWriter,
     log: Merged,
     bytes: Bytes,
@@ -41,7 +41,7 @@ struct Capture {
 /// Writes the records of files, one a minute, into the log of an empty archive; what they come to there.
 pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result<String, Failure> {
     let (writer, next) = start(archive, super::PREFIX, 1)?;
-    let (cutter, log) = (Cutter::new(next), Merged::new(spool)?);
+    let (cutter, log) = (SegmentBuilder::new(next), Merged::new(spool)?);
     let (bytes, file) = (Bytes::default(), String::new());
     let mut capture = Capture { cutter, writer, log, bytes, file };
     for (minute, path) in (1..).zip(minutes) {
@@ -81,7 +81,7 @@ impl Capture {
     fn pass(&mut self, from: i64, to: i64) -> Result<(), Failure> {
         let passes = |length: i64| from.div_euclid(length) != to.div_euclid(length);
         if passes(FLUSH) && self.cutter.bytes() > 0 {
-            let (cut, now) = (self.cutter.cut(WITNESS, Moment(from))?, Moment(to));
+            let (cut, now) = (self.cutter.take_segment(WITNESS, Moment(from))?, Moment(to));
             self.bytes.records += cut.logical_bytes;
             self.bytes.flushed += self.log.append(&mut self.writer, &cut, now)?;
         }

@@ -16,8 +16,8 @@ use merged::Merged;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, Change, Cut, Cutter, Identity, LogWriter, Origin, Progress, Store,
-    Witness, prepare_base,
+    Archive, BaseRequest, Change, Identity, LogWriter, PendingSegment, SegmentBuilder,
+    SnapshotOrigin, SourceMember, Store, WriteProgress, prepare_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::{
@@ -38,7 +38,7 @@ const SEGMENT_BYTES: usize = 4 << 20;
 const CLUSTER: ClusterId = ClusterId(1);
 const MEMBER: MemberId = MemberId(2);
 const TERM: RaftTerm = RaftTerm(5);
-const WITNESS: Witness = Witness { cluster: CLUSTER, member: MEMBER, term: TERM };
+const WITNESS: SourceMember = SourceMember { cluster: CLUSTER, member: MEMBER, term: TERM };
 /// So many updates a millisecond.
 const RATE: i64 = 10;
 
@@ -54,14 +54,14 @@ fn main() -> Result<(), Failure> {
         }
         [directory, keys, updates, flag @ ..] if flag.is_empty() || flag == ["--registry"] => {
             let prefix = if flag.is_empty() { PREFIX } else { "/registry/configmaps/bench/" };
-            let append = |writer: &mut LogWriter, cut: &Cut| Ok(writer.append(cut, cut.state).map(drop)?);
+            let append = |writer: &mut LogWriter, cut: &PendingSegment| Ok(writer.append(cut, cut.state_at).map(drop)?);
             updates_of(&open(directory)?, prefix, keys.parse()?, updates.parse()?, append).map(drop)
         }
         [directory, keys, updates, flag, identity] if flag == "--merged" => {
             let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
  let (archive, spool) = (open(directory)?.with_identities(&identities)?, tempfile::tempdir()?);
             let mut log = Merged::new(spool.path())?;
-            let append = |writer: &mut LogWriter, cut: &Cut| log.append(writer, cut, cut.state).map(drop);
+            let append = |writer: &mut LogWriter, cut: &PendingSegment| log.append(writer, cut, cut.state_at).map(drop);
             let writer = updates_of(&archive, PREFIX, keys.parse()?, updates.parse()?, append)?;
             let (_, objects) = log.finish(&archive, &writer)?;
 println!("{objects}");
@@ -76,14 +76,14 @@ println!("{objects}");
 
 /// A base of so many keys; who writes behind it, and the next revision.
 fn start(archive: &Archive, prefix: &str, keys: i64) -> Result<(LogWriter, Revision), Failure> {
-    let origin = Origin {
+    let origin = SnapshotOrigin {
         cluster: CLUSTER,
         member: MEMBER,
-        etcd: "3.6.16".to_owned(),
-        state: Moment(0),
-        current: true,
+        etcd_version: "3.6.16".to_owned(),
+        state_at: Moment(0),
+        is_linearizable: true,
     };
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let now = || Moment(1);
     let request = BaseRequest::new(archive, &origin, &now, progress);
     let base = prepare_base(&request, &backend(prefix, keys)?)?.publish(now())?;
@@ -97,10 +97,10 @@ fn updates_of(
     prefix: &str,
     keys: i64,
     updates: i64,
-    mut append: impl FnMut(&mut LogWriter, &Cut) -> Result<(), Failure>,
+    mut append: impl FnMut(&mut LogWriter, &PendingSegment) -> Result<(), Failure>,
 ) -> Result<LogWriter, Failure> {
     let (mut writer, next) = start(archive, prefix, keys)?;
-    let mut cutter = Cutter::new(next);
+    let mut cutter = SegmentBuilder::new(next);
     for number in 0..updates {
         let (key, value) = (name(prefix, number % keys), value(keys + number));
         let kv = KeyValue {
@@ -114,7 +114,7 @@ fn updates_of(
         let at = Moment(2 + number / RATE);
         cutter.add(&[Change { kv, is_delete: false }], at)?;
         if cutter.bytes() >= SEGMENT_BYTES || number + 1 == updates {
-            append(&mut writer, &cutter.cut(WITNESS, at)?)?;
+            append(&mut writer, &cutter.take_segment(WITNESS, at)?)?;
         }
     }
     Ok(writer)

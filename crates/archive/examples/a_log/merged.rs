@@ -3,7 +3,8 @@
 use crate::Failure;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Cut, Journal, LogWriter, Merging, Policy, PruneRequest, plan_prune,
+    Archive, Journal, LogWriter, MergeScheduler, PendingSegment, PruneRequest, RetentionPolicy,
+    plan_prune,
 };
 use std::path::Path;
 
@@ -11,25 +12,28 @@ const DAY: i64 = 24 * 60 * 60_000;
 
 pub(crate) struct Merged {
     journal: Journal,
-    merging: Merging,
+    merging: MergeScheduler,
 }
 
 impl Merged {
     pub(crate) fn new(spool: &Path) -> Result<Self, Failure> {
-        Ok(Self { journal: Journal::open(spool, 1 << 30, Moment(0))?, merging: Merging::default() })
+        Ok(Self {
+            journal: Journal::open(spool, 1 << 30, Moment(0))?,
+            merging: MergeScheduler::default(),
+        })
     }
 
     /// Writes a segment, and merges what is due; its bytes.
     pub(crate) fn append(
         &mut self,
         writer: &mut LogWriter,
-        cut: &Cut,
+        cut: &PendingSegment,
         now: Moment,
     ) -> Result<u64, Failure> {
         self.journal.add(cut)?;
         let written = writer.append(cut, now)?;
         let bytes = written.bytes;
-        self.merging.wrote(self.journal.newest().ok_or("it was kept")?.clone(), written);
+        self.merging.record_segment(self.journal.newest().ok_or("it was kept")?.clone(), written);
         self.merge(writer, now).map(|()| bytes)
     }
 
@@ -39,13 +43,17 @@ impl Merged {
         archive: &Archive,
         writer: &LogWriter,
     ) -> Result<(u64, usize), Failure> {
-        let end = self.journal.newest().ok_or("nothing was written")?.state;
+        let end = self.journal.newest().ok_or("nothing was written")?.state_at;
         for days in 1..=3 {
             let now = Moment(end.0 + days * DAY);
             self.merge(writer, now)?;
-            let policy = Policy { log: Some(1000 * DAY), last: 1, ..Policy::default() };
-            let request = PruneRequest { policy, bases_max: 10, grace: 1, now };
-            plan_prune(archive, &request)?.carry_out(archive)?;
+            let policy = RetentionPolicy {
+                pitr_window: Some(1000 * DAY),
+                last: 1,
+                ..RetentionPolicy::default()
+            };
+            let request = PruneRequest { policy, max_deletions: 10, grace_ms: 1, now };
+            plan_prune(archive, &request)?.execute(archive)?;
         }
         let listed = archive.store().list("timelines")?;
         let segments: Vec<_> = listed.iter().filter(|it| it.name.ends_with(".seg")).collect();
@@ -53,9 +61,9 @@ impl Merged {
     }
 
     fn merge(&mut self, writer: &LogWriter, now: Moment) -> Result<(), Failure> {
-        while let Some(merge) = self.merging.due(now) {
+        while let Some(merge) = self.merging.next_due(now) {
             let merged = writer.merger().merge(&merge, || now)?;
-            self.merging.done(&merge, Ok(merged), now);
+            self.merging.record_result(&merge, Ok(merged), now);
         }
         Ok(())
     }

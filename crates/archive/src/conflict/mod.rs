@@ -9,17 +9,17 @@ mod sources;
 use crate::archive::{Archive, BaseEntry, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
-use crate::index::Clip;
+use crate::index::RevisionSpan;
 use crate::names;
-use crate::plan::cover::ranges_of;
-use crate::tail::Erased;
-use records::Outcome;
+use crate::plan::cover::contiguous_ranges;
+use crate::tail::ErasedObjects;
+use records::CompareOutcome;
 use rekindle_etcd::Revision;
-use sources::{Against, Check, Reader};
+use sources::{Comparator, CompareTarget, ConflictCheck};
 use std::fmt;
 
 /// Number of revisions compared next to a point when the full range would be the whole database.
-const WINDOW: u64 = 10_000;
+const WINDOW_REVISIONS: u64 = 10_000;
 
 /// A base backup that contradicts other data of its timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,13 +31,13 @@ pub struct Conflict {
     /// The first revision that differs. Compaction can hide earlier differences.
     pub revision: Revision,
     /// The last revision before that at which both agree, if any.
-    agreed: Option<Revision>,
+    last_agreed: Option<Revision>,
 }
 
 impl Conflict {
     /// Whether the two histories may already differ at `revision`.
     fn affects(&self, revision: Revision) -> bool {
-        self.agreed < Some(revision)
+        self.last_agreed < Some(revision)
     }
 
     pub(crate) fn into_error(self, archive: &Archive) -> Error {
@@ -59,7 +59,7 @@ impl fmt::Display for Conflict {
 
 /// A comparison that could not run. It has not passed.
 #[derive(Debug)]
-pub struct NotCompared {
+pub struct SkippedComparison {
     /// The object name of the base backup.
     pub base: String,
     /// The failure to read; `None` if compaction or erasure left no record to compare.
@@ -68,63 +68,67 @@ pub struct NotCompared {
 
 /// The results of some comparisons.
 #[derive(Debug, Default)]
-pub struct Consistency {
+pub struct ConsistencyReport {
     /// The contradictions found.
     pub conflicts: Vec<Conflict>,
     /// The comparisons that could not run.
-    pub not_compared: Vec<NotCompared>,
+    pub not_compared: Vec<SkippedComparison>,
 }
 
-impl Consistency {
+impl ConsistencyReport {
     /// Fails if the store did not answer, because a retry may let that comparison run.
-    fn unless_store_failed(mut self) -> Result<Self, Error> {
+    fn fail_on_store_error(mut self) -> Result<Self, Error> {
         let failed = self.not_compared.iter_mut().find_map(|skipped| {
-            skipped.error.take_if(|error| matches!(error, Error::Store(_)) && !error.is_damage())
+            skipped
+                .error
+                .take_if(|error| matches!(error, Error::Store(_)) && !error.is_corrupt_or_missing())
         });
         failed.map_or(Ok(self), Err)
     }
 }
 
 /// The base backups and the change log of one timeline.
-pub(crate) struct Timeline<'a> {
-    reader: Reader<'a>,
+pub(crate) struct TimelineChecker<'a> {
+    reader: Comparator<'a>,
     /// Ordered by revision.
     bases: Vec<&'a BaseEntry>,
 }
 
-impl<'a> Timeline<'a> {
+impl<'a> TimelineChecker<'a> {
     pub(crate) fn open(
         archive: &'a Archive,
         bases: &'a [BaseEntry],
         timeline: TimelineId,
-        go_on: &'a dyn Fn() -> Result<(), Error>,
+        check_stop: &'a dyn Fn() -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let erased = Erased::read(archive)?;
-        let mut log = erased.log_to_read(&archive.stock(std::iter::once(timeline))?, timeline);
+        let erased = ErasedObjects::read(archive)?;
+        let mut log =
+            erased.readable_segments(&archive.inventory(std::iter::once(timeline))?, timeline);
         log.retain(|segment| !segment.is_empty());
         let mut bases: Vec<_> =
             bases.iter().filter(|base| base.header.facts.timeline == timeline).collect();
-        bases.sort_by_cached_key(|base| (revision_of(base), base.position()));
-        Ok(Self { reader: Reader { archive, timeline, log, go_on }, bases })
+        bases.sort_by_cached_key(|base| (revision_of(base), base.sort_key()));
+        Ok(Self { reader: Comparator { archive, timeline, log, check_stop }, bases })
     }
 
     /// Compares a base backup with the log below it and with the base backup before it.
     pub(crate) fn check_base(
         &self,
         base: &BaseEntry,
-        found: &mut Consistency,
+        found: &mut ConsistencyReport,
     ) -> Result<(), Error> {
         self.checks_below(base).into_iter().try_for_each(|check| self.run(check, found))
     }
 
-    fn checks_below<'b>(&'b self, base: &'b BaseEntry) -> Vec<Check<'b>> {
+    fn checks_below<'b>(&'b self, base: &'b BaseEntry) -> Vec<ConflictCheck<'b>> {
         let enough = Revision::MAX;
         let range = (self.after_previous(base), revision_of(base));
-        let mut checks = vec![Check { base, against: Against::Log, range, enough }];
+        let mut checks =
+            vec![ConflictCheck { base, against: CompareTarget::Log, range, stop_at: enough }];
         let before = self.bases.iter().take_while(|other| other.name != base.name).last();
         checks.extend(before.map(|older| {
             let range = (window_start(revision_of(older)), revision_of(older));
-            Check { base, against: Against::Base(older), range, enough }
+            ConflictCheck { base, against: CompareTarget::Base(older), range, stop_at: enough }
         }));
         checks
     }
@@ -137,31 +141,37 @@ impl<'a> Timeline<'a> {
     }
 
     /// The comparisons that a restore of revision `to` from `base` depends on.
-    fn checks_of_point<'b>(&'b self, base: &'b BaseEntry, to: Revision) -> Vec<Check<'b>> {
+    fn checks_of_point<'b>(&'b self, base: &'b BaseEntry, to: Revision) -> Vec<ConflictCheck<'b>> {
         let own = revision_of(base);
         let mut checks = Vec::new();
         // The log after a base backup must continue that backup. Across a gap, the log below says nothing about it.
-        let across = ranges_of(&self.reader.log).find(|(first, last)| *first <= own && own < *last);
+        let across =
+            contiguous_ranges(&self.reader.log).find(|(first, last)| *first <= own && own < *last);
         if let Some((first, _)) = across.filter(|_| to > own) {
             let range = (first.max(self.after_previous(base)), own);
-            checks.push(Check { base, against: Against::Log, range, enough: Revision::MAX });
+            checks.push(ConflictCheck {
+                base,
+                against: CompareTarget::Log,
+                range,
+                stop_at: Revision::MAX,
+            });
         }
-        let window = (window_start(to), to.later(WINDOW).unwrap_or(to));
-        for (number, later) in self.judges(base, to).into_iter().enumerate() {
+        let window = (window_start(to), to.later(WINDOW_REVISIONS).unwrap_or(to));
+        for (number, later) in self.evidence_bases(base, to).into_iter().enumerate() {
             let end = revision_of(later);
             let (against, range) = match own.later(1).filter(|_| to > own) {
-                Some(tail) if number == 0 => (Against::Log, (tail, end)),
-                Some(tail) => (Against::Log, (tail.max(window.0), end.min(window.1))),
-                None => (Against::Base(base), (window.0, own.min(window.1))),
+                Some(tail) if number == 0 => (CompareTarget::Log, (tail, end)),
+                Some(tail) => (CompareTarget::Log, (tail.max(window.0), end.min(window.1))),
+                None => (CompareTarget::Base(base), (window.0, own.min(window.1))),
             };
-            checks.push(Check { base: later, against, range, enough: to });
+            checks.push(ConflictCheck { base: later, against, range, stop_at: to });
         }
         checks
     }
 
     /// The later base backups that give the best evidence about a revision: the next one, the last
     /// one that has not compacted the revision, and the newest.
-    fn judges(&self, base: &BaseEntry, revision: Revision) -> Vec<&'a BaseEntry> {
+    fn evidence_bases(&self, base: &BaseEntry, revision: Revision) -> Vec<&'a BaseEntry> {
         let later = self.bases.iter().copied().skip_while(|other| other.name != base.name).skip(1);
         let later: Vec<_> = later.collect();
         let complete = later.iter().rfind(|later| later.header.facts.compact < Some(revision));
@@ -171,24 +181,27 @@ impl<'a> Timeline<'a> {
         judges
     }
 
-    fn run(&self, check: Check<'_>, found: &mut Consistency) -> Result<(), Error> {
-        let not_compared = |error| NotCompared { base: check.base.name.clone(), error };
+    fn run(&self, check: ConflictCheck<'_>, found: &mut ConsistencyReport) -> Result<(), Error> {
+        let not_compared = |error| SkippedComparison { base: check.base.name.clone(), error };
         match self.reader.run(check) {
-            Ok(Some(Outcome { agreed, differs: Some(revision) })) => {
+            Ok(Some(CompareOutcome { last_agreed: agreed, first_difference: Some(revision) })) => {
                 let other = match check.against {
-                    Against::Log => names::log(self.reader.timeline),
-                    Against::Base(older) => older.name.clone(),
+                    CompareTarget::Log => names::log(self.reader.timeline),
+                    CompareTarget::Base(older) => older.name.clone(),
                 };
-                let conflict = Conflict { base: check.base.clone(), other, revision, agreed };
-                if conflict.affects(check.enough) {
+                let conflict =
+                    Conflict { base: check.base.clone(), other, revision, last_agreed: agreed };
+                if conflict.affects(check.stop_at) {
                     found.conflicts.push(conflict);
                 }
             }
-            Ok(Some(Outcome { agreed, .. })) if self.is_inconclusive(check, agreed) => {
+            Ok(Some(CompareOutcome { last_agreed: agreed, .. }))
+                if self.is_inconclusive(check, agreed) =>
+            {
                 found.not_compared.push(not_compared(None));
             }
             Ok(_) => {}
-            Err(error @ (Error::Stopped | Error::Machine { .. } | Error::Panicked)) => {
+            Err(error @ (Error::Interrupted | Error::Os { .. } | Error::Panicked)) => {
                 return Err(error);
             }
             Err(error) => found.not_compared.push(not_compared(Some(error))),
@@ -198,12 +211,12 @@ impl<'a> Timeline<'a> {
 
     /// Whether a comparison with the log found no common record, or none at the end of a log that stops below the base backup.
     /// The histories may have parted after the last common record.
-    fn is_inconclusive(&self, check: Check<'_>, agreed: Option<Revision>) -> bool {
+    fn is_inconclusive(&self, check: ConflictCheck<'_>, agreed: Option<Revision>) -> bool {
         let (first, last) = check.range;
-        let starts = ranges_of(&self.reader.log).filter(|(start, _)| *start <= last);
+        let starts = contiguous_ranges(&self.reader.log).filter(|(start, _)| *start <= last);
         let end = starts.map(|(_, end)| end).max().filter(|end| (first..last).contains(end));
-        let needed = end.map(|end| end.min(check.enough));
-        matches!(check.against, Against::Log) && (agreed.is_none() || agreed < needed)
+        let needed = end.map(|end| end.min(check.stop_at));
+        matches!(check.against, CompareTarget::Log) && (agreed.is_none() || agreed < needed)
     }
 }
 
@@ -213,7 +226,7 @@ fn revision_of(base: &BaseEntry) -> Revision {
 
 /// The first revision of the window that ends at `last`.
 fn window_start(last: Revision) -> Revision {
-    Revision::new(last.get().saturating_sub_unsigned(WINDOW)).unwrap_or_default()
+    Revision::new(last.get().saturating_sub_unsigned(WINDOW_REVISIONS)).unwrap_or_default()
 }
 
 impl Archive {
@@ -221,38 +234,38 @@ impl Archive {
     /// same timeline.
     ///
     /// # Errors
-    /// [`Error::Store`] if the store does not answer. Corrupt objects are reported in [`Consistency::not_compared`].
+    /// [`Error::Store`] if the store does not answer. Corrupt objects are reported in [`ConsistencyReport::not_compared`].
     pub fn check_point(
         &self,
         listing: &Listing,
         base: &BaseEntry,
         to: Revision,
-    ) -> Result<Consistency, Error> {
+    ) -> Result<ConsistencyReport, Error> {
         let timeline =
-            Timeline::open(self, &listing.bases, base.header.facts.timeline, &|| Ok(()))?;
-        let mut found = Consistency::default();
+            TimelineChecker::open(self, &listing.bases, base.header.facts.timeline, &|| Ok(()))?;
+        let mut found = ConsistencyReport::default();
         for check in timeline.checks_of_point(base, to) {
             timeline.run(check, &mut found)?;
         }
-        found.unless_store_failed()
+        found.fail_on_store_error()
     }
 
     /// The conflicts of a timeline that affect any of these ranges of revisions.
     pub(crate) fn conflicts_in(
         &self,
         timeline: TimelineId,
-        ranges: &[Clip],
+        ranges: &[RevisionSpan],
     ) -> Result<Vec<Conflict>, Error> {
         let listing = self.list()?;
-        let timeline = Timeline::open(self, &listing.bases, timeline, &|| Ok(()))?;
-        let mut found = Consistency::default();
+        let timeline = TimelineChecker::open(self, &listing.bases, timeline, &|| Ok(()))?;
+        let mut found = ConsistencyReport::default();
         for check in timeline.bases.iter().flat_map(|base| timeline.checks_below(base)) {
             let (first, last) = check.range;
             let touched = ranges.iter().filter(|(from, to)| *from <= last && *to >= first);
             if let Some(enough) = touched.map(|(_, to)| *to).max() {
-                timeline.run(Check { enough, ..check }, &mut found)?;
+                timeline.run(ConflictCheck { stop_at: enough, ..check }, &mut found)?;
             }
         }
-        Ok(found.unless_store_failed()?.conflicts)
+        Ok(found.fail_on_store_error()?.conflicts)
     }
 }

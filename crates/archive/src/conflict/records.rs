@@ -1,18 +1,18 @@
 //! Record-by-record comparison of two sources that should hold the same history.
 
 use crate::error::Error;
-use crate::format::FormatFault;
-use crate::index::Clip;
+use crate::format::FormatError;
+use crate::index::RevisionSpan;
 use crate::read::BaseRecords;
-use crate::verify::proof::of_fault;
+use crate::verify::proof::from_records_error;
 use rekindle_etcd::{RecordKey, Records, Revision};
 
 /// The records that a base backup or the change log holds in a range of revisions.
-pub(super) struct Cursor {
+pub(super) struct RecordCursor {
     records: BaseRecords,
     /// The base backup, for error messages.
     name: String,
-    range: Clip,
+    range: RevisionSpan,
     /// Records up to this revision may be absent, because they were compacted or erased.
     pub incomplete_to: Revision,
     /// The current record; `None` after the last one.
@@ -20,12 +20,12 @@ pub(super) struct Cursor {
     value: Vec<u8>,
 }
 
-impl Cursor {
+impl RecordCursor {
     /// Positions a cursor on the first record in `range`.
     pub(super) fn new(
         records: BaseRecords,
         name: &str,
-        range: Clip,
+        range: RevisionSpan,
         incomplete_to: Revision,
     ) -> Result<Self, Error> {
         let name = name.to_owned();
@@ -37,9 +37,9 @@ impl Cursor {
     fn advance(&mut self) -> Result<(), Error> {
         let (first, last) = self.range;
         self.key = None;
-        while let Some(pair) = self.records.next_record().map_err(of_fault)? {
+        while let Some(pair) = self.records.next_record().map_err(from_records_error)? {
             let key = RecordKey::parse(pair.key).map_err(|_| {
-                Error::damaged(&self.name, FormatFault::Senseless { what: "a key version" })
+                Error::corrupt(&self.name, FormatError::Invalid { what: "a key version" })
             })?;
             if key.revision > last {
                 break;
@@ -63,24 +63,24 @@ impl Cursor {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct CompareOutcome {
     /// The last revision before any difference at which both sources hold an equal record.
-    pub agreed: Option<Revision>,
+    pub last_agreed: Option<Revision>,
     /// The first revision at which the sources differ.
-    pub differs: Option<Revision>,
+    pub first_difference: Option<Revision>,
 }
 
 /// Compares two sources up to their first difference, or until they agree on a record after revision `enough`.
 pub(super) fn compare(
-    mut one: Cursor,
-    mut other: Cursor,
+    mut one: RecordCursor,
+    mut other: RecordCursor,
     enough: Revision,
-    go_on: &dyn Fn() -> Result<(), Error>,
-) -> Result<Outcome, Error> {
+    check_stop: &dyn Fn() -> Result<(), Error>,
+) -> Result<CompareOutcome, Error> {
     // `agreed` lags one revision behind `matched`: a later record of the same transaction may still differ.
     let (mut agreed, mut matched) = (None, None);
     while let Some(key) = one.key.into_iter().chain(other.key).min() {
-        go_on()?;
+        check_stop()?;
         if matched < Some(key.revision) {
             agreed = matched;
         }
@@ -96,11 +96,14 @@ pub(super) fn compare(
             (false, _) => key.revision <= one.incomplete_to,
         };
         if !is_consistent {
-            return Ok(Outcome { agreed, differs: Some(key.revision) });
+            return Ok(CompareOutcome {
+                last_agreed: agreed,
+                first_difference: Some(key.revision),
+            });
         }
         for cursor in [&mut one, &mut other].into_iter().filter(|cursor| cursor.key == Some(key)) {
             cursor.advance()?;
         }
     }
-    Ok(Outcome { agreed: matched, differs: None })
+    Ok(CompareOutcome { last_agreed: matched, first_difference: None })
 }

@@ -3,21 +3,21 @@
 use super::ForgetRequest;
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
-use crate::format::FormatFault;
+use crate::format::FormatError;
 use crate::format::base::Base;
 use crate::read::BaseRecords;
-use crate::verify::proof::of_records;
+use crate::verify::proof::from_hash_error;
 use rekindle_bolt::Pair;
 use rekindle_etcd::{
     Backend, HashKvHasher, HashRequest, KeyValue, RecordKey, Records, RecordsError,
 };
 
 /// The expected results of erasing records from a base backup.
-pub(super) struct Expected {
+pub(super) struct ExpectedHashes {
     /// The HashKV before the erasure.
-    pub now: u32,
+    pub before: u32,
     /// The HashKV after the erasure.
-    pub then: u32,
+    pub after: u32,
     /// The number of records to erase.
     pub records: u64,
 }
@@ -27,29 +27,29 @@ pub(super) struct Expected {
 ///
 /// # Errors
 /// Fails if a record cannot be read or does not match the base backup's digests.
-pub(super) fn expected(
+pub(super) fn compute_expected_hashes(
     archive: &Archive,
     entry: &BaseEntry,
     base: &Base,
     request: &ForgetRequest<'_>,
-) -> Result<Expected, Error> {
+) -> Result<ExpectedHashes, Error> {
     let facts = Backend::open(base.frame.as_slice())?.facts()?;
     let hasher = || HashKvHasher::new(&HashRequest::default(), &facts);
     let (mut now, mut then, mut erased) = (hasher()?, hasher()?, 0);
     let mut records = BaseRecords::new(archive, entry, base)?;
     while let Some(pair) =
-        records.next_record().map_err(|fault| of_records(RecordsError::Records(fault)))?
+        records.next_record().map_err(|error| from_hash_error(RecordsError::Records(error)))?
     {
         request.progress.add(pair.key.len() + pair.value.len());
-        request.progress.go_on()?;
+        request.progress.check_stop()?;
         _ = now.add(pair)?;
         let senseless = || {
             let name = archive.store().full_name(&entry.name);
-            Error::damaged(&name, FormatFault::Senseless { what: "a key version" })
+            Error::corrupt(&name, FormatError::Invalid { what: "a key version" })
         };
         let key = RecordKey::parse(pair.key).map_err(|_| senseless())?;
         let kv = KeyValue::parse(pair.value).map_err(|_| senseless())?;
-        let takes = request.what.takes(kv.key, key.revision);
+        let takes = request.selector.matches_record(kv.key, key.revision);
         erased += u64::from(takes);
         if !takes {
             _ = then.add(pair)?;
@@ -59,5 +59,5 @@ pub(super) fn expected(
             _ = then.add(Pair { value: &[], ..pair })?;
         }
     }
-    Ok(Expected { now: now.finish().hash, then: then.finish().hash, records: erased })
+    Ok(ExpectedHashes { before: now.finish().hash, after: then.finish().hash, records: erased })
 }

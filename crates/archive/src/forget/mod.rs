@@ -30,38 +30,38 @@ use crate::format::header::Moment;
 use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::prune;
-use crate::stock::Stock;
+use crate::stock::Inventory;
 use crate::tail::LogRange;
 use crate::verify::VerifyProgress;
-use erase::{Eraser, Renewed};
+use erase::{Eraser, RewriteOutcome};
 use rekindle_etcd::Revision;
-use search::{Found, Losses, Search};
+use search::{ErasureImpact, ObjectHits, Search};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Selects the records to erase: the versions of one key, or of all keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forgotten {
+pub struct KeySelector {
     /// The key or key prefix. Must not be empty.
     pub key: Vec<u8>,
     /// Whether `key` is a prefix.
-    pub prefix: bool,
+    pub is_prefix: bool,
     /// The last revision to erase. `None` erases all versions.
-    pub to: Option<Revision>,
+    pub max_revision: Option<Revision>,
 }
 
-impl Forgotten {
+impl KeySelector {
     /// Whether `key` is selected. An empty key never matches: it belongs to an erased record or to
     /// a revision bump.
-    fn is(&self, key: &[u8]) -> bool {
-        match self.prefix {
+    fn matches_key(&self, key: &[u8]) -> bool {
+        match self.is_prefix {
             true => !key.is_empty() && key.starts_with(&self.key),
             false => !key.is_empty() && key == self.key,
         }
     }
 
     /// Whether the record with this key and revision must be erased.
-    fn takes(&self, key: &[u8], revision: Revision) -> bool {
-        self.is(key) && self.to.is_none_or(|to| revision <= to)
+    fn matches_record(&self, key: &[u8], revision: Revision) -> bool {
+        self.matches_key(key) && self.max_revision.is_none_or(|to| revision <= to)
     }
 }
 
@@ -69,7 +69,7 @@ impl Forgotten {
 #[derive(Clone, Copy)]
 pub struct ForgetRequest<'a> {
     /// The records to erase.
-    pub what: &'a Forgotten,
+    pub selector: &'a KeySelector,
     /// Returns the current time.
     pub now: &'a dyn Fn() -> Moment,
     /// The counter of bytes read, and the stop flag.
@@ -90,25 +90,25 @@ pub struct ForgetPoint {
 
 /// A restore point to rewrite, with the records that it loses.
 #[derive(Clone, Debug)]
-struct Going {
+struct PlannedRewrite {
     point: ForgetPoint,
-    losses: Losses,
+    losses: ErasureImpact,
 }
 
 /// The plan of an erasure.
 #[derive(Clone, Debug)]
 pub struct ForgetPlan {
-    going: Vec<Going>,
+    rewrites: Vec<PlannedRewrite>,
     /// The packs and segments to delete: those with matching records, and corrupt ones that no base
     /// backup needs.
-    objects: BTreeMap<String, Found>,
+    objects: BTreeMap<String, ObjectHits>,
     /// The segments in `objects` that are rewritten.
     segments: Vec<(TimelineId, SegmentEntry)>,
 }
 
 /// The result of an erasure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Forgot {
+pub struct ForgetSummary {
     /// The number of base backups rewritten.
     pub bases: usize,
     /// The number of packs written.
@@ -121,7 +121,7 @@ pub struct Forgot {
     pub marked_bytes: u64,
     /// The base backups that the store refused to delete, with its reason. They still contain the
     /// records.
-    pub held: Vec<(String, String)>,
+    pub undeletable: Vec<(String, String)>,
 }
 
 /// Searches for the records to erase, without changing the archive.
@@ -134,18 +134,19 @@ pub fn plan_forget(archive: &Archive, request: &ForgetRequest<'_>) -> Result<For
         return Err(unreadable);
     }
     let mut search = Search::new(archive, request, listing.bases)?;
-    search.look_through()?;
+    search.search_objects()?;
     let points = search.points()?;
-    let going = points.into_iter().map(|(point, losses)| Going { point, losses }).collect();
+    let going =
+        points.into_iter().map(|(point, losses)| PlannedRewrite { point, losses }).collect();
     let segments = search.segments();
-    let objects = search.objects.into_iter().filter(|(_, found)| found.goes());
-    Ok(ForgetPlan { going, objects: objects.collect(), segments })
+    let objects = search.objects.into_iter().filter(|(_, found)| found.must_delete());
+    Ok(ForgetPlan { rewrites: going, objects: objects.collect(), segments })
 }
 
 impl ForgetPlan {
     /// The restore points that will be rewritten, oldest first.
     pub fn points(&self) -> impl ExactSizeIterator<Item = &ForgetPoint> {
-        self.going.iter().map(|going| &going.point)
+        self.rewrites.iter().map(|going| &going.point)
     }
 
     /// The number and total bytes of the packs and segments that contain matching records.
@@ -179,7 +180,7 @@ impl ForgetPlan {
     /// Whether there is nothing to erase.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.going.is_empty() && self.objects.is_empty()
+        self.rewrites.is_empty() && self.objects.is_empty()
     }
 
     /// Executes the plan, then searches again until nothing is found, because new backups may have
@@ -188,71 +189,79 @@ impl ForgetPlan {
     /// # Errors
     /// Fails if the archive cannot be read or written. Every restore point then exists either
     /// unchanged or without the records, and the next run resumes the work.
-    pub fn carry_out(
+    pub fn execute(
         mut self,
         archive: &Archive,
         request: &ForgetRequest<'_>,
-    ) -> Result<Forgot, Error> {
+    ) -> Result<ForgetSummary, Error> {
         archive.check_writable()?;
-        archive.check_openable()?;
-        let mut work = Work::new(archive, request);
-        while work.is_left(&self) {
+        archive.check_recipients_current()?;
+        let mut work = Erasure::new(archive, request);
+        while work.has_work_left(&self) {
             work.erase(&self)?;
             self = plan_forget(archive, request)?;
         }
-        work.done.packs = work.eraser.written;
-        work.done.segments = work.eraser.segments;
-        Ok(work.done)
+        work.summary.packs = work.eraser.packs_written;
+        work.summary.segments = work.eraser.segments_written;
+        Ok(work.summary)
     }
 }
 
 /// The state of an erasure across its rounds.
-struct Work<'a> {
+struct Erasure<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
     eraser: Eraser<'a>,
-    done: Forgot,
+    summary: ForgetSummary,
     /// The base backups that the store refused to delete.
-    held: BTreeSet<String>,
+    undeletable: BTreeSet<String>,
     /// The packs and segments that those base backups need.
     needed: BTreeSet<String>,
     /// The names of the segments that were already rewritten.
-    renewed: BTreeSet<String>,
+    rewritten: BTreeSet<String>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> Erasure<'a> {
     fn new(archive: &'a Archive, request: &'a ForgetRequest<'a>) -> Self {
         let eraser = Eraser::new(archive, request);
         let (held, needed, renewed) = Default::default();
-        Self { archive, request, eraser, done: Forgot::default(), held, needed, renewed }
+        Self {
+            archive,
+            request,
+            eraser,
+            summary: ForgetSummary::default(),
+            undeletable: held,
+            needed,
+            rewritten: renewed,
+        }
     }
 
     /// Whether the plan has work left, apart from objects that the store refuses to delete.
-    fn is_left(&self, plan: &ForgetPlan) -> bool {
-        plan.points().any(|point| !self.held.contains(&point.entry.name))
+    fn has_work_left(&self, plan: &ForgetPlan) -> bool {
+        plan.points().any(|point| !self.undeletable.contains(&point.entry.name))
             || plan.objects.keys().any(|name| !self.needed.contains(name))
     }
 
     fn erase(&mut self, plan: &ForgetPlan) -> Result<(), Error> {
-        let stock = Stock::of(self.archive.store().list(names::TIMELINES)?);
-        for Going { point, losses } in &plan.going {
-            if !self.held.contains(&point.entry.name) {
-                self.erase_from(&point.entry, losses, &stock)?;
+        let inventory = Inventory::from_listing(self.archive.store().list(names::TIMELINES)?);
+        for PlannedRewrite { point, losses } in &plan.rewrites {
+            if !self.undeletable.contains(&point.entry.name) {
+                self.replace_base(&point.entry, losses, &inventory)?;
             }
         }
         // Rewrite segments before marking the originals: revisions after the newest base backup are
         // restore points too.
         for (timeline, segment) in &plan.segments {
             // A segment that an undeletable base backup needs is found again in every round.
-            if self.renewed.insert(segment.name.clone()) {
-                self.eraser.renew_segment(*timeline, segment)?;
+            if self.rewritten.insert(segment.name.clone()) {
+                self.eraser.rewrite_segment(*timeline, segment)?;
             }
         }
         let marked = plan.objects.iter().filter(|(name, _)| !self.needed.contains(*name));
         let (names, bytes): (Vec<_>, Vec<_>) =
             marked.map(|(name, found)| (name.clone(), found.bytes)).unzip();
-        self.done.marked += names.len();
-        self.done.marked_bytes += bytes.iter().sum::<u64>();
+        self.summary.marked += names.len();
+        self.summary.marked_bytes += bytes.iter().sum::<u64>();
         if !names.is_empty() {
             prune::write_mark(self.archive, names, true, (self.request.now)())?;
         }
@@ -260,27 +269,27 @@ impl<'a> Work<'a> {
     }
 
     /// Replaces a base backup with a rewritten one.
-    fn erase_from(
+    fn replace_base(
         &mut self,
         entry: &BaseEntry,
-        losses: &Losses,
-        stock: &Stock,
+        losses: &ErasureImpact,
+        inventory: &Inventory,
     ) -> Result<(), Error> {
-        let (old, name) = match self.eraser.renew_base(entry, losses, stock)? {
+        let (old, name) = match self.eraser.rewrite_base(entry, losses, inventory)? {
             // The next round searches for its replacement.
-            Renewed::Gone => return Ok(()),
-            Renewed::Made { old, name } => (old, name),
+            RewriteOutcome::OriginalMissing => return Ok(()),
+            RewriteOutcome::Replaced { old, name } => (old, name),
         };
-        let needs = prune::needs_of(&old.parts, stock);
-        prune::void_marks(self.archive, &needs, (self.request.now)())?;
-        self.archive.hand_over(&entry.name, name)?;
+        let needs = prune::required_objects(&old.parts, inventory);
+        prune::remove_void_marks(self.archive, &needs, (self.request.now)())?;
+        self.archive.move_verified(&entry.name, name)?;
         let held = prune::remove(self.archive, &entry.name)?;
-        self.archive.leave_out(&BTreeSet::from([entry.name.clone()]))?;
+        self.archive.remove_verified(&BTreeSet::from([entry.name.clone()]))?;
         match held {
-            None => self.done.bases += 1,
+            None => self.summary.bases += 1,
             Some(reason) => {
-                self.done.held.push((entry.name.clone(), reason));
-                self.held.insert(entry.name.clone());
+                self.summary.undeletable.push((entry.name.clone(), reason));
+                self.undeletable.insert(entry.name.clone());
                 self.needed.extend(needs);
             }
         }

@@ -29,28 +29,28 @@
 //! ```
 
 use super::block::{key, put_key};
-use super::cursor::{Cursor, Put};
-use super::digest::DIGEST;
-use super::fault::FormatFault;
+use super::cursor::{Cursor, EncodeExt};
+use super::digest::DIGEST_LEN;
+use super::fault::FormatError;
 use super::id::{ObjectId, TimelineId};
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 
 /// Maximum uncompressed size of the frame, in bytes. Leases make up most of a frame, at about 40
 /// bytes each.
-pub const FRAME_MAX: usize = 256 << 20;
+pub const MAX_FRAME_BYTES: usize = 256 << 20;
 /// Maximum number of parts in a base backup. With 8 MiB packs, this allows 8 TiB.
-const PARTS_MAX: u64 = 1 << 20;
+const MAX_PARTS: u64 = 1 << 20;
 
 /// Type bytes that distinguish a pack part from a change-log part.
-const A_PACK: u8 = 1;
-const A_RANGE: u8 = 2;
+const PART_PACK: u8 = 1;
+const PART_LOG_RANGE: u8 = 2;
 
 /// Bits of the flags byte, which is the second field of a base backup.
-const KUBERNETES: u8 = 1;
-const ERASED: u8 = 2;
+const FLAG_KUBERNETES: u8 = 1;
+const FLAG_ERASED: u8 = 2;
 
-const WHAT: &str = "the base backup";
+const ERROR_SUBJECT: &str = "the base backup";
 
 /// The content of a base backup: the cluster's state at one revision.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,7 +59,7 @@ pub struct Base {
     /// the compact revision are excluded.
     pub hash: u32,
     /// Whether any record has a Kubernetes key.
-    pub kubernetes: bool,
+    pub is_kubernetes: bool,
     /// Number of records that were erased on request. [`Self::hash`] excludes them.
     pub erased: u64,
     /// The packs and change-log ranges that store the records, in record order.
@@ -85,7 +85,7 @@ pub struct Part {
     /// Zero-based indices of the part's records that do not belong to the base backup.
     pub dead: RoaringBitmap,
     /// Whether the part is a pack or a change-log range.
-    pub what: PartKind,
+    pub kind: PartKind,
 }
 
 /// The storage type of a [`Part`].
@@ -96,22 +96,22 @@ pub enum PartKind {
         /// The ID in the pack's object name.
         id: ObjectId,
         /// BLAKE3 digest of the pack's body.
-        body_digest: [u8; DIGEST],
+        body_digest: [u8; DIGEST_LEN],
         /// BLAKE3 digest of the pack's index.
-        index_digest: [u8; DIGEST],
+        index_digest: [u8; DIGEST_LEN],
     },
     /// All change-log records from the first record's revision to the last record's, regardless of
     /// how they are split into segments.
     Log {
         /// Digest of the range's records; see [`super::LogDigest`].
-        digest: [u8; DIGEST],
+        digest: [u8; DIGEST_LEN],
     },
 }
 
 impl Part {
     /// Number of the part's records that belong to the base backup.
     #[must_use]
-    pub fn living(&self) -> u64 {
+    pub fn live_records(&self) -> u64 {
         self.records.saturating_sub(self.dead.len())
     }
 }
@@ -119,31 +119,31 @@ impl Part {
 impl Base {
     /// Number of records that belong to the base backup, or `None` if the sum overflows.
     #[must_use]
-    pub fn living(&self) -> Option<u64> {
-        self.parts.iter().try_fold(0_u64, |sum, part| sum.checked_add(part.living()))
+    pub fn live_records(&self) -> Option<u64> {
+        self.parts.iter().try_fold(0_u64, |sum, part| sum.checked_add(part.live_records()))
     }
 
     /// Serializes the base backup as the content of its object.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] if zstd runs out of memory; [`FormatFault::TooLarge`] if the
-    /// frame exceeds [`FRAME_MAX`].
-    pub fn encode(&self) -> Result<Vec<u8>, FormatFault> {
-        check_frame(self.frame.len())?;
+    /// [`FormatError::Compression`] if zstd runs out of memory; [`FormatError::TooLarge`] if the
+    /// frame exceeds [`MAX_FRAME_BYTES`].
+    pub fn encode(&self) -> Result<Vec<u8>, FormatError> {
+        check_frame_size(self.frame.len())?;
         let mut out = Vec::new();
         out.extend_from_slice(&self.hash.to_le_bytes());
-        let erased = if self.erased > 0 { ERASED } else { 0 };
-        out.push(u8::from(self.kubernetes) | erased);
+        let erased = if self.erased > 0 { FLAG_ERASED } else { 0 };
+        out.push(u8::from(self.is_kubernetes) | erased);
         if self.erased > 0 {
             out.put_varint(self.erased);
         }
         out.put_varint(self.parts.len() as u64);
-        self.parts.iter().for_each(|part| part.put(&mut out));
-        let frame = zstd::bulk::compress(&self.frame, 3).map_err(|_| FormatFault::Compression {
+        self.parts.iter().for_each(|part| part.encode_into(&mut out));
+        let frame = zstd::bulk::compress(&self.frame, 3).map_err(|_| FormatError::Compression {
             what: "the etcd metadata of the base backup",
         })?;
         out.put_varint(self.frame.len() as u64);
-        out.put_sized(&frame);
+        out.put_length_prefixed(&frame);
         Ok(out)
     }
 
@@ -151,43 +151,45 @@ impl Base {
     ///
     /// # Errors
     /// Fails if the content is malformed or has an unknown part type.
-    pub fn parse(content: &[u8]) -> Result<Self, FormatFault> {
-        let mut cursor = Cursor::new(content, WHAT);
+    pub fn parse(content: &[u8]) -> Result<Self, FormatError> {
+        let mut cursor = Cursor::new(content, ERROR_SUBJECT);
         let hash = u32::from_le_bytes(cursor.array()?);
         let [flags] = cursor.array()?;
-        let kubernetes = flags & KUBERNETES != 0;
-        let erased = if flags & ERASED != 0 { cursor.varint()? } else { 0 };
-        if flags & !(KUBERNETES | ERASED) != 0 || (flags & ERASED != 0) != (erased > 0) {
-            return Err(cursor.senseless());
+        let kubernetes = flags & FLAG_KUBERNETES != 0;
+        let erased = if flags & FLAG_ERASED != 0 { cursor.varint()? } else { 0 };
+        if flags & !(FLAG_KUBERNETES | FLAG_ERASED) != 0
+            || (flags & FLAG_ERASED != 0) != (erased > 0)
+        {
+            return Err(cursor.invalid());
         }
         let count = cursor.varint()?;
-        if count > PARTS_MAX {
-            return Err(cursor.senseless());
+        if count > MAX_PARTS {
+            return Err(cursor.invalid());
         }
         let mut parts: Vec<Part> = Vec::new();
         for _ in 0..count {
             let part = Part::parse(&mut cursor)?;
             if parts.last().is_some_and(|before| before.last >= part.first) {
-                return Err(cursor.senseless());
+                return Err(cursor.invalid());
             }
             parts.push(part);
         }
         let raw = cursor.length()?;
-        check_frame(raw)?;
-        let frame = zstd::bulk::decompress(cursor.sized()?, raw).ok();
+        check_frame_size(raw)?;
+        let frame = zstd::bulk::decompress(cursor.length_prefixed()?, raw).ok();
         let frame = frame.filter(|frame| frame.len() == raw);
         let frame = frame
-            .ok_or(FormatFault::Compression { what: "the etcd metadata of the base backup" })?;
-        cursor.end()?;
-        Ok(Self { hash, kubernetes, erased, parts, frame })
+            .ok_or(FormatError::Compression { what: "the etcd metadata of the base backup" })?;
+        cursor.expect_end()?;
+        Ok(Self { hash, is_kubernetes: kubernetes, erased, parts, frame })
     }
 }
 
 impl Part {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(match self.what {
-            PartKind::Pack { .. } => A_PACK,
-            PartKind::Log { .. } => A_RANGE,
+    fn encode_into(&self, out: &mut Vec<u8>) {
+        out.push(match self.kind {
+            PartKind::Pack { .. } => PART_PACK,
+            PartKind::Log { .. } => PART_LOG_RANGE,
         });
         out.extend_from_slice(&self.timeline.0);
         put_key(out, self.first);
@@ -199,8 +201,8 @@ impl Part {
             // Writing to a Vec cannot fail.
             let _ = self.dead.serialize_into(&mut dead);
         }
-        out.put_sized(&dead);
-        match &self.what {
+        out.put_length_prefixed(&dead);
+        match &self.kind {
             PartKind::Pack { id, body_digest, index_digest } => {
                 out.extend_from_slice(&id.0);
                 out.extend_from_slice(body_digest);
@@ -210,34 +212,35 @@ impl Part {
         }
     }
 
-    fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatFault> {
+    fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatError> {
         let [sort] = cursor.array()?;
         let timeline = TimelineId(cursor.array()?);
         let (first, last) = (key(cursor)?, key(cursor)?);
         let (records, bytes) = (cursor.varint()?, cursor.varint()?);
-        let dead = dead_set(cursor.sized()?, records).ok_or_else(|| cursor.senseless())?;
+        let dead =
+            parse_dead_set(cursor.length_prefixed()?, records).ok_or_else(|| cursor.invalid())?;
         let what = match sort {
-            A_PACK => PartKind::Pack {
+            PART_PACK => PartKind::Pack {
                 id: ObjectId(cursor.array()?),
                 body_digest: cursor.array()?,
                 index_digest: cursor.array()?,
             },
-            A_RANGE => PartKind::Log { digest: cursor.array()? },
+            PART_LOG_RANGE => PartKind::Log { digest: cursor.array()? },
             _ => {
-                return Err(FormatFault::NotYet {
+                return Err(FormatError::Unsupported {
                     what: "a base backup that has a part of an unknown type",
                 });
             }
         };
         match first <= last && records > 0 {
-            true => Ok(Self { timeline, first, last, records, bytes, dead, what }),
-            false => Err(cursor.senseless()),
+            true => Ok(Self { timeline, first, last, records, bytes, dead, kind: what }),
+            false => Err(cursor.invalid()),
         }
     }
 }
 
 /// Parses the dead set of a part that has `records` records. Returns `None` if the set is invalid.
-fn dead_set(bytes: &[u8], records: u64) -> Option<RoaringBitmap> {
+fn parse_dead_set(bytes: &[u8], records: u64) -> Option<RoaringBitmap> {
     if bytes.is_empty() {
         return Some(RoaringBitmap::new());
     }
@@ -247,11 +250,11 @@ fn dead_set(bytes: &[u8], records: u64) -> Option<RoaringBitmap> {
     (u64::from(max) < records).then_some(dead)
 }
 
-fn check_frame(bytes: usize) -> Result<(), FormatFault> {
-    match bytes > FRAME_MAX {
+fn check_frame_size(bytes: usize) -> Result<(), FormatError> {
+    match bytes > MAX_FRAME_BYTES {
         true => {
-            let (got, max) = (bytes as u64, FRAME_MAX as u64);
-            Err(FormatFault::TooLarge { what: "the etcd metadata of the base backup", got, max })
+            let (got, max) = (bytes as u64, MAX_FRAME_BYTES as u64);
+            Err(FormatError::TooLarge { what: "the etcd metadata of the base backup", got, max })
         }
         false => Ok(()),
     }
@@ -259,66 +262,66 @@ fn check_frame(bytes: usize) -> Result<(), FormatFault> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::block::tests::a_key;
+    use super::super::block::tests::record_key;
     use super::*;
 
-    fn a_part(first: i64, last: i64, dead: &[u32], what: PartKind) -> Part {
+    fn sample_part(first: i64, last: i64, dead: &[u32], what: PartKind) -> Part {
         Part {
             timeline: TimelineId([9; 16]),
-            first: a_key(first, 0, false),
-            last: a_key(last, 3, true),
+            first: record_key(first, 0, false),
+            last: record_key(last, 3, true),
             records: 100,
             bytes: 1000,
             dead: dead.iter().copied().collect(),
-            what,
+            kind: what,
         }
     }
 
-    fn a_pack(first: i64, last: i64, dead: &[u32]) -> Part {
+    fn sample_pack(first: i64, last: i64, dead: &[u32]) -> Part {
         let id = ObjectId([first as u8; 16]);
-        let (body_digest, index_digest) = ([last as u8; DIGEST], [8; DIGEST]);
-        a_part(first, last, dead, PartKind::Pack { id, body_digest, index_digest })
+        let (body_digest, index_digest) = ([last as u8; DIGEST_LEN], [8; DIGEST_LEN]);
+        sample_part(first, last, dead, PartKind::Pack { id, body_digest, index_digest })
     }
 
-    fn a_base() -> Base {
-        let range = a_part(10, 12, &[7], PartKind::Log { digest: [5; DIGEST] });
-        let parts = vec![a_pack(2, 5, &[]), a_pack(6, 9, &[0, 1, 2, 50, 99]), range];
-        Base { hash: 0xdead_beef, kubernetes: true, erased: 300, parts, frame: vec![7; 5000] }
+    fn sample_base() -> Base {
+        let range = sample_part(10, 12, &[7], PartKind::Log { digest: [5; DIGEST_LEN] });
+        let parts = vec![sample_pack(2, 5, &[]), sample_pack(6, 9, &[0, 1, 2, 50, 99]), range];
+        Base { hash: 0xdead_beef, is_kubernetes: true, erased: 300, parts, frame: vec![7; 5000] }
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let empty = Base { erased: 0, parts: Vec::new(), frame: Vec::new(), ..a_base() };
-        for base in [a_base(), empty] {
+    fn base_round_trips() {
+        let empty = Base { erased: 0, parts: Vec::new(), frame: Vec::new(), ..sample_base() };
+        for base in [sample_base(), empty] {
             assert_eq!(Base::parse(&base.encode().unwrap()).unwrap(), base);
         }
-        assert_eq!(a_base().parts[1].living(), 95);
+        assert_eq!(sample_base().parts[1].live_records(), 95);
     }
 
     #[test]
-    fn no_cut_and_no_addition_is_a_base() {
-        let content = a_base().encode().unwrap();
+    fn rejects_truncated_or_extended_base() {
+        let content = sample_base().encode().unwrap();
         for length in 0..content.len() {
             assert!(Base::parse(&content[..length]).is_err(), "{length} bytes");
         }
-        let extra = FormatFault::Extra { what: WHAT, extra: 1 };
+        let extra = FormatError::TrailingBytes { what: ERROR_SUBJECT, extra: 1 };
         assert_eq!(Base::parse(&[&content[..], &[0]].concat()).unwrap_err(), extra);
     }
 
     #[test]
-    fn bases_that_make_no_sense() {
+    fn rejects_invalid_bases() {
         let check = |change: fn(&mut Base)| {
-            let mut base = a_base();
+            let mut base = sample_base();
             change(&mut base);
-            let fault = Base::parse(&base.encode().unwrap()).unwrap_err();
-            assert_eq!(fault, FormatFault::Senseless { what: WHAT });
+            let error = Base::parse(&base.encode().unwrap()).unwrap_err();
+            assert_eq!(error, FormatError::Invalid { what: ERROR_SUBJECT });
         };
         check(|base| base.parts.reverse());
         check(|base| base.parts[1].first = base.parts[0].last);
         check(|base| base.parts[1].records = 99);
         check(|base| base.parts[0].records = 0);
-        check(|base| base.parts[0].last = a_key(1, 0, false));
-        let large = Base { frame: vec![0; FRAME_MAX + 1], ..a_base() };
-        assert!(matches!(large.encode(), Err(FormatFault::TooLarge { .. })));
+        check(|base| base.parts[0].last = record_key(1, 0, false));
+        let large = Base { frame: vec![0; MAX_FRAME_BYTES + 1], ..sample_base() };
+        assert!(matches!(large.encode(), Err(FormatError::TooLarge { .. })));
     }
 }

@@ -11,9 +11,9 @@
 //!    the concatenated values: KeyValue bytes exactly as etcd stores them
 //! ```
 
-use super::cursor::{Cursor, Put};
-use super::digest::{DIGEST, Domain};
-use super::fault::FormatFault;
+use super::cursor::{Cursor, EncodeExt};
+use super::digest::{DIGEST_LEN, DigestDomain};
+use super::fault::FormatError;
 use super::filter::{self, KeyHash};
 use rekindle_etcd::{RecordKey, Revision};
 use std::io;
@@ -23,36 +23,36 @@ use zstd::zstd_safe::CParameter;
 
 /// Maximum uncompressed size of a block, in bytes. Only a block with a single large record comes
 /// close: by default, etcd rejects requests above 1.5 MiB.
-pub const RAW_MAX: usize = 256 << 20;
+pub const MAX_RAW_BYTES: usize = 256 << 20;
 
 /// Maximum size of an entry (three varints), in bytes. This is also an upper bound for the fields
 /// before the entries.
-const ENTRY_MAX: usize = 30;
+const MAX_ENTRY_BYTES: usize = 30;
 
-const WHAT: &str = "a data block";
+const ERROR_SUBJECT: &str = "a data block";
 
 /// Block size and zstd settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Packing {
+pub struct BlockSettings {
     /// Maximum uncompressed size of a block, in bytes, unless a single record is larger.
     pub bytes: usize,
     /// The zstd compression level.
     pub level: i32,
     /// Base-2 logarithm of the size of zstd's hash and chain tables; `None` keeps the level's
     /// defaults. If set, the window covers the entire block.
-    pub tables: Option<u32>,
+    pub table_log: Option<u32>,
 }
 
-impl Packing {
+impl BlockSettings {
     /// Fast settings, for writes that a caller is waiting for.
-    pub const QUICK: Self = Self { bytes: 1 << 20, level: 1, tables: None };
+    pub const FAST: Self = Self { bytes: 1 << 20, level: 1, table_log: None };
     /// Settings for long-term storage. A busy cluster rewrites the same keys every few seconds, so
     /// larger blocks compress better.
-    pub const DENSE: Self = Self { bytes: 8 << 20, level: 3, tables: Some(20) };
+    pub const DENSE: Self = Self { bytes: 8 << 20, level: 3, table_log: Some(20) };
 
     fn compressor(&self) -> io::Result<Compressor<'static>> {
         let mut zstd = Compressor::new(self.level)?;
-        if let Some(tables) = self.tables {
+        if let Some(tables) = self.table_log {
             zstd.set_parameter(CParameter::WindowLog(self.bytes.ilog2()))?;
             zstd.set_parameter(CParameter::HashLog(tables))?;
             zstd.set_parameter(CParameter::ChainLog(tables))?;
@@ -63,7 +63,7 @@ impl Packing {
 
 /// The index entry of one block in a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct BlockEntry {
     /// Key of the block's first record.
     pub first: RecordKey,
     /// Key of the block's last record.
@@ -71,11 +71,11 @@ pub struct Entry {
     /// Number of records in the block; at least 1.
     pub records: u64,
     /// Compressed size of the block, in bytes.
-    pub stored: usize,
+    pub stored_bytes: usize,
     /// Uncompressed size of the block, in bytes.
-    pub raw: usize,
+    pub raw_bytes: usize,
     /// BLAKE3 digest of the compressed block.
-    pub digest: [u8; DIGEST],
+    pub digest: [u8; DIGEST_LEN],
     /// Bloom filter of the block's etcd keys; see [`filter`].
     pub filter: Vec<u8>,
 }
@@ -83,27 +83,27 @@ pub struct Entry {
 /// Collects records for the next block.
 #[derive(Debug, Default)]
 pub struct Builder {
-    records: Vec<Listed>,
+    records: Vec<RecordInfo>,
     entries: Vec<u8>,
     values: Vec<u8>,
 }
 
 /// Metadata of one record in a block that is being built.
 #[derive(Clone, Copy, Debug)]
-struct Listed {
+struct RecordInfo {
     key: RecordKey,
     /// Hash of the record's etcd key.
-    name: KeyHash,
+    key_hash: KeyHash,
     /// Length of the record's value, in bytes.
     len: usize,
 }
 
 /// A complete block that has not been compressed yet.
 #[derive(Debug)]
-pub struct Filled {
+pub struct RawBlock {
     first: RecordKey,
     last: RecordKey,
-    records: Vec<Listed>,
+    records: Vec<RecordInfo>,
     entries: Vec<u8>,
     values: Vec<u8>,
 }
@@ -113,26 +113,26 @@ impl Builder {
     /// added in ascending order.
     ///
     /// # Errors
-    /// [`FormatFault::Senseless`] if the record is out of order; [`FormatFault::TooLarge`] if the
-    /// block would exceed [`RAW_MAX`].
-    pub fn add(&mut self, key: RecordKey, value: &[u8], name: &[u8]) -> Result<(), FormatFault> {
+    /// [`FormatError::Invalid`] if the record is out of order; [`FormatError::TooLarge`] if the
+    /// block would exceed [`MAX_RAW_BYTES`].
+    pub fn add(&mut self, key: RecordKey, value: &[u8], name: &[u8]) -> Result<(), FormatError> {
         let before = match self.last() {
             Some(last) if key <= last => {
-                return Err(FormatFault::Senseless { what: "the revision order of a data block" });
+                return Err(FormatError::Invalid { what: "the revision order of a data block" });
             }
             Some(last) => last.revision.get(),
             None => 0,
         };
-        let bytes = self.bytes() + value.len() + ENTRY_MAX;
-        if bytes > RAW_MAX - ENTRY_MAX {
-            let (got, max) = (bytes as u64, RAW_MAX as u64);
-            return Err(FormatFault::TooLarge { what: WHAT, got, max });
+        let bytes = self.bytes() + value.len() + MAX_ENTRY_BYTES;
+        if bytes > MAX_RAW_BYTES - MAX_ENTRY_BYTES {
+            let (got, max) = (bytes as u64, MAX_RAW_BYTES as u64);
+            return Err(FormatError::TooLarge { what: ERROR_SUBJECT, got, max });
         }
         self.entries.put_varint(key.revision.get().abs_diff(before));
-        self.entries.put_varint(packed_sub(key));
+        self.entries.put_varint(pack_sub_revision(key));
         self.entries.put_varint(value.len() as u64);
         self.values.extend_from_slice(value);
-        self.records.push(Listed { key, name: KeyHash::of(name), len: value.len() });
+        self.records.push(RecordInfo { key, key_hash: KeyHash::of(name), len: value.len() });
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl Builder {
     /// Whether the block must be closed before a value of `value` bytes is added. An empty block is
     /// never full.
     #[must_use]
-    pub fn is_full_before(&self, value: usize, packing: Packing) -> bool {
+    pub fn is_full_before(&self, value: usize, packing: BlockSettings) -> bool {
         !self.records.is_empty() && self.bytes().saturating_add(value) > packing.bytes
     }
 
@@ -157,7 +157,7 @@ impl Builder {
 
     /// Returns the collected records as a block and resets the builder. Returns `None` if the
     /// builder is empty.
-    pub fn take(&mut self) -> Option<Filled> {
+    pub fn take(&mut self) -> Option<RawBlock> {
         // The next block will be about the same size, so preallocate its buffers.
         let next = Self {
             records: Vec::with_capacity(self.records.len()),
@@ -166,11 +166,11 @@ impl Builder {
         };
         let Self { records, entries, values } = std::mem::replace(self, next);
         let (first, last) = (records.first()?.key, records.last()?.key);
-        Some(Filled { first, last, records, entries, values })
+        Some(RawBlock { first, last, records, entries, values })
     }
 }
 
-impl Filled {
+impl RawBlock {
     /// Approximate uncompressed size of the block, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -182,93 +182,95 @@ impl Filled {
     pub fn records(&self) -> impl Iterator<Item = (RecordKey, KeyHash, &[u8])> {
         let mut rest = self.values.as_slice();
         self.records.iter().map(move |record| {
-            let (value, behind) = rest.split_at_checked(record.len).unwrap_or_default();
-            rest = behind;
-            (record.key, record.name, value)
+            let (value, after) = rest.split_at_checked(record.len).unwrap_or_default();
+            rest = after;
+            (record.key, record.key_hash, value)
         })
     }
 
     /// Compresses the block. Returns the bytes to store and the block's index entry.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] if zstd runs out of memory.
-    pub fn compress(self, packing: Packing) -> Result<(Vec<u8>, Entry), FormatFault> {
-        Press::new(packing)?.compress(&self)
+    /// [`FormatError::Compression`] if zstd runs out of memory.
+    pub fn compress(self, packing: BlockSettings) -> Result<(Vec<u8>, BlockEntry), FormatError> {
+        BlockCompressor::new(packing)?.compress(&self)
     }
 }
 
 /// A block compressor that reuses its zstd context and buffer between blocks.
-pub struct Press {
+pub struct BlockCompressor {
     zstd: Compressor<'static>,
     raw: Vec<u8>,
     /// Number of upcoming blocks that are stored uncompressed unless a sample from their end
     /// compresses.
-    in_vain: u32,
+    blocks_to_sample: u32,
 }
 
-/// Data counts as incompressible unless compression saves at least 1/`WORTH` of its size. Encrypted
+/// Data counts as incompressible unless compression saves at least 1/`MIN_SAVING_DIVISOR` of its size. Encrypted
 /// Secrets and images are typical examples.
-const WORTH: usize = 16;
-/// After an incompressible block, the next `TRIED_AGAIN` blocks are first tested on a sample of
+const MIN_SAVING_DIVISOR: usize = 16;
+/// After an incompressible block, the next `SAMPLED_BLOCKS` blocks are first tested on a sample of
 /// this many bytes. The block after those is compressed in full again.
-const SAMPLE: usize = 32 << 10;
-const TRIED_AGAIN: u32 = 16;
+const SAMPLE_BYTES: usize = 32 << 10;
+const SAMPLED_BLOCKS: u32 = 16;
 
-impl Press {
+impl BlockCompressor {
     /// Creates a compressor with the given settings.
     ///
     /// # Errors
-    /// [`FormatFault::Compression`] if zstd runs out of memory.
-    pub fn new(packing: Packing) -> Result<Self, FormatFault> {
-        let zstd = packing.compressor().map_err(|_| FormatFault::Compression { what: WHAT })?;
-        Ok(Self { zstd, raw: Vec::new(), in_vain: 0 })
+    /// [`FormatError::Compression`] if zstd runs out of memory.
+    pub fn new(packing: BlockSettings) -> Result<Self, FormatError> {
+        let zstd =
+            packing.compressor().map_err(|_| FormatError::Compression { what: ERROR_SUBJECT })?;
+        Ok(Self { zstd, raw: Vec::new(), blocks_to_sample: 0 })
     }
 
     /// Compresses a block. Returns the bytes to store and the block's index entry.
     ///
     /// # Errors
     /// See [`Self::new`].
-    pub fn compress(&mut self, block: &Filled) -> Result<(Vec<u8>, Entry), FormatFault> {
+    pub fn compress(&mut self, block: &RawBlock) -> Result<(Vec<u8>, BlockEntry), FormatError> {
         let raw = &mut self.raw;
         raw.clear();
-        raw.reserve(block.entries.len() + block.values.len() + ENTRY_MAX);
+        raw.reserve(block.entries.len() + block.values.len() + MAX_ENTRY_BYTES);
         raw.put_varint(block.records.len() as u64);
-        raw.put_sized(&block.entries);
+        raw.put_length_prefixed(&block.entries);
         raw.extend_from_slice(&block.values);
-        let stored = self.pack().map_err(|_| FormatFault::Compression { what: WHAT })?;
+        let stored =
+            self.compress_buffer().map_err(|_| FormatError::Compression { what: ERROR_SUBJECT })?;
         let raw = &self.raw;
-        let entry = Entry {
+        let entry = BlockEntry {
             first: block.first,
             last: block.last,
             records: block.records.len() as u64,
-            stored: stored.len(),
-            raw: raw.len(),
-            digest: Domain::Block.digest(&[&stored]),
-            filter: filter::build(block.records.iter().map(|record| record.name).collect()),
+            stored_bytes: stored.len(),
+            raw_bytes: raw.len(),
+            digest: DigestDomain::Block.digest(&[&stored]),
+            filter: filter::build(block.records.iter().map(|record| record.key_hash).collect()),
         };
         Ok((stored, entry))
     }
 
-    fn pack(&mut self) -> io::Result<Vec<u8>> {
-        let Self { zstd, raw, in_vain } = self;
-        let gains = |raw: usize, stored: usize| stored <= raw - raw / WORTH;
+    fn compress_buffer(&mut self) -> io::Result<Vec<u8>> {
+        let Self { zstd, raw, blocks_to_sample: in_vain } = self;
+        let gains = |raw: usize, stored: usize| stored <= raw - raw / MIN_SAVING_DIVISOR;
         // Sample the end: the entries at the start do not show how well the values compress.
-        let sample = raw.len().checked_sub(SAMPLE).and_then(|at| raw.get(at..));
+        let sample = raw.len().checked_sub(SAMPLE_BYTES).and_then(|at| raw.get(at..));
         if let Some(sample) = sample.filter(|_| *in_vain > 0)
-            && !gains(SAMPLE, zstd.compress(sample)?.len())
+            && !gains(SAMPLE_BYTES, zstd.compress(sample)?.len())
         {
             *in_vain -= 1;
-            return Ok(uncompressed(raw));
+            return Ok(raw_zstd_frame(raw));
         }
         let stored = zstd.compress(raw)?;
-        *in_vain = if gains(raw.len(), stored.len()) { 0 } else { TRIED_AGAIN };
+        *in_vain = if gains(raw.len(), stored.len()) { 0 } else { SAMPLED_BLOCKS };
         Ok(stored)
     }
 }
 
 /// Wraps `raw` in a zstd frame without compression (RFC 8878, 3.1.1): the content size, then raw
 /// blocks of at most 128 KiB.
-fn uncompressed(raw: &[u8]) -> Vec<u8> {
+fn raw_zstd_frame(raw: &[u8]) -> Vec<u8> {
     const MAGIC: u32 = 0xFD2F_B528;
     /// Frame header descriptor: an 8-byte content size, and a window as large as the content.
     const DESCRIPTOR: u8 = 0b1110_0000;
@@ -288,12 +290,12 @@ fn uncompressed(raw: &[u8]) -> Vec<u8> {
     frame
 }
 
-impl Entry {
+impl BlockEntry {
     /// Verifies the compressed block against the digest in this entry.
-    pub(crate) fn check(&self, stored: &[u8]) -> Result<(), FormatFault> {
-        match Domain::Block.digest(&[stored]) == self.digest {
+    pub(crate) fn check(&self, stored: &[u8]) -> Result<(), FormatError> {
+        match DigestDomain::Block.digest(&[stored]) == self.digest {
             true => Ok(()),
-            false => Err(FormatFault::Digest { what: WHAT }),
+            false => Err(FormatError::DigestMismatch { what: ERROR_SUBJECT }),
         }
     }
 
@@ -304,14 +306,15 @@ impl Entry {
 
     /// Whether the block did not compress, and is large enough for that result to be meaningful.
     pub(crate) fn is_incompressible(&self) -> bool {
-        self.raw >= Packing::QUICK.bytes / 2 && self.stored > self.raw - self.raw / WORTH
+        self.raw_bytes >= BlockSettings::FAST.bytes / 2
+            && self.stored_bytes > self.raw_bytes - self.raw_bytes / MIN_SAVING_DIVISOR
     }
 
     /// Verifies the block's digest and decompresses its records.
     ///
     /// # Errors
     /// Fails if the block is corrupt or does not match this entry.
-    pub fn open(&self, stored: &[u8]) -> Result<Records, FormatFault> {
+    pub fn open(&self, stored: &[u8]) -> Result<Records, FormatError> {
         self.check(stored)?;
         self.open_unchecked(stored)
     }
@@ -321,13 +324,13 @@ impl Entry {
     ///
     /// # Errors
     /// Fails if the block is malformed or does not match this entry.
-    pub fn open_unchecked(&self, stored: &[u8]) -> Result<Records, FormatFault> {
+    pub fn open_unchecked(&self, stored: &[u8]) -> Result<Records, FormatError> {
         self.open_with(&mut Decompressor::default(), stored, Vec::with_capacity)
     }
 
     /// Like [`Self::open_unchecked`], but reuses a decompressor and a buffer across blocks.
     /// `memory` must return a buffer with the requested capacity, for example one from
-    /// [`Records::into_memory`].
+    /// [`Records::into_buffer`].
     ///
     /// # Errors
     /// Fails if the block is malformed or does not match this entry.
@@ -336,41 +339,41 @@ impl Entry {
         zstd: &mut Decompressor<'_>,
         stored: &[u8],
         memory: impl FnOnce(usize) -> Vec<u8>,
-    ) -> Result<Records, FormatFault> {
-        if self.raw > RAW_MAX {
-            let (got, max) = (self.raw as u64, RAW_MAX as u64);
-            return Err(FormatFault::TooLarge { what: WHAT, got, max });
+    ) -> Result<Records, FormatError> {
+        if self.raw_bytes > MAX_RAW_BYTES {
+            let (got, max) = (self.raw_bytes as u64, MAX_RAW_BYTES as u64);
+            return Err(FormatError::TooLarge { what: ERROR_SUBJECT, got, max });
         }
-        let mut raw = memory(self.raw);
+        let mut raw = memory(self.raw_bytes);
         zstd.decompress_to_buffer(stored, &mut raw)
-            .map_err(|_| FormatFault::Compression { what: WHAT })?;
+            .map_err(|_| FormatError::Compression { what: ERROR_SUBJECT })?;
         Records::new(self, raw)
     }
 
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
         for key in [self.first, self.last] {
             put_key(out, key);
         }
         out.put_varint(self.records);
-        out.put_varint(self.stored as u64);
-        out.put_varint(self.raw as u64);
+        out.put_varint(self.stored_bytes as u64);
+        out.put_varint(self.raw_bytes as u64);
         out.extend_from_slice(&self.digest);
-        out.put_sized(&self.filter);
+        out.put_length_prefixed(&self.filter);
     }
 
-    pub(crate) fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatFault> {
+    pub(crate) fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatError> {
         let entry = Self {
             first: key(cursor)?,
             last: key(cursor)?,
             records: cursor.varint()?,
-            stored: cursor.length()?,
-            raw: cursor.length()?,
+            stored_bytes: cursor.length()?,
+            raw_bytes: cursor.length()?,
             digest: cursor.array()?,
-            filter: cursor.sized()?.to_vec(),
+            filter: cursor.length_prefixed()?.to_vec(),
         };
         match entry.first <= entry.last && entry.records > 0 {
             true => Ok(entry),
-            false => Err(cursor.senseless()),
+            false => Err(cursor.invalid()),
         }
     }
 }
@@ -379,32 +382,32 @@ impl Entry {
 #[derive(Debug)]
 pub struct Records {
     raw: Vec<u8>,
-    at: Place,
+    position: ReadPosition,
 }
 
 /// The read position within a decompressed block.
 #[derive(Clone, Debug)]
-struct Place {
+struct ReadPosition {
     /// Byte range of the unread entries.
     entries: Range<usize>,
     /// Byte range of the current record's value. Before the first record, an empty range at the
     /// start of the values.
     value: Range<usize>,
-    before: Revision,
+    prev_revision: Revision,
 }
 
 impl Records {
-    fn new(entry: &Entry, raw: Vec<u8>) -> Result<Self, FormatFault> {
-        let senseless = FormatFault::Senseless { what: WHAT };
-        if raw.len() != entry.raw {
+    fn new(entry: &BlockEntry, raw: Vec<u8>) -> Result<Self, FormatError> {
+        let senseless = FormatError::Invalid { what: ERROR_SUBJECT };
+        if raw.len() != entry.raw_bytes {
             return Err(senseless);
         }
-        let mut cursor = Cursor::new(&raw, WHAT);
+        let mut cursor = Cursor::new(&raw, ERROR_SUBJECT);
         let count = cursor.varint()?;
-        let entries_len = cursor.sized()?.len();
+        let entries_len = cursor.length_prefixed()?.len();
         let values = raw.len() - cursor.rest().len();
         let (entries, value) = (values - entries_len..values, values..values);
-        let at = Place { entries, value, before: Revision::default() };
+        let at = ReadPosition { entries, value, prev_revision: Revision::default() };
         let mut place = at.clone();
         let mut span = None;
         let mut seen = 0;
@@ -421,24 +424,24 @@ impl Records {
         {
             return Err(senseless);
         }
-        Ok(Self { raw, at })
+        Ok(Self { raw, position: at })
     }
 
     /// Moves to the next record and returns its key, or `None` at the end of the block.
     pub fn advance(&mut self) -> Option<RecordKey> {
         // Cannot fail: the constructor has validated every entry.
-        self.at.step(&self.raw).ok().flatten()
+        self.position.step(&self.raw).ok().flatten()
     }
 
     /// The KeyValue bytes of the record that [`Self::advance`] last returned.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        self.at.value(&self.raw)
+        self.position.value(&self.raw)
     }
 
     /// Calls `look` with the value of each remaining record, without advancing the cursor.
     pub fn for_each_value(&self, mut look: impl FnMut(&[u8])) {
-        let mut place = self.at.clone();
+        let mut place = self.position.clone();
         while let Ok(Some(_)) = place.step(&self.raw) {
             look(place.value(&self.raw));
         }
@@ -446,52 +449,53 @@ impl Records {
 
     /// Returns the block's buffer for reuse.
     #[must_use]
-    pub fn into_memory(self) -> Vec<u8> {
+    pub fn into_buffer(self) -> Vec<u8> {
         self.raw
     }
 }
 
-impl Place {
+impl ReadPosition {
     fn value<'a>(&self, raw: &'a [u8]) -> &'a [u8] {
         raw.get(self.value.clone()).unwrap_or_default()
     }
 
-    fn step(&mut self, raw: &[u8]) -> Result<Option<RecordKey>, FormatFault> {
-        let mut cursor = Cursor::new(raw.get(self.entries.clone()).unwrap_or_default(), WHAT);
+    fn step(&mut self, raw: &[u8]) -> Result<Option<RecordKey>, FormatError> {
+        let mut cursor =
+            Cursor::new(raw.get(self.entries.clone()).unwrap_or_default(), ERROR_SUBJECT);
         if cursor.rest().is_empty() {
             return Ok(None);
         }
-        let senseless = FormatFault::Senseless { what: WHAT };
-        let revision = self.before.later(cursor.varint()?).ok_or(senseless)?;
-        let key = key_of(revision, cursor.varint()?);
+        let senseless = FormatError::Invalid { what: ERROR_SUBJECT };
+        let revision = self.prev_revision.later(cursor.varint()?).ok_or(senseless)?;
+        let key = unpack_record_key(revision, cursor.varint()?);
         let len = cursor.length()?;
         self.entries.start = self.entries.end - cursor.rest().len();
-        self.before = revision;
+        self.prev_revision = revision;
         let end = self.value.end.checked_add(len).filter(|end| *end <= raw.len());
-        self.value = self.value.end..end.ok_or(FormatFault::Ends { what: WHAT })?;
+        self.value = self.value.end..end.ok_or(FormatError::Truncated { what: ERROR_SUBJECT })?;
         Ok(Some(key))
     }
 }
 
 /// Packs a record's sub-revision and tombstone flag: twice the sub-revision, plus 1 for a
 /// tombstone.
-pub(crate) fn packed_sub(key: RecordKey) -> u64 {
+pub(crate) fn pack_sub_revision(key: RecordKey) -> u64 {
     key.sub.unsigned_abs() << 1 | u64::from(key.tombstone)
 }
 
-/// Builds a record key from a revision and the result of [`packed_sub`].
-pub(crate) fn key_of(revision: Revision, packed: u64) -> RecordKey {
+/// Builds a record key from a revision and the result of [`pack_sub_revision`].
+pub(crate) fn unpack_record_key(revision: Revision, packed: u64) -> RecordKey {
     RecordKey { revision, sub: (packed >> 1).cast_signed(), tombstone: packed & 1 == 1 }
 }
 
 pub(crate) fn put_key(out: &mut Vec<u8>, key: RecordKey) {
     out.put_varint(key.revision.get().unsigned_abs());
-    out.put_varint(packed_sub(key));
+    out.put_varint(pack_sub_revision(key));
 }
 
-pub(crate) fn key(cursor: &mut Cursor<'_>) -> Result<RecordKey, FormatFault> {
-    let revision = Revision::new(cursor.signed()?).ok_or_else(|| cursor.senseless())?;
-    Ok(key_of(revision, cursor.varint()?))
+pub(crate) fn key(cursor: &mut Cursor<'_>) -> Result<RecordKey, FormatError> {
+    let revision = Revision::new(cursor.signed()?).ok_or_else(|| cursor.invalid())?;
+    Ok(unpack_record_key(revision, cursor.varint()?))
 }
 
 #[cfg(test)]
@@ -499,14 +503,14 @@ pub(crate) mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    pub(crate) fn a_key(revision: i64, sub: i64, tombstone: bool) -> RecordKey {
+    pub(crate) fn record_key(revision: i64, sub: i64, tombstone: bool) -> RecordKey {
         RecordKey { revision: Revision::new(revision).unwrap(), sub, tombstone }
     }
 
-    fn a_block(records: &[(RecordKey, Vec<u8>)]) -> (Vec<u8>, Entry) {
+    fn build_block(records: &[(RecordKey, Vec<u8>)]) -> (Vec<u8>, BlockEntry) {
         let mut builder = Builder::default();
         records.iter().for_each(|(key, value)| builder.add(*key, value, value).unwrap());
-        builder.take().unwrap().compress(Packing::QUICK).unwrap()
+        builder.take().unwrap().compress(BlockSettings::FAST).unwrap()
     }
 
     fn read(mut records: Records) -> Vec<(RecordKey, Vec<u8>)> {
@@ -519,7 +523,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn block_round_trips(
             records in proptest::collection::btree_map(
                 (0_i64..i64::MAX, 0_i64..i64::MAX, any::<bool>()),
                 proptest::collection::vec(any::<u8>(), 0..100),
@@ -527,8 +531,8 @@ pub(crate) mod tests {
             )
         ) {
             let records: Vec<_> =
-                records.into_iter().map(|((r, s, t), value)| (a_key(r, s, t), value)).collect();
-            let (stored, entry) = a_block(&records);
+                records.into_iter().map(|((r, s, t), value)| (record_key(r, s, t), value)).collect();
+            let (stored, entry) = build_block(&records);
             prop_assert_eq!(read(entry.open(&stored).unwrap()), records);
         }
     }
@@ -536,21 +540,21 @@ pub(crate) mod tests {
     /// Incompressible blocks are stored raw, and a compressible block that follows them is still
     /// compressed.
     #[test]
-    fn what_compresses_is_compressed_whatever_came_before() {
-        let mut press = Press::new(Packing::QUICK).unwrap();
+    fn compression_resumes_after_incompressible_blocks() {
+        let mut press = BlockCompressor::new(BlockSettings::FAST).unwrap();
         let mut revision = 0;
         let mut store = |value: &dyn Fn(u64) -> Vec<u8>| {
             let mut builder = Builder::default();
             let records: Vec<_> = (0..1000)
                 .map(|_| {
                     revision += 1;
-                    (a_key(revision, 0, false), value(revision.unsigned_abs()))
+                    (record_key(revision, 0, false), value(revision.unsigned_abs()))
                 })
                 .collect();
             records.iter().for_each(|(key, value)| builder.add(*key, value, value).unwrap());
             let (stored, entry) = press.compress(&builder.take().unwrap()).unwrap();
             assert_eq!(read(entry.open(&stored).unwrap()), records);
-            (stored.len(), entry.raw)
+            (stored.len(), entry.raw_bytes)
         };
         let noise = |seed: u64| {
             let mut digest = vec![0; 1000];
@@ -559,7 +563,7 @@ pub(crate) mod tests {
         };
         for _ in 0..3 {
             let (tried, _) = store(&noise);
-            (1..TRIED_AGAIN).for_each(|_| {
+            (1..SAMPLED_BLOCKS).for_each(|_| {
                 let (stored, raw) = store(&noise);
                 assert!(tried < raw && (raw..raw + 100).contains(&stored), "{stored} of {raw}");
             });
@@ -569,37 +573,44 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn records_come_in_order_or_not_at_all() {
+    fn rejects_out_of_order_records() {
         let mut builder = Builder::default();
-        builder.add(a_key(5, 1, false), b"", b"").unwrap();
-        for key in [a_key(5, 1, false), a_key(5, 0, true), a_key(4, 9, false)] {
-            let fault = builder.add(key, b"", b"").unwrap_err();
-            assert_eq!(
-                fault,
-                FormatFault::Senseless { what: "the revision order of a data block" }
-            );
+        builder.add(record_key(5, 1, false), b"", b"").unwrap();
+        for key in [record_key(5, 1, false), record_key(5, 0, true), record_key(4, 9, false)] {
+            let error = builder.add(key, b"", b"").unwrap_err();
+            assert_eq!(error, FormatError::Invalid { what: "the revision order of a data block" });
         }
-        builder.add(a_key(5, 1, true), b"", b"").unwrap();
+        builder.add(record_key(5, 1, true), b"", b"").unwrap();
     }
 
     #[test]
-    fn a_block_that_its_index_does_not_know_is_refused() {
-        let records = [(a_key(3, 0, false), b"one".to_vec()), (a_key(4, 0, true), b"two".to_vec())];
-        let (stored, entry) = a_block(&records);
-        let check = |entry: Entry| entry.open(&stored).unwrap_err();
-        let senseless = FormatFault::Senseless { what: WHAT };
-        let other = a_key(9, 9, false);
-        assert_eq!(check(Entry { first: a_key(2, 0, false), ..entry.clone() }), senseless);
-        assert_eq!(check(Entry { last: other, ..entry.clone() }), senseless);
-        assert_eq!(check(Entry { records: 3, ..entry.clone() }), senseless);
-        assert_eq!(check(Entry { raw: entry.raw + 1, ..entry.clone() }), senseless);
-        let compression = FormatFault::Compression { what: WHAT };
-        assert_eq!(check(Entry { raw: entry.raw - 1, ..entry.clone() }), compression);
-        let (got, max) = (RAW_MAX as u64 + 1, RAW_MAX as u64);
-        let large = FormatFault::TooLarge { what: WHAT, got, max };
-        assert_eq!(check(Entry { raw: RAW_MAX + 1, ..entry.clone() }), large);
-        let digest = FormatFault::Digest { what: WHAT };
-        assert_eq!(check(Entry { digest: [0; DIGEST], ..entry.clone() }), digest);
+    fn rejects_block_that_mismatches_its_index() {
+        let records =
+            [(record_key(3, 0, false), b"one".to_vec()), (record_key(4, 0, true), b"two".to_vec())];
+        let (stored, entry) = build_block(&records);
+        let check = |entry: BlockEntry| entry.open(&stored).unwrap_err();
+        let senseless = FormatError::Invalid { what: ERROR_SUBJECT };
+        let other = record_key(9, 9, false);
+        assert_eq!(
+            check(BlockEntry { first: record_key(2, 0, false), ..entry.clone() }),
+            senseless
+        );
+        assert_eq!(check(BlockEntry { last: other, ..entry.clone() }), senseless);
+        assert_eq!(check(BlockEntry { records: 3, ..entry.clone() }), senseless);
+        assert_eq!(
+            check(BlockEntry { raw_bytes: entry.raw_bytes + 1, ..entry.clone() }),
+            senseless
+        );
+        let compression = FormatError::Compression { what: ERROR_SUBJECT };
+        assert_eq!(
+            check(BlockEntry { raw_bytes: entry.raw_bytes - 1, ..entry.clone() }),
+            compression
+        );
+        let (got, max) = (MAX_RAW_BYTES as u64 + 1, MAX_RAW_BYTES as u64);
+        let large = FormatError::TooLarge { what: ERROR_SUBJECT, got, max };
+        assert_eq!(check(BlockEntry { raw_bytes: MAX_RAW_BYTES + 1, ..entry.clone() }), large);
+        let digest = FormatError::DigestMismatch { what: ERROR_SUBJECT };
+        assert_eq!(check(BlockEntry { digest: [0; DIGEST_LEN], ..entry.clone() }), digest);
         assert_eq!(entry.open(&stored[1..]).unwrap_err(), digest);
         assert_eq!(entry.open_unchecked(&stored[1..]).unwrap_err(), compression);
     }

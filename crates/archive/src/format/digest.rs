@@ -1,15 +1,15 @@
 //! The digests of the archive format. They use BLAKE3 in key derivation mode, with a separate
 //! context for each kind of data, so that different kinds never share a digest.
 
-use super::block::packed_sub;
+use super::block::pack_sub_revision;
 use rekindle_etcd::RecordKey;
 
 /// Length of a digest, in bytes.
-pub const DIGEST: usize = 32;
+pub const DIGEST_LEN: usize = 32;
 
 /// The kind of data being digested, which selects the BLAKE3 context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Domain {
+pub enum DigestDomain {
     /// The fields of a header that describe the object ([`super::Facts`]).
     Facts,
     /// All bytes of a header before its checksum.
@@ -31,14 +31,14 @@ pub enum Domain {
     /// The public keys of one key generation.
     Fingerprint,
     /// The entire content of an encrypted key file.
-    KeyObject,
+    KeyFile,
     /// A generation's private key. The digest seeds the key that endorses the next generation.
     Endorser,
     /// A signed message that a host publishes in a store.
     Statement,
 }
 
-impl Domain {
+impl DigestDomain {
     /// The BLAKE3 context string of this domain. It is part of the stored format.
     #[must_use]
     pub const fn context(self) -> &'static str {
@@ -53,7 +53,7 @@ impl Domain {
             Self::Timeline => "rekindle 2026 timeline",
             Self::Table => "rekindle 2026 table",
             Self::Fingerprint => "rekindle 2026 fingerprint",
-            Self::KeyObject => "rekindle 2026 key object",
+            Self::KeyFile => "rekindle 2026 key object",
             Self::Endorser => "rekindle 2026 endorser",
             Self::Statement => "rekindle 2026 statement",
         }
@@ -61,10 +61,10 @@ impl Domain {
 
     /// The digest of the concatenation of `parts`.
     #[must_use]
-    pub fn digest(self, parts: &[&[u8]]) -> [u8; DIGEST] {
+    pub fn digest(self, parts: &[&[u8]]) -> [u8; DIGEST_LEN] {
         let mut hasher = self.hasher();
-        parts.iter().for_each(|part| hasher.add(part));
-        hasher.value()
+        parts.iter().for_each(|part| hasher.update(part));
+        hasher.finalize()
     }
 
     /// Starts an incremental digest in this domain.
@@ -80,37 +80,37 @@ pub struct Hasher(blake3::Hasher);
 
 impl Hasher {
     /// Appends bytes to the digest's input.
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
     /// The digest of all bytes added so far.
     #[must_use]
-    pub fn value(&self) -> [u8; DIGEST] {
+    pub fn finalize(&self) -> [u8; DIGEST_LEN] {
         *self.0.finalize().as_bytes()
     }
 }
 
-/// The BLAKE3 context from which the key of [`ValueDigests`] is derived.
+/// The BLAKE3 context from which the key of [`ValueDigester`] is derived.
 const VALUE_CONTEXT: &str = "rekindle 2026 value";
 
 /// Computes digests of record values. Uses keyed BLAKE3, which is cheaper to initialize than a
 /// context.
 #[derive(Clone, Copy)]
-pub struct ValueDigests {
-    key: [u8; DIGEST],
+pub struct ValueDigester {
+    key: [u8; DIGEST_LEN],
 }
 
-impl Default for ValueDigests {
+impl Default for ValueDigester {
     fn default() -> Self {
         Self { key: blake3::derive_key(VALUE_CONTEXT, &[]) }
     }
 }
 
-impl ValueDigests {
+impl ValueDigester {
     /// The digest of a record's KeyValue bytes.
     #[must_use]
-    pub fn of(&self, value: &[u8]) -> [u8; DIGEST] {
+    pub fn digest(&self, value: &[u8]) -> [u8; DIGEST_LEN] {
         *blake3::keyed_hash(&self.key, value).as_bytes()
     }
 }
@@ -125,21 +125,21 @@ pub struct LogDigest(Hasher);
 
 impl Default for LogDigest {
     fn default() -> Self {
-        Self(Domain::Log.hasher())
+        Self(DigestDomain::Log.hasher())
     }
 }
 
 impl LogDigest {
     /// Appends the next record, given its key and the digest of its value.
-    pub fn add(&mut self, key: RecordKey, value: &[u8; DIGEST]) {
-        self.0.add(&key.revision.get().to_le_bytes());
-        self.0.add(&packed_sub(key).to_le_bytes());
-        self.0.add(value);
+    pub fn add(&mut self, key: RecordKey, value: &[u8; DIGEST_LEN]) {
+        self.0.update(&key.revision.get().to_le_bytes());
+        self.0.update(&pack_sub_revision(key).to_le_bytes());
+        self.0.update(value);
     }
 
     /// The digest of all records added so far.
     #[must_use]
-    pub fn value(&self) -> [u8; DIGEST] {
-        self.0.value()
+    pub fn value(&self) -> [u8; DIGEST_LEN] {
+        self.0.finalize()
     }
 }

@@ -1,20 +1,20 @@
 //! Errors from parsing and encoding archive objects.
 
-use super::header::{Kind, VERSION};
+use super::header::{ObjectKind, VERSION};
 
 /// The reason why an archive object cannot be parsed or encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum FormatFault {
+pub enum FormatError {
     /// The object does not start with the archive's magic bytes.
     #[error("not an archive object: the data does not start with the magic bytes \"rekindle\"")]
-    NotOurs,
+    BadMagic,
     /// The object has an unsupported format version.
     #[error(
         "unsupported format version {got}: this version of Rekindle reads format versions up to \
          {VERSION}"
     )]
-    Version {
+    UnsupportedVersion {
         /// The format version in the header.
         got: u16,
     },
@@ -26,39 +26,39 @@ pub enum FormatFault {
     },
     /// The kind in the header differs from the kind that the object's name implies.
     #[error("wrong object kind: expected {want}, found {got}")]
-    Kind {
+    WrongKind {
         /// The kind in the header.
-        got: Kind,
+        got: ObjectKind,
         /// The expected kind.
-        want: Kind,
+        want: ObjectKind,
     },
     /// The header has flags that are unknown to this version of Rekindle.
     #[error("unsupported header flags {got:#04x}: this version of Rekindle cannot read the object")]
-    Flags {
+    UnknownFlags {
         /// The flags byte in the header.
         got: u8,
     },
     /// The body cannot be decrypted with the key generation that the header names.
     #[error("cannot decrypt the object with the key generation named in its header: {cause}")]
-    Sealed {
+    Decryption {
         /// The decryption error.
         cause: String,
     },
     /// The object uses a feature of a newer version of Rekindle.
     #[error("unsupported format: this version of Rekindle cannot read {what}")]
-    NotYet {
+    Unsupported {
         /// Description of the unsupported feature.
         what: &'static str,
     },
     /// The data is truncated.
     #[error("unexpected end of data in {what}")]
-    Ends {
+    Truncated {
         /// Name of the truncated structure.
         what: &'static str,
     },
     /// Unexpected bytes follow the end of a structure.
     #[error("{extra} unexpected bytes after {what}")]
-    Extra {
+    TrailingBytes {
         /// Name of the structure that should have been last.
         what: &'static str,
         /// Number of trailing bytes.
@@ -66,16 +66,16 @@ pub enum FormatFault {
     },
     /// The data does not match its digest.
     #[error("checksum mismatch in {what}")]
-    Digest {
+    DigestMismatch {
         /// Name of the corrupt structure.
         what: &'static str,
     },
     /// The body belongs to a different object's header.
     #[error("the object body does not match the header: the body belongs to a different object")]
-    Foreign,
+    BodyMismatch,
     /// A field has a value that no valid writer produces.
     #[error("invalid data in {what}")]
-    Senseless {
+    Invalid {
         /// Name of the invalid structure or field.
         what: &'static str,
     },
@@ -97,14 +97,14 @@ pub enum FormatFault {
     },
 }
 
-impl FormatFault {
+impl FormatError {
     /// Whether a newer version of Rekindle wrote the object. Such an object is unreadable, but not
     /// corrupt.
     #[must_use]
     pub fn is_too_new(&self) -> bool {
         match self {
-            Self::Version { got } => *got > VERSION,
-            Self::UnknownKind { .. } | Self::Flags { .. } | Self::NotYet { .. } => true,
+            Self::UnsupportedVersion { got } => *got > VERSION,
+            Self::UnknownKind { .. } | Self::UnknownFlags { .. } | Self::Unsupported { .. } => true,
             _ => false,
         }
     }

@@ -23,25 +23,25 @@
 //! Invariant: no path can escape the target directory, either directly or through a symbolic link
 //! in the same backup.
 
-use super::cursor::{Cursor, Put};
-use super::fault::FormatFault;
+use super::cursor::{Cursor, EncodeExt};
+use super::fault::FormatError;
 
 /// Maximum uncompressed size of one backup of host files, in bytes.
-pub const FILES_MAX: usize = 64 << 20;
+pub const MAX_FILES_BYTES: usize = 64 << 20;
 /// Mask of the valid permission bits, including the set-ID and sticky bits.
-const MODES: u64 = 0o7777;
+const MODE_MASK: u64 = 0o7777;
 /// Maximum length of a host name, as in DNS.
-const HOST_MAX: usize = 253;
+const MAX_HOST_LEN: usize = 253;
 
 /// One backup of a host's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct HostFilesBackup {
     /// Name of the host that the files were read from.
     pub host: String,
     /// The paths that were requested. Directories are included recursively.
-    pub asked: Vec<String>,
+    pub requested: Vec<String>,
     /// Paths that were skipped because they were missing or unreadable.
-    pub left_out: Vec<String>,
+    pub skipped: Vec<String>,
     /// The saved files, directories and links, sorted by path.
     pub entries: Vec<FileEntry>,
 }
@@ -54,11 +54,11 @@ pub struct FileEntry {
     /// Permission bits, including the set-ID and sticky bits.
     pub mode: u32,
     /// User ID of the owner.
-    pub owner: u32,
+    pub uid: u32,
     /// Group ID of the owner.
-    pub group: u32,
+    pub gid: u32,
     /// The entry's type and content.
-    pub what: FileKind,
+    pub kind: FileKind,
 }
 
 /// The type and content of a [`FileEntry`].
@@ -74,37 +74,37 @@ pub enum FileKind {
 
 /// Whether `text` is a valid host name: only letters, digits, `.`, `-` and `_`, and no leading dot.
 #[must_use]
-pub fn is_host(text: &str) -> bool {
+pub fn is_valid_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !text.is_empty()
-        && text.len() <= HOST_MAX
+        && text.len() <= MAX_HOST_LEN
         && !text.starts_with('.')
         && text.bytes().all(is_plain)
 }
 
-impl Files {
+impl HostFilesBackup {
     /// Serializes the backup, without compression. `entries` must be sorted by path.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_sized(self.host.as_bytes());
-        for paths in [&self.asked, &self.left_out] {
+        out.put_length_prefixed(self.host.as_bytes());
+        for paths in [&self.requested, &self.skipped] {
             out.put_varint(paths.len() as u64);
-            paths.iter().for_each(|path| out.put_sized(path.as_bytes()));
+            paths.iter().for_each(|path| out.put_length_prefixed(path.as_bytes()));
         }
         out.put_varint(self.entries.len() as u64);
         for entry in &self.entries {
-            let (kind, bytes): (u8, &[u8]) = match &entry.what {
+            let (kind, bytes): (u8, &[u8]) = match &entry.kind {
                 FileKind::Directory => (1, &[]),
                 FileKind::File(bytes) => (2, bytes),
                 FileKind::Link(target) => (3, target.as_bytes()),
             };
             out.push(kind);
-            out.put_sized(entry.path.as_bytes());
-            for number in [entry.mode, entry.owner, entry.group] {
+            out.put_length_prefixed(entry.path.as_bytes());
+            for number in [entry.mode, entry.uid, entry.gid] {
                 out.put_varint(number.into());
             }
-            out.put_sized(bytes);
+            out.put_length_prefixed(bytes);
         }
         out
     }
@@ -114,13 +114,13 @@ impl Files {
     /// # Errors
     /// Fails if the data is malformed, or if a path is out of order, contains `..`, or is below a
     /// file or link.
-    pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut cursor = Cursor::new(bytes, "the backup of host files");
-        let host = text(&mut cursor)?;
-        if !is_host(&host) {
-            return Err(cursor.senseless());
+        let host = parse_string(&mut cursor)?;
+        if !is_valid_host(&host) {
+            return Err(cursor.invalid());
         }
-        let [asked, left_out] = [texts(&mut cursor)?, texts(&mut cursor)?];
+        let [asked, left_out] = [parse_strings(&mut cursor)?, parse_strings(&mut cursor)?];
         let mut entries: Vec<FileEntry> = Vec::new();
         // Paths of files and links. No other entry may be below one of them.
         let mut ends = std::collections::BTreeSet::new();
@@ -129,51 +129,51 @@ impl Files {
             let is_in_order = entries.last().is_none_or(|last| last.path < entry.path);
             let above = entry.path.match_indices('/').map(|(at, _)| at);
             let is_below = |at: usize| entry.path.get(..at).is_some_and(|it| ends.contains(it));
-            if !is_in_order || !is_path(&entry.path) || above.into_iter().any(is_below) {
-                return Err(cursor.senseless());
+            if !is_in_order || !is_normalized_path(&entry.path) || above.into_iter().any(is_below) {
+                return Err(cursor.invalid());
             }
-            if entry.what != FileKind::Directory {
+            if entry.kind != FileKind::Directory {
                 ends.insert(entry.path.clone());
             }
             entries.push(entry);
         }
-        cursor.end()?;
-        Ok(Self { host, asked, left_out, entries })
+        cursor.expect_end()?;
+        Ok(Self { host, requested: asked, skipped: left_out, entries })
     }
 }
 
 impl FileEntry {
-    fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatFault> {
+    fn parse(cursor: &mut Cursor<'_>) -> Result<Self, FormatError> {
         let [kind] = cursor.array()?;
-        let path = text(cursor)?;
+        let path = parse_string(cursor)?;
         let (mode, owner, group) = (cursor.varint()?, cursor.varint()?, cursor.varint()?);
-        let bytes = cursor.sized()?;
+        let bytes = cursor.length_prefixed()?;
         let what = match kind {
             1 if bytes.is_empty() => FileKind::Directory,
             2 => FileKind::File(bytes.to_vec()),
-            3 => FileKind::Link(utf8(bytes).ok_or_else(|| cursor.senseless())?),
-            _ => return Err(cursor.senseless()),
+            3 => FileKind::Link(utf8(bytes).ok_or_else(|| cursor.invalid())?),
+            _ => return Err(cursor.invalid()),
         };
-        let number = |number: u64| u32::try_from(number).map_err(|_| cursor.senseless());
-        let mode = number(mode).and_then(|it| match u64::from(it) & !MODES {
+        let number = |number: u64| u32::try_from(number).map_err(|_| cursor.invalid());
+        let mode = number(mode).and_then(|it| match u64::from(it) & !MODE_MASK {
             0 => Ok(it),
-            _ => Err(cursor.senseless()),
+            _ => Err(cursor.invalid()),
         })?;
-        Ok(Self { path, mode, owner: number(owner)?, group: number(group)?, what })
+        Ok(Self { path, mode, uid: number(owner)?, gid: number(group)?, kind: what })
     }
 }
 
-fn texts(cursor: &mut Cursor<'_>) -> Result<Vec<String>, FormatFault> {
+fn parse_strings(cursor: &mut Cursor<'_>) -> Result<Vec<String>, FormatError> {
     let mut found = Vec::new();
     for _ in 0..cursor.varint()? {
-        found.push(text(cursor)?);
+        found.push(parse_string(cursor)?);
     }
     Ok(found)
 }
 
-fn text(cursor: &mut Cursor<'_>) -> Result<String, FormatFault> {
-    let bytes = cursor.sized()?;
-    utf8(bytes).ok_or_else(|| cursor.senseless())
+fn parse_string(cursor: &mut Cursor<'_>) -> Result<String, FormatError> {
+    let bytes = cursor.length_prefixed()?;
+    utf8(bytes).ok_or_else(|| cursor.invalid())
 }
 
 fn utf8(bytes: &[u8]) -> Option<String> {
@@ -181,7 +181,7 @@ fn utf8(bytes: &[u8]) -> Option<String> {
 }
 
 /// Whether `path` is absolute and normalized: it has no empty, `.` or `..` component.
-fn is_path(path: &str) -> bool {
+fn is_normalized_path(path: &str) -> bool {
     let is_step = |step: &str| !["", ".", ".."].contains(&step);
     path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_step))
 }
@@ -191,19 +191,19 @@ mod tests {
     use super::*;
 
     fn entry(path: &str, what: FileKind) -> FileEntry {
-        FileEntry { path: path.to_owned(), mode: 0o640, owner: 1, group: 70_000, what }
+        FileEntry { path: path.to_owned(), mode: 0o640, uid: 1, gid: 70_000, kind: what }
     }
 
-    fn files(entries: Vec<FileEntry>) -> Files {
-        Files {
+    fn files(entries: Vec<FileEntry>) -> HostFilesBackup {
+        HostFilesBackup {
             host: "node-1.example".to_owned(),
-            asked: vec!["/etc/a".to_owned()],
-            left_out: vec!["/etc/b".to_owned()],
+            requested: vec!["/etc/a".to_owned()],
+            skipped: vec!["/etc/b".to_owned()],
             entries,
         }
     }
 
-    fn some() -> Files {
+    fn sample_files() -> HostFilesBackup {
         files(vec![
             entry("/etc/a", FileKind::Directory),
             entry("/etc/a/key", FileKind::File(b"secret".to_vec())),
@@ -212,20 +212,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
-        let bytes = some().encode();
-        assert_eq!(Files::parse(&bytes), Ok(some()));
-        assert_eq!(Files::parse(&files(Vec::new()).encode()), Ok(files(Vec::new())));
+    fn files_round_trip_and_reject_invalid_input() {
+        let bytes = sample_files().encode();
+        assert_eq!(HostFilesBackup::parse(&bytes), Ok(sample_files()));
+        assert_eq!(HostFilesBackup::parse(&files(Vec::new()).encode()), Ok(files(Vec::new())));
         for length in 0..bytes.len() {
-            Files::parse(&bytes[..length]).unwrap_err();
+            HostFilesBackup::parse(&bytes[..length]).unwrap_err();
         }
-        Files::parse(&[&bytes[..], &[0]].concat()).unwrap_err();
+        HostFilesBackup::parse(&[&bytes[..], &[0]].concat()).unwrap_err();
     }
 
     #[test]
-    fn no_path_leads_elsewhere() {
+    fn rejects_path_traversal() {
         let check = |entries: Vec<FileEntry>| {
-            Files::parse(&files(entries).encode()).unwrap_err();
+            HostFilesBackup::parse(&files(entries).encode()).unwrap_err();
         };
         let file = |path: &str| entry(path, FileKind::File(Vec::new()));
         for bad in ["", "/", "etc/a", "/etc/../a", "/etc/./a", "/etc//a", "/etc/a/", "..", "/a\0"] {
@@ -240,17 +240,18 @@ mod tests {
             file("/a-b"),
             file("/a/passwd"),
         ]);
-        Files::parse(&files(vec![file("/a"), file("/a-b"), file("/a1/b")]).encode()).unwrap();
+        HostFilesBackup::parse(&files(vec![file("/a"), file("/a-b"), file("/a1/b")]).encode())
+            .unwrap();
     }
 
     #[test]
-    fn hosts_have_plain_names() {
-        assert!(is_host("node-1.example.com") && is_host("N_1"));
+    fn validates_host_names() {
+        assert!(is_valid_host("node-1.example.com") && is_valid_host("N_1"));
         for bad in ["", ".", "..", ".a", "a/b", "a b", "ä", &"a".repeat(254)] {
-            assert!(!is_host(bad), "{bad}");
+            assert!(!is_valid_host(bad), "{bad}");
         }
-        let mut bad = some();
+        let mut bad = sample_files();
         bad.host = "../x".to_owned();
-        Files::parse(&bad.encode()).unwrap_err();
+        HostFilesBackup::parse(&bad.encode()).unwrap_err();
     }
 }

@@ -5,11 +5,11 @@
 //! rounded up to whole bytes, and at least 64 bits. The false positive rate is about 1%.
 
 /// Number of filter bits that each key sets.
-const BITS: u64 = 7;
+const HASH_COUNT: u64 = 7;
 /// Filter size per distinct key, in bits.
-const BITS_A_KEY: usize = 10;
+const BITS_PER_KEY: usize = 10;
 /// Minimum filter size, in bytes.
-const LEN_MIN: usize = 8;
+const MIN_FILTER_BYTES: usize = 8;
 
 /// The 128-bit hash that represents an etcd key in a Bloom filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,9 +44,9 @@ impl KeyHash {
     }
 
     /// The byte index and bit mask of each of the key's bits, in a filter of `len` bytes.
-    fn places(self, len: usize) -> impl Iterator<Item = (usize, u8)> {
+    fn bit_positions(self, len: usize) -> impl Iterator<Item = (usize, u8)> {
         let bits = (len as u64).saturating_mul(8).max(1);
-        (0..BITS).map(move |i| {
+        (0..HASH_COUNT).map(move |i| {
             let bit = self.a.wrapping_add(i.wrapping_mul(self.b)) % bits;
             (usize::try_from(bit / 8).unwrap_or(usize::MAX), 1 << (bit % 8))
         })
@@ -58,9 +58,9 @@ impl KeyHash {
 pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
     keys.sort_unstable();
     keys.dedup();
-    let mut filter = vec![0; (keys.len() * BITS_A_KEY).div_ceil(8).max(LEN_MIN)];
+    let mut filter = vec![0; (keys.len() * BITS_PER_KEY).div_ceil(8).max(MIN_FILTER_BYTES)];
     for key in keys {
-        for (byte, mask) in key.places(filter.len()) {
+        for (byte, mask) in key.bit_positions(filter.len()) {
             if let Some(byte) = filter.get_mut(byte) {
                 *byte |= mask;
             }
@@ -71,8 +71,8 @@ pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
 
 /// Whether the filter's block may contain `key`. There are no false negatives.
 #[must_use]
-pub fn may_hold(filter: &[u8], key: KeyHash) -> bool {
-    let mut places = key.places(filter.len());
+pub fn may_contain(filter: &[u8], key: KeyHash) -> bool {
+    let mut places = key.bit_positions(filter.len());
     places.all(|(byte, mask)| filter.get(byte).is_none_or(|byte| byte & mask != 0))
 }
 
@@ -81,16 +81,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_put_in_is_found_and_little_else() {
+    fn no_false_negatives_and_few_false_positives() {
         for count in [0_u32, 1, 7, 1000] {
             let keys: Vec<_> = (0..count).map(|n| KeyHash::of(&n.to_le_bytes())).collect();
             let filter = build([&keys[..], &keys[..]].concat());
             assert_eq!(filter.len(), (count as usize * 10).div_ceil(8).max(8), "each key once");
-            assert!(keys.iter().all(|key| may_hold(&filter, *key)));
+            assert!(keys.iter().all(|key| may_contain(&filter, *key)));
             let others = (count..count + 10_000).map(|n| KeyHash::of(&n.to_le_bytes()));
-            let wrong = others.filter(|key| may_hold(&filter, *key)).count();
+            let wrong = others.filter(|key| may_contain(&filter, *key)).count();
             assert!(wrong < 200, "{wrong} of 10,000 with {count} keys");
         }
-        assert!(may_hold(&[], KeyHash::of(b"x")), "no filter excludes nothing");
+        assert!(may_contain(&[], KeyHash::of(b"x")), "no filter excludes nothing");
     }
 }

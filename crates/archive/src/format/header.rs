@@ -33,9 +33,9 @@
 //! The first 184 bytes are the *facts*. Fields that a kind of object does not use are zero, except
 //! for the compact revision, which is -1.
 
-use super::Row;
-use super::digest::{DIGEST, Domain};
-use super::fault::FormatFault;
+use super::LayoutRow;
+use super::digest::{DIGEST_LEN, DigestDomain};
+use super::fault::FormatError;
 use super::id::{ArchiveId, ObjectId, TimelineId};
 use super::keys::Generation;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
@@ -46,23 +46,23 @@ pub const MAGIC: [u8; 8] = *b"rekindle";
 /// The newest format version that this build writes and reads.
 pub const VERSION: u16 = 1;
 /// Header flag: the body is encrypted with the archive's key.
-pub const FLAG_SEALED: u8 = 1;
+pub const FLAG_ENCRYPTED: u8 = 1;
 /// Header flag: a signature follows the header.
 pub const FLAG_SIGNED: u8 = 1 << 1;
 /// Header flag: records of this base backup or segment were erased on request.
 pub const FLAG_ERASED: u8 = 1 << 2;
 /// Length of an Ed25519 signature, in bytes.
-pub const SIGNATURE: usize = 64;
+pub const SIGNATURE_LEN: usize = 64;
 
 /// Byte offsets of the header fields.
 pub mod at {
-    use super::{DIGEST, Row};
+    use super::{DIGEST_LEN, LayoutRow};
 
     /// Offset of the magic bytes, [`super::MAGIC`].
     pub const MAGIC: usize = 0;
     /// Offset of the format version (2 bytes).
     pub const VERSION: usize = MAGIC + 8;
-    /// Offset of the object's [`super::Kind`].
+    /// Offset of the object's [`super::ObjectKind`].
     pub const KIND: usize = VERSION + 2;
     /// Offset of the `FLAG_*` bits.
     pub const FLAGS: usize = KIND + 1;
@@ -109,16 +109,16 @@ pub mod at {
     /// Offset of the body's digest.
     pub const BODY_DIGEST: usize = BODY + 8;
     /// Offset of the header checksum, which covers all preceding bytes.
-    pub const CHECKSUM: usize = BODY_DIGEST + DIGEST;
+    pub const CHECKSUM: usize = BODY_DIGEST + DIGEST_LEN;
     /// Length of a header without a signature, in bytes.
-    pub const END: usize = CHECKSUM + DIGEST;
+    pub const END: usize = CHECKSUM + DIGEST_LEN;
     /// Length of the facts at the start of a header, in bytes.
     pub const FACTS: usize = BODY;
     const _: () = assert!(END == 256);
 
     /// The header layout as table rows. A test compares it with the module documentation and
     /// docs/format.md.
-    pub const TABLE: [Row; 24] = [
+    pub const TABLE: [LayoutRow; 24] = [
         (MAGIC, VERSION - MAGIC, "magic \"rekindle\""),
         (VERSION, KIND - VERSION, "format version"),
         (KIND, FLAGS - KIND, "kind"),
@@ -150,7 +150,7 @@ pub mod at {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
-pub enum Kind {
+pub enum ObjectKind {
     /// A pack: records that were written in bulk for a base backup.
     Pack = 1,
     /// A base backup: the cluster's state at one revision.
@@ -163,16 +163,16 @@ pub enum Kind {
     Files = 5,
 }
 
-impl Kind {
+impl ObjectKind {
     const ALL: [Self; 5] = [Self::Pack, Self::Base, Self::Segment, Self::Witness, Self::Files];
 
-    fn of(byte: u8) -> Result<Self, FormatFault> {
+    fn from_byte(byte: u8) -> Result<Self, FormatError> {
         let found = Self::ALL.into_iter().find(|kind| *kind as u8 == byte);
-        found.ok_or(FormatFault::UnknownKind { got: byte })
+        found.ok_or(FormatError::UnknownKind { got: byte })
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ObjectKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Pack => "pack",
@@ -190,9 +190,9 @@ pub struct Moment(pub i64);
 
 /// The header fields that describe an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct ObjectFacts {
     /// The object's type.
-    pub kind: Kind,
+    pub kind: ObjectKind,
     /// The archive that the object belongs to.
     pub archive: ArchiveId,
     /// The timeline that the object belongs to.
@@ -212,9 +212,9 @@ pub struct Facts {
     /// Raft index of the source snapshot.
     pub index: RaftIndex,
     /// The time at which, or shortly before which, the cluster had the recorded state.
-    pub state: Moment,
+    pub state_at: Moment,
     /// The time at which the object was finished.
-    pub ended: Moment,
+    pub ended_at: Moment,
     /// Number of records in the object. For a base backup, the number of records that it restores.
     pub records: u64,
     /// For a base backup, the number of live keys at its revision (0 if unknown). For a segment,
@@ -230,16 +230,16 @@ pub struct Facts {
     /// The member that the records came from, or 0 if unknown.
     pub member: MemberId,
     /// The source member's etcd version, at most 16 bytes. Empty if unknown.
-    pub etcd: String,
+    pub etcd_version: String,
     /// Whether records were erased on request. Applies only to base backups and segments.
-    pub erased: bool,
+    pub has_erased: bool,
 }
 
 /// A parsed object header whose checksum has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The fields that describe the object.
-    pub facts: Facts,
+    pub facts: ObjectFacts,
     /// The header's `FLAG_*` bits.
     pub flags: u8,
     /// The key generation that encrypts the body, or [`Generation::NONE`] if the body is
@@ -248,30 +248,30 @@ pub struct Header {
     /// Length of the stored body, in bytes.
     pub body_bytes: u64,
     /// BLAKE3 digest of the stored body.
-    pub body_digest: [u8; DIGEST],
+    pub body_digest: [u8; DIGEST_LEN],
 }
 
 /// Maximum length of a header, including a signature, in bytes.
-pub const HEADER_MAX: usize = at::END + SIGNATURE;
+pub const MAX_HEADER_LEN: usize = at::END + SIGNATURE_LEN;
 
-impl Facts {
+impl ObjectFacts {
     /// The digest of the facts. Every plaintext body starts with it, which binds the body to its
     /// header.
     ///
     /// `flags` and `generation` are those of the header. [`FLAG_ERASED`] may be omitted, because it
     /// is derived from the facts.
     #[must_use]
-    pub fn digest(&self, flags: u8, generation: Generation) -> [u8; DIGEST] {
-        Domain::Facts.digest(&[&self.encode(flags, generation)])
+    pub fn digest(&self, flags: u8, generation: Generation) -> [u8; DIGEST_LEN] {
+        DigestDomain::Facts.digest(&[&self.encode(flags, generation)])
     }
 
     /// Serializes the facts, which are the first [`at::FACTS`] bytes of a header.
     fn encode(&self, flags: u8, generation: Generation) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER_MAX);
+        let mut out = Vec::with_capacity(MAX_HEADER_LEN);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
         out.push(self.kind as u8);
-        out.push(flags | if self.erased { FLAG_ERASED } else { 0 });
+        out.push(flags | if self.has_erased { FLAG_ERASED } else { 0 });
         out.extend_from_slice(&generation.0.to_le_bytes());
         out.extend_from_slice(&self.archive.0);
         out.extend_from_slice(&self.timeline.0);
@@ -283,14 +283,14 @@ impl Facts {
         for number in [self.term.0, self.index.0] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        for moment in [self.state, self.ended] {
+        for moment in [self.state_at, self.ended_at] {
             out.extend_from_slice(&moment.0.to_le_bytes());
         }
         let counts = [self.records, self.keys, self.logical_bytes, self.new_bytes];
         for number in counts.into_iter().chain([self.cluster.0, self.member.0]) {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        let etcd = self.etcd.bytes().chain(std::iter::repeat(0));
+        let etcd = self.etcd_version.bytes().chain(std::iter::repeat(0));
         out.extend(etcd.take(at::BODY - at::ETCD));
         out
     }
@@ -299,16 +299,16 @@ impl Facts {
 /// Serializes a header, without its signature.
 #[must_use]
 pub fn encode(
-    facts: &Facts,
+    facts: &ObjectFacts,
     flags: u8,
     generation: Generation,
     body_bytes: u64,
-    body_digest: &[u8; DIGEST],
+    body_digest: &[u8; DIGEST_LEN],
 ) -> Vec<u8> {
     let mut out = facts.encode(flags, generation);
     out.extend_from_slice(&body_bytes.to_le_bytes());
     out.extend_from_slice(body_digest);
-    let checksum = Domain::Header.digest(&[&out]);
+    let checksum = DigestDomain::Header.digest(&[&out]);
     out.extend_from_slice(&checksum);
     out
 }
@@ -316,39 +316,39 @@ pub fn encode(
 /// Length in bytes of a header with these flags, including the signature if [`FLAG_SIGNED`] is set.
 #[must_use]
 pub fn size(flags: u8) -> usize {
-    at::END + if flags & FLAG_SIGNED != 0 { SIGNATURE } else { 0 }
+    at::END + if flags & FLAG_SIGNED != 0 { SIGNATURE_LEN } else { 0 }
 }
 
 impl Header {
-    /// Parses the header at the start of an object. The first [`HEADER_MAX`] bytes are sufficient.
+    /// Parses the header at the start of an object. The first [`MAX_HEADER_LEN`] bytes are sufficient.
     ///
     /// # Errors
     /// Fails if the header is truncated or corrupt, or has an unsupported version, kind or flag.
-    pub fn parse(bytes: &[u8]) -> Result<Self, FormatFault> {
-        let ends = FormatFault::Ends { what: "the object header" };
+    pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
+        let ends = FormatError::Truncated { what: "the object header" };
         if !bytes.starts_with(&MAGIC) {
             let short = MAGIC.starts_with(bytes) && !bytes.is_empty();
-            return Err(if short { ends } else { FormatFault::NotOurs });
+            return Err(if short { ends } else { FormatError::BadMagic });
         }
-        let field = Fields(bytes);
+        let field = FieldReader(bytes);
         let version = u16::from_le_bytes(field.array(at::VERSION)?);
         if version != VERSION {
-            return Err(match field.is_ours_but_for_version() {
-                true => FormatFault::Digest { what: "the object header" },
-                false => FormatFault::Version { got: version },
+            return Err(match field.has_corrupt_version() {
+                true => FormatError::DigestMismatch { what: "the object header" },
+                false => FormatError::UnsupportedVersion { got: version },
             });
         }
         let head = bytes.get(..at::CHECKSUM).ok_or(ends)?;
-        if Domain::Header.digest(&[head]) != field.array(at::CHECKSUM)? {
-            return Err(FormatFault::Digest { what: "the object header" });
+        if DigestDomain::Header.digest(&[head]) != field.array(at::CHECKSUM)? {
+            return Err(FormatError::DigestMismatch { what: "the object header" });
         }
         let [flags] = field.array(at::FLAGS)?;
-        if flags & !(FLAG_SEALED | FLAG_SIGNED | FLAG_ERASED) != 0 {
-            return Err(FormatFault::Flags { got: flags });
+        if flags & !(FLAG_ENCRYPTED | FLAG_SIGNED | FLAG_ERASED) != 0 {
+            return Err(FormatError::UnknownFlags { got: flags });
         }
         let generation = Generation(u32::from_le_bytes(field.array(at::GENERATION)?));
-        if (flags & FLAG_SEALED == 0) != (generation == Generation::NONE) {
-            return Err(FormatFault::Senseless { what: "the header's key generation" });
+        if (flags & FLAG_ENCRYPTED == 0) != (generation == Generation::NONE) {
+            return Err(FormatError::Invalid { what: "the header's key generation" });
         }
         Ok(Self {
             facts: field.facts()?,
@@ -368,7 +368,7 @@ impl Header {
     /// Returns the signed bytes and the signature of `object`, which must start with this header.
     /// Returns `None` if the object is unsigned or truncated.
     #[must_use]
-    pub fn signature<'a>(&self, object: &'a [u8]) -> Option<(&'a [u8], &'a [u8; SIGNATURE])> {
+    pub fn signature<'a>(&self, object: &'a [u8]) -> Option<(&'a [u8], &'a [u8; SIGNATURE_LEN])> {
         let (signed, rest) = object.split_at_checked(at::END)?;
         let signature = rest.first_chunk()?;
         (self.flags & FLAG_SIGNED != 0).then_some((signed, signature))
@@ -379,18 +379,18 @@ impl Header {
     ///
     /// # Errors
     /// Fails if the body's length or digest differs from the header's.
-    pub fn body<'a>(&self, object: &'a [u8]) -> Result<&'a [u8], FormatFault> {
+    pub fn body<'a>(&self, object: &'a [u8]) -> Result<&'a [u8], FormatError> {
         let body = object.get(self.size()..).unwrap_or_default();
         let have = body.len() as u64;
         if have < self.body_bytes {
-            return Err(FormatFault::Ends { what: "the object body" });
+            return Err(FormatError::Truncated { what: "the object body" });
         }
         if have > self.body_bytes {
             let extra = usize::try_from(have - self.body_bytes).unwrap_or(usize::MAX);
-            return Err(FormatFault::Extra { what: "the object body", extra });
+            return Err(FormatError::TrailingBytes { what: "the object body", extra });
         }
-        if Domain::Body.digest(&[body]) != self.body_digest {
-            return Err(FormatFault::Digest { what: "the object body" });
+        if DigestDomain::Body.digest(&[body]) != self.body_digest {
+            return Err(FormatError::DigestMismatch { what: "the object body" });
         }
         Ok(body)
     }
@@ -399,52 +399,52 @@ impl Header {
     /// digest of the facts.
     ///
     /// # Errors
-    /// [`FormatFault::Foreign`] if the body belongs to a different header.
-    pub fn content<'a>(&self, unsealed: &'a [u8]) -> Result<&'a [u8], FormatFault> {
-        let (digest, content) = unsealed
-            .split_first_chunk::<DIGEST>()
-            .ok_or(FormatFault::Ends { what: "the object body" })?;
+    /// [`FormatError::BodyMismatch`] if the body belongs to a different header.
+    pub fn content<'a>(&self, plaintext: &'a [u8]) -> Result<&'a [u8], FormatError> {
+        let (digest, content) = plaintext
+            .split_first_chunk::<DIGEST_LEN>()
+            .ok_or(FormatError::Truncated { what: "the object body" })?;
         if *digest != self.facts.digest(self.flags, self.generation) {
-            return Err(FormatFault::Foreign);
+            return Err(FormatError::BodyMismatch);
         }
         Ok(content)
     }
 }
 
 /// Bounds-checked access to header fields by offset.
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
-    fn array<const N: usize>(&self, at: usize) -> Result<[u8; N], FormatFault> {
+impl FieldReader<'_> {
+    fn array<const N: usize>(&self, at: usize) -> Result<[u8; N], FormatError> {
         let found = self.0.get(at..).and_then(<[u8]>::first_chunk);
-        found.copied().ok_or(FormatFault::Ends { what: "the object header" })
+        found.copied().ok_or(FormatError::Truncated { what: "the object header" })
     }
 
     /// Whether the checksum matches if the version field is replaced with [`VERSION`]. If so, the
     /// version field is corrupt, and the object is not from a newer release.
-    fn is_ours_but_for_version(&self) -> bool {
+    fn has_corrupt_version(&self) -> bool {
         let before = self.0.get(..at::VERSION);
-        before.zip(self.0.get(at::KIND..at::CHECKSUM)).is_some_and(|(before, behind)| {
-            let digest = Domain::Header.digest(&[before, &VERSION.to_le_bytes(), behind]);
+        before.zip(self.0.get(at::KIND..at::CHECKSUM)).is_some_and(|(before, after)| {
+            let digest = DigestDomain::Header.digest(&[before, &VERSION.to_le_bytes(), after]);
             self.array(at::CHECKSUM) == Ok(digest)
         })
     }
 
-    fn u64(&self, at: usize) -> Result<u64, FormatFault> {
+    fn u64(&self, at: usize) -> Result<u64, FormatError> {
         self.array(at).map(u64::from_le_bytes)
     }
 
-    fn i64(&self, at: usize) -> Result<i64, FormatFault> {
+    fn i64(&self, at: usize) -> Result<i64, FormatError> {
         self.array(at).map(i64::from_le_bytes)
     }
 
-    fn revision(&self, at: usize) -> Result<Revision, FormatFault> {
+    fn revision(&self, at: usize) -> Result<Revision, FormatError> {
         Revision::new(self.i64(at)?)
-            .ok_or(FormatFault::Senseless { what: "the header's first or last revision" })
+            .ok_or(FormatError::Invalid { what: "the header's first or last revision" })
     }
 
-    fn facts(&self) -> Result<Facts, FormatFault> {
-        let senseless = |what| FormatFault::Senseless { what };
+    fn facts(&self) -> Result<ObjectFacts, FormatError> {
+        let senseless = |what| FormatError::Invalid { what };
         let [kind] = self.array(at::KIND)?;
         let compact = match self.i64(at::COMPACT)? {
             -1 => None,
@@ -461,19 +461,20 @@ impl Fields<'_> {
         if zeros.iter().any(|byte| *byte != 0) {
             return Err(senseless("the header's etcd version"));
         }
-        let (kind, [flags]) = (Kind::of(kind)?, self.array(at::FLAGS)?);
+        let (kind, [flags]) = (ObjectKind::from_byte(kind)?, self.array(at::FLAGS)?);
         let (first, last) = (self.revision(at::FIRST)?, self.revision(at::LAST)?);
         // In an empty segment, the first revision is the last revision plus one.
-        let is_empty =
-            kind == Kind::Segment && self.u64(at::RECORDS)? == 0 && last.later(1) == Some(first);
+        let is_empty = kind == ObjectKind::Segment
+            && self.u64(at::RECORDS)? == 0
+            && last.later(1) == Some(first);
         if first > last && !is_empty {
             return Err(senseless("the header's revision range"));
         }
         let erased = flags & FLAG_ERASED != 0;
-        if erased && !matches!(kind, Kind::Base | Kind::Segment) {
-            return Err(FormatFault::Flags { got: flags });
+        if erased && !matches!(kind, ObjectKind::Base | ObjectKind::Segment) {
+            return Err(FormatError::UnknownFlags { got: flags });
         }
-        Ok(Facts {
+        Ok(ObjectFacts {
             kind,
             archive: ArchiveId(self.array(at::ARCHIVE)?),
             timeline: TimelineId(self.array(at::TIMELINE)?),
@@ -483,16 +484,16 @@ impl Fields<'_> {
             compact,
             term: RaftTerm(self.u64(at::TERM)?),
             index: RaftIndex(self.u64(at::INDEX)?),
-            state: Moment(self.i64(at::STATE)?),
-            ended: Moment(self.i64(at::ENDED)?),
+            state_at: Moment(self.i64(at::STATE)?),
+            ended_at: Moment(self.i64(at::ENDED)?),
             records: self.u64(at::RECORDS)?,
             keys: self.u64(at::KEYS)?,
             logical_bytes: self.u64(at::LOGICAL)?,
             new_bytes: self.u64(at::NEW)?,
             cluster: ClusterId(self.u64(at::CLUSTER)?),
             member: MemberId(self.u64(at::MEMBER)?),
-            etcd: etcd.ok_or(senseless("the header's etcd version"))?.to_owned(),
-            erased,
+            etcd_version: etcd.ok_or(senseless("the header's etcd version"))?.to_owned(),
+            has_erased: erased,
         })
     }
 }
@@ -501,9 +502,9 @@ impl Fields<'_> {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn some_facts(kind: Kind) -> Facts {
+    pub(crate) fn sample_facts(kind: ObjectKind) -> ObjectFacts {
         let revision = |number| Revision::new(number).unwrap();
-        Facts {
+        ObjectFacts {
             kind,
             archive: ArchiveId([1; 16]),
             timeline: TimelineId([2; 16]),
@@ -513,37 +514,37 @@ pub(crate) mod tests {
             compact: Some(revision(77)),
             term: RaftTerm(4),
             index: RaftIndex(5),
-            state: Moment(1_790_000_000_000),
-            ended: Moment(1_790_000_001_234),
+            state_at: Moment(1_790_000_000_000),
+            ended_at: Moment(1_790_000_001_234),
             records: 6,
             keys: 7,
             logical_bytes: 8,
             new_bytes: 9,
             cluster: ClusterId(10),
             member: MemberId(11),
-            etcd: "3.6.16".to_owned(),
-            erased: false,
+            etcd_version: "3.6.16".to_owned(),
+            has_erased: false,
         }
     }
 
-    fn an_object(facts: &Facts, content: &[u8], flags: u8) -> Vec<u8> {
-        let generation = Generation(if flags & FLAG_SEALED == 0 { 0 } else { 3 });
+    fn build_object(facts: &ObjectFacts, content: &[u8], flags: u8) -> Vec<u8> {
+        let generation = Generation(if flags & FLAG_ENCRYPTED == 0 { 0 } else { 3 });
         let body = [&facts.digest(flags, generation)[..], content].concat();
-        let digest = Domain::Body.digest(&[&body]);
+        let digest = DigestDomain::Body.digest(&[&body]);
         let mut object = encode(facts, flags, generation, body.len() as u64, &digest);
-        object.extend([9; SIGNATURE].iter().filter(|_| flags & FLAG_SIGNED != 0));
+        object.extend([9; SIGNATURE_LEN].iter().filter(|_| flags & FLAG_SIGNED != 0));
         object.extend(body);
         object
     }
 
     /// The layout tables in the module documentation and in docs/format.md match the constants.
     #[test]
-    fn tables_are_the_constants() {
+    fn layout_tables_match_constants() {
         let rest = [
-            (at::CHECKSUM, DIGEST, "BLAKE3 of all before"),
-            (at::END, SIGNATURE, "Ed25519 signature, where the flag says so"),
+            (at::CHECKSUM, DIGEST_LEN, "BLAKE3 of all before"),
+            (at::END, SIGNATURE_LEN, "Ed25519 signature, where the flag says so"),
         ];
-        let rows: Vec<Row> = at::TABLE.into_iter().chain(rest).collect();
+        let rows: Vec<LayoutRow> = at::TABLE.into_iter().chain(rest).collect();
         let head = rows.iter().map(|(at, len, name)| format!("//!  {at:3}  {len:2}  {name}\n"));
         let head: String = head.collect();
         assert!(include_str!("header.rs").contains(&head), "{head}");
@@ -554,19 +555,26 @@ pub(crate) mod tests {
             assert_eq!(*at, end, "{name}");
             at + len
         });
-        assert_eq!(end, HEADER_MAX);
+        assert_eq!(end, MAX_HEADER_LEN);
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let without = Facts { compact: None, etcd: String::new(), ..some_facts(Kind::Segment) };
-        let long = Facts { etcd: "3.6.16-rc.12+gke".to_owned(), ..some_facts(Kind::Pack) };
-        let erased = Facts { erased: true, ..some_facts(Kind::Base) };
-        for facts in [some_facts(Kind::Base), erased, without, long] {
-            for flags in [0, FLAG_SEALED, FLAG_SIGNED] {
-                let object = an_object(&facts, b"content", flags);
+    fn header_round_trips() {
+        let without = ObjectFacts {
+            compact: None,
+            etcd_version: String::new(),
+            ..sample_facts(ObjectKind::Segment)
+        };
+        let long = ObjectFacts {
+            etcd_version: "3.6.16-rc.12+gke".to_owned(),
+            ..sample_facts(ObjectKind::Pack)
+        };
+        let erased = ObjectFacts { has_erased: true, ..sample_facts(ObjectKind::Base) };
+        for facts in [sample_facts(ObjectKind::Base), erased, without, long] {
+            for flags in [0, FLAG_ENCRYPTED, FLAG_SIGNED] {
+                let object = build_object(&facts, b"content", flags);
                 let header = Header::parse(&object).unwrap();
-                let flags = flags | if facts.erased { FLAG_ERASED } else { 0 };
+                let flags = flags | if facts.has_erased { FLAG_ERASED } else { 0 };
                 assert_eq!((&header.facts, header.flags), (&facts, flags));
                 let body = header.body(&object).unwrap();
                 assert_eq!(header.content(body).unwrap(), b"content");
@@ -576,57 +584,59 @@ pub(crate) mod tests {
 
     /// Flipping any bit, truncating the object or appending to it is detected.
     #[test]
-    fn no_bit_of_an_object_can_be_changed() {
-        let facts = some_facts(Kind::Base);
-        let object = an_object(&facts, b"content", 0);
+    fn detects_any_modification() {
+        let facts = sample_facts(ObjectKind::Base);
+        let object = build_object(&facts, b"content", 0);
         let read = |object: &[u8]| {
             let header = Header::parse(object)?;
-            Ok::<_, FormatFault>(header.content(header.body(object)?)?.to_vec())
+            Ok::<_, FormatError>(header.content(header.body(object)?)?.to_vec())
         };
         assert_eq!(read(&object).unwrap(), b"content");
         for bit in 0..object.len() * 8 {
             let mut changed = object.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            let fault = read(&changed).unwrap_err();
+            let error = read(&changed).unwrap_err();
             let want = match bit / 8 {
-                0..at::VERSION => matches!(fault, FormatFault::NotOurs),
-                at::VERSION..at::END => fault == FormatFault::Digest { what: "the object header" },
-                _ => fault == FormatFault::Digest { what: "the object body" },
+                0..at::VERSION => matches!(error, FormatError::BadMagic),
+                at::VERSION..at::END => {
+                    error == FormatError::DigestMismatch { what: "the object header" }
+                }
+                _ => error == FormatError::DigestMismatch { what: "the object body" },
             };
-            assert!(want, "bit {bit}: {fault}");
+            assert!(want, "bit {bit}: {error}");
         }
         for length in 0..object.len() {
-            let fault = read(&object[..length]).unwrap_err();
-            let want = matches!(fault, FormatFault::Ends { .. }) || length == 0;
-            assert!(want, "{length} bytes: {fault}");
+            let error = read(&object[..length]).unwrap_err();
+            let want = matches!(error, FormatError::Truncated { .. }) || length == 0;
+            assert!(want, "{length} bytes: {error}");
         }
-        let extra = FormatFault::Extra { what: "the object body", extra: 1 };
+        let extra = FormatError::TrailingBytes { what: "the object body", extra: 1 };
         assert_eq!(read(&[&object[..], &[0]].concat()).unwrap_err(), extra);
     }
 
     /// Invalid fields are rejected even if the checksum is valid, as in a deliberately crafted
     /// header.
     #[test]
-    fn what_a_header_may_not_say() {
-        let check = |change: fn(&mut Vec<u8>), want: FormatFault| {
-            let mut bytes = an_object(&some_facts(Kind::Base), b"", 0);
+    fn rejects_invalid_header_fields() {
+        let check = |change: fn(&mut Vec<u8>), want: FormatError| {
+            let mut bytes = build_object(&sample_facts(ObjectKind::Base), b"", 0);
             change(&mut bytes);
-            let checksum = Domain::Header.digest(&[&bytes[..at::CHECKSUM]]);
+            let checksum = DigestDomain::Header.digest(&[&bytes[..at::CHECKSUM]]);
             bytes[at::CHECKSUM..at::END].copy_from_slice(&checksum);
             assert_eq!(Header::parse(&bytes).unwrap_err(), want);
         };
-        let senseless = |what| FormatFault::Senseless { what };
-        check(|b| b[at::VERSION] = 2, FormatFault::Version { got: 2 });
-        check(|b| b[at::KIND] = 0, FormatFault::UnknownKind { got: 0 });
-        check(|b| b[at::KIND] = 99, FormatFault::UnknownKind { got: 99 });
-        check(|b| b[at::FLAGS] = 8, FormatFault::Flags { got: 8 });
+        let senseless = |what| FormatError::Invalid { what };
+        check(|b| b[at::VERSION] = 2, FormatError::UnsupportedVersion { got: 2 });
+        check(|b| b[at::KIND] = 0, FormatError::UnknownKind { got: 0 });
+        check(|b| b[at::KIND] = 99, FormatError::UnknownKind { got: 99 });
+        check(|b| b[at::FLAGS] = 8, FormatError::UnknownFlags { got: 8 });
         let an_erased_pack = |b: &mut Vec<u8>| {
-            b[at::KIND] = Kind::Pack as u8;
+            b[at::KIND] = ObjectKind::Pack as u8;
             b[at::FLAGS] = FLAG_ERASED;
         };
-        check(an_erased_pack, FormatFault::Flags { got: FLAG_ERASED });
+        check(an_erased_pack, FormatError::UnknownFlags { got: FLAG_ERASED });
         check(|b| b[at::GENERATION] = 1, senseless("the header's key generation"));
-        check(|b| b[at::FLAGS] = FLAG_SEALED, senseless("the header's key generation"));
+        check(|b| b[at::FLAGS] = FLAG_ENCRYPTED, senseless("the header's key generation"));
         check(|b| b[at::FIRST + 7] = 0x80, senseless("the header's first or last revision"));
         check(|b| b[at::COMPACT + 7] = 0x80, senseless("the header's compact revision"));
         check(|b| b[at::ETCD] = 0, senseless("the header's etcd version"));
@@ -636,16 +646,16 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_body_under_another_header_is_foreign() {
-        let facts = some_facts(Kind::Pack);
-        let object = an_object(&facts, b"content", 0);
+    fn rejects_body_of_another_header() {
+        let facts = sample_facts(ObjectKind::Pack);
+        let object = build_object(&facts, b"content", 0);
         let body = &object[at::END..];
-        let other = Facts { records: 99, ..facts };
-        let digest = Domain::Body.digest(&[body]);
+        let other = ObjectFacts { records: 99, ..facts };
+        let digest = DigestDomain::Body.digest(&[body]);
         let header = encode(&other, 0, Generation::NONE, body.len() as u64, &digest);
         let swapped = [&header[..], body].concat();
         let header = Header::parse(&swapped).unwrap();
         let body = header.body(&swapped).unwrap();
-        assert_eq!(header.content(body), Err(FormatFault::Foreign));
+        assert_eq!(header.content(body), Err(FormatError::BodyMismatch));
     }
 }

@@ -48,7 +48,7 @@ impl ObjectId {
     /// Returns an ID that sorts after `other`: its first half is that of `other` plus one, and its
     /// second half comes from `self`.
     #[must_use]
-    pub(crate) fn behind(self, other: Self) -> Self {
+    pub(crate) fn sorted_after(self, other: Self) -> Self {
         let next = (u128::from_be_bytes(other.0) >> 64).wrapping_add(1) << 64;
         let own = u128::from_be_bytes(self.0) & u128::from(u64::MAX);
         Self((next | own).to_be_bytes())

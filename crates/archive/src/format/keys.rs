@@ -25,22 +25,22 @@
 //!
 //! Invariant: a private key never appears in `{:?}` output, and every copy of it is wiped.
 
-use super::cursor::Put;
-use super::digest::{DIGEST, Domain};
-use super::fault::FormatFault;
+use super::cursor::EncodeExt;
+use super::digest::{DIGEST_LEN, DigestDomain};
+use super::fault::FormatError;
 use super::id::{ArchiveId, parse_hex, write_hex};
 use std::fmt;
 use zeroize::Zeroizing;
 
 /// Length of an Ed25519 public key, in bytes.
-pub const PUBLIC_KEY: usize = 32;
+pub const PUBLIC_KEY_LEN: usize = 32;
 /// Maximum size of an encrypted key file, in bytes. This allows a few thousand recipients.
-pub const SECRET_TEXT_MAX: u64 = 1 << 20;
+pub const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
-const WHAT: &str = "the decrypted archive key";
-const ARCHIVE: &str = "# rekindle archive ";
-const GENERATION: &str = "# generation ";
-const RECIPIENT: &str = "# recipient ";
+const ERROR_SUBJECT: &str = "the decrypted archive key";
+const ARCHIVE_PREFIX: &str = "# rekindle archive ";
+const GENERATION_PREFIX: &str = "# generation ";
+const RECIPIENT_PREFIX: &str = "# recipient ";
 
 /// The number of a key generation of an archive, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,7 +67,7 @@ impl fmt::Display for Generation {
 
 /// A digest that uniquely identifies the public keys of one key generation of one archive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Fingerprint(pub [u8; DIGEST]);
+pub struct Fingerprint(pub [u8; DIGEST_LEN]);
 
 impl Fingerprint {
     /// Parses a fingerprint from 64 lower-case hexadecimal digits.
@@ -79,7 +79,7 @@ impl Fingerprint {
     /// The message that the previous generation signs to endorse the generation with this
     /// fingerprint.
     #[must_use]
-    pub fn endorsed(&self) -> Vec<u8> {
+    pub fn endorsement_message(&self) -> Vec<u8> {
         [b"rekindle 2026 endorsement".as_slice(), &self.0].concat()
     }
 }
@@ -98,11 +98,11 @@ impl fmt::Debug for Fingerprint {
 
 /// The public keys of one generation of an encrypted archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SealingKeys {
+pub struct EncryptionKeys {
     /// The public key that encrypts object bodies, in age's text format.
     pub recipient: String,
     /// The public key that verifies the endorsement of the next generation.
-    pub endorser: [u8; PUBLIC_KEY],
+    pub endorser: [u8; PUBLIC_KEY_LEN],
 }
 
 /// All public data of one key generation.
@@ -115,9 +115,9 @@ pub struct PublicKeys {
     /// Fingerprint of the previous generation, or `None` for the first generation.
     pub previous: Option<Fingerprint>,
     /// The encryption and endorsement keys, or `None` if the archive is unencrypted.
-    pub sealing: Option<SealingKeys>,
+    pub encryption: Option<EncryptionKeys>,
     /// Public keys that may sign objects, in ascending order. If empty, objects are not signed.
-    pub signers: Vec<[u8; PUBLIC_KEY]>,
+    pub signers: Vec<[u8; PUBLIC_KEY_LEN]>,
 }
 
 impl PublicKeys {
@@ -127,19 +127,19 @@ impl PublicKeys {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&self.archive.0);
         bytes.extend_from_slice(&self.generation.0.to_le_bytes());
-        bytes.extend_from_slice(&self.previous.map_or([0; DIGEST], |before| before.0));
-        let sealing = self.sealing.as_ref();
-        bytes.put_sized(sealing.map_or(&[][..], |keys| keys.recipient.as_bytes()));
-        bytes.extend_from_slice(&sealing.map_or([0; PUBLIC_KEY], |keys| keys.endorser));
+        bytes.extend_from_slice(&self.previous.map_or([0; DIGEST_LEN], |before| before.0));
+        let sealing = self.encryption.as_ref();
+        bytes.put_length_prefixed(sealing.map_or(&[][..], |keys| keys.recipient.as_bytes()));
+        bytes.extend_from_slice(&sealing.map_or([0; PUBLIC_KEY_LEN], |keys| keys.endorser));
         bytes.put_varint(self.signers.len() as u64);
         self.signers.iter().for_each(|signer| bytes.extend_from_slice(signer));
-        Fingerprint(Domain::Fingerprint.digest(&[&bytes]))
+        Fingerprint(DigestDomain::Fingerprint.digest(&[&bytes]))
     }
 }
 
 /// The plaintext of a key file, which holds one generation's private key.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SecretText<'a> {
+pub struct KeyFileText<'a> {
     /// The archive that the key belongs to.
     pub archive: ArchiveId,
     /// The generation that the key belongs to.
@@ -150,26 +150,27 @@ pub struct SecretText<'a> {
     pub secret: &'a str,
 }
 
-impl fmt::Debug for SecretText<'_> {
+impl fmt::Debug for KeyFileText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "private key of generation {} of archive {}", self.generation, self.archive)
     }
 }
 
-impl<'a> SecretText<'a> {
+impl<'a> KeyFileText<'a> {
     /// Serializes the key file's plaintext into a buffer that is wiped on drop.
     #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
-        let heads = [ARCHIVE, GENERATION, RECIPIENT, RECIPIENT];
+        let heads = [ARCHIVE_PREFIX, GENERATION_PREFIX, RECIPIENT_PREFIX, RECIPIENT_PREFIX];
         let recipients: usize =
-            self.recipients.iter().map(|text| RECIPIENT.len() + text.len() + 1).sum();
+            self.recipients.iter().map(|text| RECIPIENT_PREFIX.len() + text.len() + 1).sum();
         let room = heads.map(str::len).into_iter().sum::<usize>() + 64 + self.secret.len();
         // Preallocate, because reallocation would leave an unwiped copy of the secret in memory.
         let mut text = Zeroizing::new(Vec::with_capacity(room + recipients));
-        let head = format!("{ARCHIVE}{}\n{GENERATION}{}\n", self.archive, self.generation);
+        let head =
+            format!("{ARCHIVE_PREFIX}{}\n{GENERATION_PREFIX}{}\n", self.archive, self.generation);
         text.extend_from_slice(head.as_bytes());
         for recipient in &self.recipients {
-            text.extend_from_slice(format!("{RECIPIENT}{recipient}\n").as_bytes());
+            text.extend_from_slice(format!("{RECIPIENT_PREFIX}{recipient}\n").as_bytes());
         }
         text.extend_from_slice(self.secret.as_bytes());
         text.push(b'\n');
@@ -179,39 +180,40 @@ impl<'a> SecretText<'a> {
     /// Parses the output of [`Self::encode`], and rejects any other form.
     ///
     /// # Errors
-    /// [`FormatFault::Senseless`] if a line is invalid; [`FormatFault::Ends`] if the text is
+    /// [`FormatError::Invalid`] if a line is invalid; [`FormatError::Truncated`] if the text is
     /// truncated.
-    pub fn parse(text: &'a [u8]) -> Result<Self, FormatFault> {
-        let senseless = FormatFault::Senseless { what: WHAT };
+    pub fn parse(text: &'a [u8]) -> Result<Self, FormatError> {
+        let senseless = FormatError::Invalid { what: ERROR_SUBJECT };
         let text = std::str::from_utf8(text).map_err(|_| senseless.clone())?;
         let mut rest = text;
         let mut line = || {
-            let (line, behind) = rest.split_once('\n')?;
-            rest = behind;
+            let (line, after) = rest.split_once('\n')?;
+            rest = after;
             Some(line)
         };
-        let ends = FormatFault::Ends { what: WHAT };
-        let archive = line().ok_or(ends.clone())?.strip_prefix(ARCHIVE);
+        let ends = FormatError::Truncated { what: ERROR_SUBJECT };
+        let archive = line().ok_or(ends.clone())?.strip_prefix(ARCHIVE_PREFIX);
         let archive = archive.and_then(ArchiveId::parse).ok_or(senseless.clone())?;
-        let number = line().ok_or(ends.clone())?.strip_prefix(GENERATION);
+        let number = line().ok_or(ends.clone())?.strip_prefix(GENERATION_PREFIX);
         let generation = number.and_then(parse_generation).ok_or(senseless.clone())?;
         let mut recipients = Vec::new();
         let secret = loop {
             let line = line().ok_or(ends.clone())?;
-            match line.strip_prefix(RECIPIENT) {
-                Some(recipient) if is_word(recipient) => recipients.push(recipient),
+            match line.strip_prefix(RECIPIENT_PREFIX) {
+                Some(recipient) if is_valid_token(recipient) => recipients.push(recipient),
                 Some(_) => return Err(senseless),
                 None => break line,
             }
         };
-        if recipients.is_empty() || !is_word(secret) || line().is_some() || !rest.is_empty() {
+        if recipients.is_empty() || !is_valid_token(secret) || line().is_some() || !rest.is_empty()
+        {
             return Err(senseless);
         }
         Ok(Self { archive, generation, recipients, secret })
     }
 }
 
-fn is_word(text: &str) -> bool {
+fn is_valid_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#')
 }
 
@@ -230,25 +232,31 @@ mod tests {
             archive: ArchiveId([1; 16]),
             generation: Generation(2),
             previous: Some(Fingerprint([2; 32])),
-            sealing: Some(SealingKeys { recipient: "age1x".to_owned(), endorser: [3; 32] }),
+            encryption: Some(EncryptionKeys { recipient: "age1x".to_owned(), endorser: [3; 32] }),
             signers: vec![[4; 32]],
         }
     }
 
     #[test]
-    fn a_fingerprint_is_of_everything() {
+    fn fingerprint_covers_every_field() {
         let keys = public_keys();
         let others = [
             PublicKeys { archive: ArchiveId([2; 16]), ..keys.clone() },
             PublicKeys { generation: Generation(3), ..keys.clone() },
             PublicKeys { previous: None, ..keys.clone() },
-            PublicKeys { sealing: None, ..keys.clone() },
+            PublicKeys { encryption: None, ..keys.clone() },
             PublicKeys {
-                sealing: Some(SealingKeys { recipient: "age1y".to_owned(), endorser: [3; 32] }),
+                encryption: Some(EncryptionKeys {
+                    recipient: "age1y".to_owned(),
+                    endorser: [3; 32],
+                }),
                 ..keys.clone()
             },
             PublicKeys {
-                sealing: Some(SealingKeys { recipient: "age1x".to_owned(), endorser: [4; 32] }),
+                encryption: Some(EncryptionKeys {
+                    recipient: "age1x".to_owned(),
+                    endorser: [4; 32],
+                }),
                 ..keys.clone()
             },
             PublicKeys { signers: vec![], ..keys.clone() },
@@ -265,8 +273,8 @@ mod tests {
         assert_eq!(fingerprint.to_string(), want);
     }
 
-    fn a_secret() -> SecretText<'static> {
-        SecretText {
+    fn sample_key_file() -> KeyFileText<'static> {
+        KeyFileText {
             archive: ArchiveId([1; 16]),
             generation: Generation(7),
             recipients: vec!["age1a", "age1b"],
@@ -275,23 +283,23 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_secret_is_read_as_it_was_written() {
-        let text = a_secret().encode();
-        assert_eq!(SecretText::parse(&text).unwrap(), a_secret());
-        assert!(!format!("{:?}", a_secret()).contains("CANARY"));
+    fn key_file_round_trips() {
+        let text = sample_key_file().encode();
+        assert_eq!(KeyFileText::parse(&text).unwrap(), sample_key_file());
+        assert!(!format!("{:?}", sample_key_file()).contains("CANARY"));
         for len in 0..text.len() {
-            assert!(SecretText::parse(&text[..len]).is_err(), "cut at {len}");
+            assert!(KeyFileText::parse(&text[..len]).is_err(), "cut at {len}");
         }
     }
 
     #[test]
-    fn what_no_writer_writes_is_refused() {
-        let text = String::from_utf8(a_secret().encode().to_vec()).unwrap();
+    fn rejects_malformed_key_files() {
+        let text = String::from_utf8(sample_key_file().encode().to_vec()).unwrap();
         let check = |from: &str, to: &str| {
             let bad = text.replace(from, to);
             assert_ne!(bad, text);
-            let fault = SecretText::parse(bad.as_bytes()).unwrap_err();
-            assert!(!fault.to_string().contains("CANARY"), "{fault}");
+            let error = KeyFileText::parse(bad.as_bytes()).unwrap_err();
+            assert!(!error.to_string().contains("CANARY"), "{error}");
         };
         check("# generation 7", "# generation 07");
         check("# generation 7", "# generation 0");
@@ -305,6 +313,6 @@ mod tests {
         check("CANARY\n", "CANARY\n\n");
         check("CANARY\n", "CANARY\nmore");
         check("\n", "\r\n");
-        assert!(SecretText::parse(&[0xff]).is_err());
+        assert!(KeyFileText::parse(&[0xff]).is_err());
     }
 }

@@ -35,13 +35,13 @@ pub mod run;
 pub mod segment;
 pub mod witness;
 
-pub(crate) use cursor::{Cursor, Put};
-pub use digest::{DIGEST, Domain, Hasher, LogDigest, ValueDigests};
-pub use fault::FormatFault;
-pub use header::{Facts, Header, Kind};
+pub(crate) use cursor::{Cursor, EncodeExt};
+pub use digest::{DIGEST_LEN, DigestDomain, Hasher, LogDigest, ValueDigester};
+pub use fault::FormatError;
+pub use header::{Header, ObjectFacts, ObjectKind};
 pub use id::{ArchiveId, ObjectId, TimelineId};
 pub(crate) use id::{hex, parse_hex};
 pub use keys::{Fingerprint, Generation};
 
 /// One row of a layout table: offset, size in bytes, and field name.
-pub type Row = (usize, usize, &'static str);
+pub type LayoutRow = (usize, usize, &'static str);

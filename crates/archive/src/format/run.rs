@@ -20,33 +20,33 @@
 //!    32  BLAKE3 of the index
 //! ```
 
-use super::block::{self, Entry};
-use super::cursor::{Cursor, Put};
-use super::digest::{DIGEST, Domain};
-use super::fault::FormatFault;
-use super::header::Facts;
+use super::block::{self, BlockEntry};
+use super::cursor::{Cursor, EncodeExt};
+use super::digest::{DIGEST_LEN, DigestDomain};
+use super::fault::FormatError;
+use super::header::ObjectFacts;
 use rekindle_etcd::{RecordKey, Revision};
 use std::ops::Range;
 
-const WHAT: &str = "the block index";
+const ERROR_SUBJECT: &str = "the block index";
 
 /// Assembles a run from compressed blocks.
 #[derive(Debug, Default)]
 pub struct Builder {
     content: Vec<u8>,
-    index: Vec<Entry>,
+    index: Vec<BlockEntry>,
 }
 
 impl Builder {
     /// Creates a builder that reuses an existing buffer, such as the content of the previous run.
     #[must_use]
-    pub fn with_memory(mut content: Vec<u8>) -> Self {
+    pub fn with_buffer(mut content: Vec<u8>) -> Self {
         content.clear();
         Self { content, index: Vec::new() }
     }
 
     /// Appends a block. Its records must sort after those of all earlier blocks.
-    pub fn add(&mut self, stored: &[u8], entry: Entry) {
+    pub fn add(&mut self, stored: &[u8], entry: BlockEntry) {
         self.content.extend_from_slice(stored);
         self.index.push(entry);
     }
@@ -59,19 +59,19 @@ impl Builder {
 
     /// The index entries of the blocks added so far.
     #[must_use]
-    pub fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[BlockEntry] {
         &self.index
     }
 
     /// Appends the index. Returns the run's content and the digest of its index.
     #[must_use]
-    pub fn finish(self) -> (Vec<u8>, [u8; DIGEST]) {
+    pub fn finish(self) -> (Vec<u8>, [u8; DIGEST_LEN]) {
         let Self { mut content, index } = self;
         let blocks = content.len();
         content.put_varint(index.len() as u64);
-        index.iter().for_each(|entry| entry.put(&mut content));
+        index.iter().for_each(|entry| entry.encode_into(&mut content));
         let bytes = (content.len() - blocks) as u64;
-        let digest = Domain::Index.digest(&[content.get(blocks..).unwrap_or_default()]);
+        let digest = DigestDomain::Index.digest(&[content.get(blocks..).unwrap_or_default()]);
         content.extend_from_slice(&bytes.to_le_bytes());
         content.extend_from_slice(&digest);
         (content, digest)
@@ -80,27 +80,27 @@ impl Builder {
 
 /// The parsed block index of a run, verified against its digest.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Run {
-    blocks: Vec<(Range<usize>, Entry)>,
-    index_digest: [u8; DIGEST],
+pub struct RunIndex {
+    blocks: Vec<(Range<usize>, BlockEntry)>,
+    index_digest: [u8; DIGEST_LEN],
 }
 
-impl Run {
+impl RunIndex {
     /// Parses the index from a run's content, and checks it against the object's header.
     ///
     /// # Errors
     /// Fails if the index is corrupt or contradicts the header.
-    pub fn parse(content: &[u8], facts: &Facts) -> Result<Self, FormatFault> {
-        Self::parse_index(content)?.of(facts)
+    pub fn parse(content: &[u8], facts: &ObjectFacts) -> Result<Self, FormatError> {
+        Self::parse_index(content)?.validate(facts)
     }
 
     /// Returns the run if its record count and revision range match the header.
-    fn of(self, facts: &Facts) -> Result<Self, FormatFault> {
+    fn validate(self, facts: &ObjectFacts) -> Result<Self, FormatError> {
         let span = self.span().map(|(first, last)| (first.revision, last.revision));
         let own = Some((facts.first, facts.last)).filter(|(first, last)| first <= last);
         match self.records() == facts.records && span == own {
             true => Ok(self),
-            false => Err(FormatFault::Senseless { what: WHAT }),
+            false => Err(FormatError::Invalid { what: ERROR_SUBJECT }),
         }
     }
 
@@ -108,48 +108,48 @@ impl Run {
     ///
     /// # Errors
     /// Fails if the index is corrupt or does not match the length of the content.
-    pub fn parse_index(content: &[u8]) -> Result<Self, FormatFault> {
-        let run = Self::parse_last(content)?;
+    pub fn parse_index(content: &[u8]) -> Result<Self, FormatError> {
+        let run = Self::parse_trailer(content)?;
         let blocks = usize::try_from(run.stored_bytes()).ok();
-        let whole = blocks.and_then(|blocks| blocks.checked_add(last_bytes(content)?));
+        let whole = blocks.and_then(|blocks| blocks.checked_add(trailer_len(content)?));
         match whole == Some(content.len()) {
             true => Ok(run),
-            false => Err(FormatFault::Senseless { what: WHAT }),
+            false => Err(FormatError::Invalid { what: ERROR_SUBJECT }),
         }
     }
 
     /// Parses the index from the end of a run, and checks it against the object's header. `end`
-    /// must contain at least the last [`last_bytes`] bytes.
+    /// must contain at least the last [`trailer_len`] bytes.
     ///
     /// # Errors
     /// Fails if the index is truncated or corrupt, or contradicts the header.
-    pub fn parse_end(end: &[u8], facts: &Facts) -> Result<Self, FormatFault> {
-        Self::parse_last(end)?.of(facts)
+    pub fn parse_from_end(end: &[u8], facts: &ObjectFacts) -> Result<Self, FormatError> {
+        Self::parse_trailer(end)?.validate(facts)
     }
 
-    fn parse_last(end: &[u8]) -> Result<Self, FormatFault> {
-        let senseless = FormatFault::Senseless { what: WHAT };
-        let ends = FormatFault::Ends { what: WHAT };
-        let start = last_bytes(end).and_then(|bytes| end.len().checked_sub(bytes));
+    fn parse_trailer(end: &[u8]) -> Result<Self, FormatError> {
+        let senseless = FormatError::Invalid { what: ERROR_SUBJECT };
+        let ends = FormatError::Truncated { what: ERROR_SUBJECT };
+        let start = trailer_len(end).and_then(|bytes| end.len().checked_sub(bytes));
         let index = start.and_then(|start| end.get(start..)).ok_or(ends.clone())?;
-        let (index, index_digest) = index.split_last_chunk::<DIGEST>().ok_or(ends.clone())?;
+        let (index, index_digest) = index.split_last_chunk::<DIGEST_LEN>().ok_or(ends.clone())?;
         let (index, _) = index.split_last_chunk::<8>().ok_or(ends)?;
-        if Domain::Index.digest(&[index]) != *index_digest {
-            return Err(FormatFault::Digest { what: WHAT });
+        if DigestDomain::Index.digest(&[index]) != *index_digest {
+            return Err(FormatError::DigestMismatch { what: ERROR_SUBJECT });
         }
-        let mut cursor = Cursor::new(index, WHAT);
-        let mut blocks: Vec<(Range<usize>, Entry)> = Vec::new();
+        let mut cursor = Cursor::new(index, ERROR_SUBJECT);
+        let mut blocks: Vec<(Range<usize>, BlockEntry)> = Vec::new();
         let mut at = 0_usize;
         for _ in 0..cursor.varint()? {
-            let entry = Entry::parse(&mut cursor)?;
+            let entry = BlockEntry::parse(&mut cursor)?;
             if blocks.last().is_some_and(|(_, before)| before.last >= entry.first) {
                 return Err(senseless);
             }
-            let end = at.checked_add(entry.stored).ok_or_else(|| senseless.clone())?;
+            let end = at.checked_add(entry.stored_bytes).ok_or_else(|| senseless.clone())?;
             blocks.push((at..end, entry));
             at = end;
         }
-        cursor.end()?;
+        cursor.expect_end()?;
         let run = Self { blocks, index_digest: *index_digest };
         let sum = run.blocks.iter().try_fold(0_u64, |sum, (_, e)| sum.checked_add(e.records));
         sum.map(|_| run).ok_or(senseless)
@@ -163,7 +163,7 @@ impl Run {
 
     /// BLAKE3 digest of the index. A base backup stores this digest to verify its packs.
     #[must_use]
-    pub fn index_digest(&self) -> &[u8; DIGEST] {
+    pub fn index_digest(&self) -> &[u8; DIGEST_LEN] {
         &self.index_digest
     }
 
@@ -183,13 +183,13 @@ impl Run {
 
     /// Iterates over the blocks in order, yielding each block's byte range in the content and its
     /// index entry.
-    pub fn blocks(&self) -> impl ExactSizeIterator<Item = (Range<usize>, &Entry)> {
+    pub fn blocks(&self) -> impl ExactSizeIterator<Item = (Range<usize>, &BlockEntry)> {
         self.blocks.iter().map(|(range, entry)| (range.clone(), entry))
     }
 
     /// Selects the blocks that overlap the inclusive revision range. Returns their byte range in
     /// the content, and an index of only those blocks.
-    pub(crate) fn part(&self, revisions: (Revision, Revision)) -> (Range<usize>, Self) {
+    pub(crate) fn select_blocks(&self, revisions: (Revision, Revision)) -> (Range<usize>, Self) {
         let blocks = || self.blocks().filter(|(_, entry)| entry.overlaps(revisions));
         let place = blocks().map(|(range, _)| range).reduce(|all, next| all.start..next.end);
         let Range { start, end } = place.unwrap_or_default();
@@ -206,7 +206,7 @@ impl Run {
     ) -> Vec<(Revision, Revision)> {
         let (mut ranges, mut from, mut stored) = (Vec::new(), first, 0_usize);
         for (_, entry) in self.blocks().filter(|(_, entry)| entry.overlaps((first, last))) {
-            stored = stored.saturating_add(entry.stored);
+            stored = stored.saturating_add(entry.stored_bytes);
             let end = entry.last.revision;
             if let Some(next) =
                 end.later(1).filter(|_| stored >= bytes && (from..last).contains(&end))
@@ -222,111 +222,120 @@ impl Run {
     /// Returns the compressed block at `range` in the run's content.
     ///
     /// # Errors
-    /// [`FormatFault::Ends`] if the range is outside the content.
-    pub(crate) fn stored<'a>(
+    /// [`FormatError::Truncated`] if the range is outside the content.
+    pub(crate) fn stored_block<'a>(
         content: &'a [u8],
         range: &Range<usize>,
-    ) -> Result<&'a [u8], FormatFault> {
-        content.get(range.clone()).ok_or(FormatFault::Ends { what: "a data block" })
+    ) -> Result<&'a [u8], FormatError> {
+        content.get(range.clone()).ok_or(FormatError::Truncated { what: "a data block" })
     }
 
     /// Decompresses one block of a run. The caller must have verified the digest of `content`.
     ///
     /// # Errors
     /// Fails if the block is malformed or does not match its index entry.
-    pub fn open(
+    pub fn open_block(
         content: &[u8],
         range: &Range<usize>,
-        entry: &Entry,
-    ) -> Result<block::Records, FormatFault> {
-        entry.open_unchecked(Self::stored(content, range)?)
+        entry: &BlockEntry,
+    ) -> Result<block::Records, FormatError> {
+        entry.open_unchecked(Self::stored_block(content, range)?)
     }
 }
 
 /// Length in bytes of the index and trailer that follow a run's blocks, read from the end of the
 /// run. Returns `None` if `end` is too short or the length is invalid.
 #[must_use]
-pub fn last_bytes(end: &[u8]) -> Option<usize> {
-    let (rest, _) = end.split_last_chunk::<DIGEST>()?;
+pub fn trailer_len(end: &[u8]) -> Option<usize> {
+    let (rest, _) = end.split_last_chunk::<DIGEST_LEN>()?;
     let (_, length) = rest.split_last_chunk::<8>()?;
-    usize::try_from(u64::from_le_bytes(*length)).ok()?.checked_add(8 + DIGEST)
+    usize::try_from(u64::from_le_bytes(*length)).ok()?.checked_add(8 + DIGEST_LEN)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::block::Packing;
-    use super::super::block::tests::a_key;
-    use super::super::header::tests::some_facts;
-    use super::super::header::{Facts, Kind};
+    use super::super::block::BlockSettings;
+    use super::super::block::tests::record_key;
+    use super::super::header::tests::sample_facts;
+    use super::super::header::{ObjectFacts, ObjectKind};
     use super::*;
     use rekindle_etcd::Revision;
 
     /// Builds a run with two records in each block.
-    fn a_run(blocks: i64) -> (Vec<u8>, Facts) {
+    fn sample_run(blocks: i64) -> (Vec<u8>, ObjectFacts) {
         let mut run = Builder::default();
         for n in 0..blocks {
             let mut block = block::Builder::default();
-            block.add(a_key(10 + n, 0, false), &[n as u8; 100], b"a").unwrap();
-            block.add(a_key(10 + n, 1, false), &[n as u8; 200], b"b").unwrap();
-            let (stored, entry) = block.take().unwrap().compress(Packing::QUICK).unwrap();
+            block.add(record_key(10 + n, 0, false), &[n as u8; 100], b"a").unwrap();
+            block.add(record_key(10 + n, 1, false), &[n as u8; 200], b"b").unwrap();
+            let (stored, entry) = block.take().unwrap().compress(BlockSettings::FAST).unwrap();
             run.add(&stored, entry);
         }
         let revision = |number| Revision::new(number).unwrap();
         let (first, last) = (revision(10), revision(9 + blocks));
         let records = blocks as u64 * 2;
-        (run.finish().0, Facts { first, last, records, ..some_facts(Kind::Pack) })
+        (run.finish().0, ObjectFacts { first, last, records, ..sample_facts(ObjectKind::Pack) })
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let (content, facts) = a_run(5);
-        let run = Run::parse(&content, &facts).unwrap();
-        assert_eq!(run.span(), Some((a_key(10, 0, false), a_key(14, 1, false))));
+    fn run_round_trips() {
+        let (content, facts) = sample_run(5);
+        let run = RunIndex::parse(&content, &facts).unwrap();
+        assert_eq!(run.span(), Some((record_key(10, 0, false), record_key(14, 1, false))));
         let mut keys = Vec::new();
         for (range, entry) in run.blocks() {
-            let mut records = Run::open(&content, &range, entry).unwrap();
+            let mut records = RunIndex::open_block(&content, &range, entry).unwrap();
             while let Some(key) = records.advance() {
                 keys.push(key);
             }
         }
-        let want = (10..15).flat_map(|n| [a_key(n, 0, false), a_key(n, 1, false)]);
+        let want = (10..15).flat_map(|n| [record_key(n, 0, false), record_key(n, 1, false)]);
         assert_eq!(keys, want.collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_run_that_contradicts_its_header_is_refused() {
-        let (content, facts) = a_run(2);
-        let senseless = Err(FormatFault::Senseless { what: WHAT });
+    fn rejects_run_that_mismatches_its_header() {
+        let (content, facts) = sample_run(2);
+        let senseless = Err(FormatError::Invalid { what: ERROR_SUBJECT });
         let later = facts.last.later(1).unwrap();
-        assert_eq!(Run::parse(&content, &Facts { records: 3, ..facts.clone() }), senseless);
-        assert_eq!(Run::parse(&content, &Facts { last: later, ..facts.clone() }), senseless);
-        assert_eq!(Run::parse(&content, &Facts { first: later, ..facts.clone() }), senseless);
+        assert_eq!(
+            RunIndex::parse(&content, &ObjectFacts { records: 3, ..facts.clone() }),
+            senseless
+        );
+        assert_eq!(
+            RunIndex::parse(&content, &ObjectFacts { last: later, ..facts.clone() }),
+            senseless
+        );
+        assert_eq!(
+            RunIndex::parse(&content, &ObjectFacts { first: later, ..facts.clone() }),
+            senseless
+        );
         let extra = [&[0], &content[..]].concat();
-        assert_eq!(Run::parse(&extra, &facts), senseless, "a byte before the blocks");
+        assert_eq!(RunIndex::parse(&extra, &facts), senseless, "a byte before the blocks");
     }
 
     #[test]
-    fn no_cut_of_a_run_is_a_run() {
-        let (content, facts) = a_run(3);
+    fn rejects_truncated_run() {
+        let (content, facts) = sample_run(3);
         for length in 0..content.len() {
-            assert!(Run::parse(&content[..length], &facts).is_err(), "{length} bytes");
+            assert!(RunIndex::parse(&content[..length], &facts).is_err(), "{length} bytes");
         }
     }
 
     #[test]
-    fn blocks_in_another_order_are_refused() {
+    fn rejects_reordered_blocks() {
         let block = |n| {
             let mut block = block::Builder::default();
-            block.add(a_key(n, 0, false), b"value", b"a").unwrap();
-            block.take().unwrap().compress(Packing::QUICK).unwrap()
+            block.add(record_key(n, 0, false), b"value", b"a").unwrap();
+            block.take().unwrap().compress(BlockSettings::FAST).unwrap()
         };
         let mut run = Builder::default();
         for n in [8, 7] {
             let (stored, entry) = block(n);
             run.add(&stored, entry);
         }
-        let facts = Facts { records: 2, ..some_facts(Kind::Pack) };
-        let senseless = Err(FormatFault::Senseless { what: WHAT });
-        assert_eq!(Run::parse(&run.finish().0, &facts), senseless);
+        let facts = ObjectFacts { records: 2, ..sample_facts(ObjectKind::Pack) };
+        let senseless = Err(FormatError::Invalid { what: ERROR_SUBJECT });
+        assert_eq!(RunIndex::parse(&run.finish().0, &facts), senseless);
     }
 }

@@ -45,39 +45,39 @@
 //! An empty segment records that nothing changed. Its first revision is its last revision plus one,
 //! and its state time is a time at which that was still true.
 
-use super::cursor::{Cursor, Put};
-use super::digest::{DIGEST, Domain};
-use super::fault::FormatFault;
+use super::cursor::{Cursor, EncodeExt};
+use super::digest::{DIGEST_LEN, DigestDomain};
+use super::fault::FormatError;
 use super::header::Moment;
 use rekindle_etcd::Revision;
 
 /// Section type: the times at which revisions were written.
-const TIMES: u64 = 2;
+const SECTION_TIMES: u64 = 2;
 /// Section type: lease grants.
-const LEASES: u64 = 4;
+const SECTION_LEASES: u64 = 4;
 /// Section type: revisions whose write time was not observed.
-const UNSEEN: u64 = 6;
+const SECTION_UNOBSERVED: u64 = 6;
 /// Section type: the digest of all sections.
-const CHECKSUM: u64 = 8;
+const SECTION_CHECKSUM: u64 = 8;
 /// Section type: the authentication status.
-const AUTH: u64 = 10;
+const SECTION_AUTH: u64 = 10;
 /// Section type: compactions. The number is even, so older readers skip the section.
-const COMPACTIONS: u64 = 12;
+const SECTION_COMPACTIONS: u64 = 12;
 
-const WHAT: &str = "the change-log segment";
+const ERROR_SUBJECT: &str = "the change-log segment";
 
 /// The metadata that a segment stores in addition to its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Notes {
+pub struct SegmentMeta {
     /// The times at which the segment's revisions were written.
-    pub times: Times,
+    pub times: RevisionTimes,
     /// The leases that this segment's records are the first to use, as far as the writer observed.
     pub leases: Vec<LeaseGrant>,
     /// Inclusive ranges of revisions that already existed when the writer received them, so their
     /// write time is unknown.
-    pub unseen: Vec<(Revision, Revision)>,
+    pub unobserved: Vec<(Revision, Revision)>,
     /// The last authentication status that the writer knew at the end of the segment.
-    pub auth: Option<Auth>,
+    pub auth: Option<AuthState>,
     /// The newest compaction before the segment, and those observed since.
     pub compactions: Vec<Compaction>,
 }
@@ -94,14 +94,14 @@ pub struct Compaction {
 /// The cluster's authentication status (`Auth/AuthStatus`). etcd reports no more than this without
 /// a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Auth {
+pub struct AuthState {
     /// Whether authentication is enabled.
     pub enabled: bool,
     /// A lower bound of the auth revision, which increases with each change to users or roles.
     pub revision: u64,
 }
 
-impl Notes {
+impl SegmentMeta {
     /// The highest compact revision that was observed while the cluster was at `revision` or below.
     #[must_use]
     pub fn compact_revision_at(&self, revision: Revision) -> Option<Revision> {
@@ -109,11 +109,11 @@ impl Notes {
         observed.map(|compaction| compaction.revision).max()
     }
 
-    /// If `revision` is in one of the [`Self::unseen`] ranges, returns the last revision of that
+    /// If `revision` is in one of the [`Self::unobserved`] ranges, returns the last revision of that
     /// range.
     #[must_use]
-    pub fn unseen_with(&self, revision: Revision) -> Option<Revision> {
-        let mut unseen = self.unseen.iter();
+    pub fn unobserved_range_end(&self, revision: Revision) -> Option<Revision> {
+        let mut unseen = self.unobserved.iter();
         unseen.find(|(first, last)| *first <= revision && revision <= *last).map(|(_, last)| *last)
     }
 }
@@ -129,10 +129,10 @@ pub struct LeaseGrant {
 
 /// The mapping between a segment's revisions and wall-clock times.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct RevisionTimes {
     /// Whether the times between two marks are estimated, because the cluster was not being
     /// watched.
-    pub reckoned: bool,
+    pub is_estimated: bool,
     /// Pairs of a revision and a time at which the cluster was at that revision, in ascending order
     /// of revision.
     pub marks: Vec<(Revision, Moment)>,
@@ -140,37 +140,37 @@ pub struct Times {
 
 /// A revision and the time at which the cluster was at that revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Instant {
+pub struct RevisionTime {
     /// The cluster's revision.
     pub revision: Revision,
     /// The time at which the cluster was at the revision.
     pub at: Moment,
     /// Whether the time was interpolated from neighbouring marks instead of observed.
-    pub reckoned: bool,
+    pub is_estimated: bool,
 }
 
 /// The result of looking up the cluster's revision at a given time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AtMoment {
+pub struct RevisionAtTime {
     /// The newest revision that the cluster had certainly reached at that time.
-    pub seen: Option<Instant>,
+    pub certain: Option<RevisionTime>,
     /// The newest later revision that the cluster may have reached at that time. Its write time was
     /// not observed, or the recorded times contradict each other.
-    pub perhaps: Option<Revision>,
+    pub possible: Option<Revision>,
 }
 
-impl AtMoment {
+impl RevisionAtTime {
     /// Builds a result, keeping `perhaps` only if it is later than the certain revision.
-    pub(crate) fn of(seen: Option<Instant>, perhaps: Option<Revision>) -> Self {
+    pub(crate) fn new(seen: Option<RevisionTime>, perhaps: Option<Revision>) -> Self {
         let perhaps = perhaps.filter(|it| seen.is_none_or(|seen| seen.revision < *it));
-        Self { seen, perhaps }
+        Self { certain: seen, possible: perhaps }
     }
 }
 
 /// Returns the index of the last time that is not earlier than any time before it. The times after
 /// that index came from a clock that was set back, and are unreliable.
 #[must_use]
-pub fn last_certain(moments: impl IntoIterator<Item = Moment>) -> Option<usize> {
+pub fn last_monotonic_index(moments: impl IntoIterator<Item = Moment>) -> Option<usize> {
     let mut certain: Option<(usize, Moment)> = None;
     for (place, moment) in moments.into_iter().enumerate() {
         if certain.is_none_or(|(_, latest)| latest <= moment) {
@@ -180,32 +180,35 @@ pub fn last_certain(moments: impl IntoIterator<Item = Moment>) -> Option<usize> 
     certain.map(|(place, _)| place)
 }
 
-impl Times {
+impl RevisionTimes {
     /// Finds the cluster's revision at `moment`. No mark after the first one that is later than
     /// `moment` counts as certain, even if a clock that was set back gave it an earlier time.
     #[must_use]
-    pub fn newest_at(&self, moment: Moment) -> AtMoment {
+    pub fn newest_at(&self, moment: Moment) -> RevisionAtTime {
         let is_later = |mark: &&(Revision, Moment)| mark.1 > moment;
         let later = self.marks.iter().position(|mark| is_later(&mark)).unwrap_or(self.marks.len());
-        let (before, behind) = self.marks.split_at(later);
-        let certain = last_certain(before.iter().map(|(_, at)| *at));
+        let (before, after) = self.marks.split_at(later);
+        let certain = last_monotonic_index(before.iter().map(|(_, at)| *at));
         let seen = certain.and_then(|place| before.get(place));
-        let seen =
-            seen.map(|(revision, at)| Instant { revision: *revision, at: *at, reckoned: false });
-        let told = behind.iter().rfind(|mark| !is_later(mark));
+        let seen = seen.map(|(revision, at)| RevisionTime {
+            revision: *revision,
+            at: *at,
+            is_estimated: false,
+        });
+        let told = after.iter().rfind(|mark| !is_later(mark));
         let told =
             told.max(before.last().filter(|last| seen.is_some_and(|it| it.revision < last.0)));
-        let unseen = behind.first().filter(|_| self.reckoned);
-        AtMoment { seen, perhaps: told.max(unseen).map(|(revision, _)| *revision) }
+        let unseen = after.first().filter(|_| self.is_estimated);
+        RevisionAtTime { certain: seen, possible: told.max(unseen).map(|(revision, _)| *revision) }
     }
 
     /// The time at which the cluster was at `revision`, or `None` if the marks do not cover that
     /// revision.
     #[must_use]
-    pub fn of(&self, revision: Revision) -> Option<Instant> {
+    pub fn time_of(&self, revision: Revision) -> Option<RevisionTime> {
         let place = self.marks.iter().position(|(marked, _)| *marked >= revision)?;
         let (marked, at) = *self.marks.get(place)?;
-        let seen = Instant { revision, at, reckoned: false };
+        let seen = RevisionTime { revision, at, is_estimated: false };
         let before = place.checked_sub(1).and_then(|place| self.marks.get(place));
         let Some((before, earlier)) = before.filter(|_| marked > revision) else {
             return (marked == revision).then_some(seen);
@@ -216,44 +219,48 @@ impl Times {
         let time = i128::from(at.0) - i128::from(earlier.0);
         let since = i64::try_from(time.saturating_mul(parts) / whole.max(1)).unwrap_or_default();
         let reckoned = Moment(earlier.0.saturating_add(since));
-        Some(if self.reckoned { Instant { at: reckoned, reckoned: true, ..seen } } else { seen })
+        Some(if self.is_estimated {
+            RevisionTime { at: reckoned, is_estimated: true, ..seen }
+        } else {
+            seen
+        })
     }
 }
 
 /// Serializes a segment's sections. The caller appends the run.
 #[must_use]
-pub fn encode(notes: &Notes) -> Vec<u8> {
+pub fn encode(meta: &SegmentMeta) -> Vec<u8> {
     let mut out = Vec::new();
     let others = [
-        !notes.leases.is_empty(),
-        !notes.unseen.is_empty(),
-        notes.auth.is_some(),
-        !notes.compactions.is_empty(),
+        !meta.leases.is_empty(),
+        !meta.unobserved.is_empty(),
+        meta.auth.is_some(),
+        !meta.compactions.is_empty(),
     ];
-    out.put_varint(2 + others.into_iter().filter(|is_there| *is_there).count() as u64);
-    out.put_varint(TIMES);
-    out.put_sized(&encode_times(&notes.times));
-    if !notes.leases.is_empty() {
-        out.put_varint(LEASES);
-        out.put_sized(&encode_leases(&notes.leases));
+    out.put_varint(2 + others.into_iter().filter(|exists| *exists).count() as u64);
+    out.put_varint(SECTION_TIMES);
+    out.put_length_prefixed(&encode_times(&meta.times));
+    if !meta.leases.is_empty() {
+        out.put_varint(SECTION_LEASES);
+        out.put_length_prefixed(&encode_leases(&meta.leases));
     }
-    if !notes.unseen.is_empty() {
-        out.put_varint(UNSEEN);
-        out.put_sized(&encode_unseen(&notes.unseen));
+    if !meta.unobserved.is_empty() {
+        out.put_varint(SECTION_UNOBSERVED);
+        out.put_length_prefixed(&encode_unobserved(&meta.unobserved));
     }
-    if let Some(auth) = notes.auth {
+    if let Some(auth) = meta.auth {
         let mut section = vec![u8::from(auth.enabled)];
         section.put_varint(auth.revision);
-        out.put_varint(AUTH);
-        out.put_sized(&section);
+        out.put_varint(SECTION_AUTH);
+        out.put_length_prefixed(&section);
     }
-    if !notes.compactions.is_empty() {
-        out.put_varint(COMPACTIONS);
-        out.put_sized(&encode_compactions(&notes.compactions));
+    if !meta.compactions.is_empty() {
+        out.put_varint(SECTION_COMPACTIONS);
+        out.put_length_prefixed(&encode_compactions(&meta.compactions));
     }
-    out.put_varint(CHECKSUM);
-    out.put_varint(DIGEST as u64);
-    let digest = Domain::Sections.digest(&[&out]);
+    out.put_varint(SECTION_CHECKSUM);
+    out.put_varint(DIGEST_LEN as u64);
+    let digest = DigestDomain::Sections.digest(&[&out]);
     out.extend_from_slice(&digest);
     out
 }
@@ -261,10 +268,10 @@ pub fn encode(notes: &Notes) -> Vec<u8> {
 /// Parses and verifies a segment's sections without the rest of the body. Returns `None` if they
 /// are corrupt or have no digest; only the digest of the entire body can distinguish these cases.
 #[must_use]
-pub fn parse_sections(sections: &[u8]) -> Option<Notes> {
-    let (before, digest) = sections.split_last_chunk::<DIGEST>()?;
-    let is_whole = Domain::Sections.digest(&[before]) == *digest;
-    is_whole.then(|| parse(sections).ok())?.map(|(notes, _)| notes)
+pub fn parse_sections(sections: &[u8]) -> Option<SegmentMeta> {
+    let (before, digest) = sections.split_last_chunk::<DIGEST_LEN>()?;
+    let is_whole = DigestDomain::Sections.digest(&[before]) == *digest;
+    is_whole.then(|| parse(sections).ok())?.map(|(meta, _)| meta)
 }
 
 fn encode_compactions(compactions: &[Compaction]) -> Vec<u8> {
@@ -287,7 +294,7 @@ fn encode_leases(leases: &[LeaseGrant]) -> Vec<u8> {
     section
 }
 
-fn encode_unseen(unseen: &[(Revision, Revision)]) -> Vec<u8> {
+fn encode_unobserved(unseen: &[(Revision, Revision)]) -> Vec<u8> {
     let mut section = Vec::new();
     section.put_varint(unseen.len() as u64);
     let mut before = 0;
@@ -299,8 +306,8 @@ fn encode_unseen(unseen: &[(Revision, Revision)]) -> Vec<u8> {
     section
 }
 
-fn encode_times(times: &Times) -> Vec<u8> {
-    let mut section = vec![u8::from(times.reckoned)];
+fn encode_times(times: &RevisionTimes) -> Vec<u8> {
+    let mut section = vec![u8::from(times.is_estimated)];
     section.put_varint(times.marks.len() as u64);
     let mut before = 0;
     for (revision, moment) in &times.marks {
@@ -315,84 +322,84 @@ fn encode_times(times: &Times) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if a section is malformed, or is both unknown and required.
-pub fn parse(content: &[u8]) -> Result<(Notes, &[u8]), FormatFault> {
-    let mut cursor = Cursor::new(content, WHAT);
-    let mut notes = Notes::default();
+pub fn parse(content: &[u8]) -> Result<(SegmentMeta, &[u8]), FormatError> {
+    let mut cursor = Cursor::new(content, ERROR_SUBJECT);
+    let mut meta = SegmentMeta::default();
     for _ in 0..cursor.varint()? {
         let sort = cursor.varint()?;
-        let section = cursor.sized()?;
+        let section = cursor.length_prefixed()?;
         match sort {
-            TIMES => notes.times = parse_times(section)?,
-            LEASES => notes.leases = parse_leases(section)?,
-            UNSEEN => notes.unseen = parse_unseen(section)?,
-            AUTH => notes.auth = Some(parse_auth(section)?),
-            COMPACTIONS => notes.compactions = parse_compactions(section)?,
+            SECTION_TIMES => meta.times = parse_times(section)?,
+            SECTION_LEASES => meta.leases = parse_leases(section)?,
+            SECTION_UNOBSERVED => meta.unobserved = parse_unobserved(section)?,
+            SECTION_AUTH => meta.auth = Some(parse_auth(section)?),
+            SECTION_COMPACTIONS => meta.compactions = parse_compactions(section)?,
             unknown if unknown % 2 == 0 => {}
             _ => {
-                return Err(FormatFault::NotYet {
+                return Err(FormatError::Unsupported {
                     what: "a change-log segment that has an unknown required section",
                 });
             }
         }
     }
-    Ok((notes, cursor.rest()))
+    Ok((meta, cursor.rest()))
 }
 
-fn parse_compactions(section: &[u8]) -> Result<Vec<Compaction>, FormatFault> {
+fn parse_compactions(section: &[u8]) -> Result<Vec<Compaction>, FormatError> {
     let mut cursor = Cursor::new(section, "the compaction list of the change-log segment");
     let mut compactions = Vec::new();
     for _ in 0..cursor.varint()? {
         let (seen_at, distance) = (cursor.varint()?, cursor.varint()?);
         let number = |number| Revision::default().later(number);
         let revisions = number(seen_at).zip(seen_at.checked_sub(distance).and_then(number));
-        let (seen_at, revision) = revisions.ok_or_else(|| cursor.senseless())?;
+        let (seen_at, revision) = revisions.ok_or_else(|| cursor.invalid())?;
         compactions.push(Compaction { seen_at, revision });
     }
-    cursor.end()?;
+    cursor.expect_end()?;
     Ok(compactions)
 }
 
-fn parse_auth(section: &[u8]) -> Result<Auth, FormatFault> {
+fn parse_auth(section: &[u8]) -> Result<AuthState, FormatError> {
     let mut cursor = Cursor::new(section, "the authentication status of the change-log segment");
-    let auth = Auth { enabled: parse_flag(&mut cursor)?, revision: cursor.varint()? };
-    cursor.end().map(|()| auth)
+    let auth = AuthState { enabled: parse_flag(&mut cursor)?, revision: cursor.varint()? };
+    cursor.expect_end().map(|()| auth)
 }
 
-fn parse_flag(cursor: &mut Cursor<'_>) -> Result<bool, FormatFault> {
+fn parse_flag(cursor: &mut Cursor<'_>) -> Result<bool, FormatError> {
     match cursor.array()? {
         [flag @ (0 | 1)] => Ok(flag == 1),
-        _ => Err(cursor.senseless()),
+        _ => Err(cursor.invalid()),
     }
 }
 
-fn parse_leases(section: &[u8]) -> Result<Vec<LeaseGrant>, FormatFault> {
+fn parse_leases(section: &[u8]) -> Result<Vec<LeaseGrant>, FormatError> {
     let mut cursor = Cursor::new(section, "the lease list of the change-log segment");
     let mut leases = Vec::new();
     for _ in 0..cursor.varint()? {
         leases
             .push(LeaseGrant { id: i64::from_le_bytes(cursor.array()?), ttl_s: cursor.varint()? });
     }
-    cursor.end()?;
+    cursor.expect_end()?;
     Ok(leases)
 }
 
-fn parse_unseen(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatFault> {
+fn parse_unobserved(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatError> {
     let mut cursor =
         Cursor::new(section, "the segment's list of revisions with unknown write times");
     let (mut unseen, mut before) = (Vec::new(), Revision::default());
     for number in 0..cursor.varint()? {
-        let (step, behind) = (cursor.varint()?, cursor.varint()?);
+        let (step, after) = (cursor.varint()?, cursor.varint()?);
         let first = before.later(step).filter(|_| step > 0 || number == 0);
-        let range = first.and_then(|first| Some((first, first.later(behind)?)));
-        let range = range.ok_or_else(|| cursor.senseless())?;
+        let range = first.and_then(|first| Some((first, first.later(after)?)));
+        let range = range.ok_or_else(|| cursor.invalid())?;
         unseen.push(range);
         before = range.1;
     }
-    cursor.end()?;
+    cursor.expect_end()?;
     Ok(unseen)
 }
 
-fn parse_times(section: &[u8]) -> Result<Times, FormatFault> {
+fn parse_times(section: &[u8]) -> Result<RevisionTimes, FormatError> {
     let mut cursor = Cursor::new(section, "the timestamps of the change-log segment");
     let reckoned = parse_flag(&mut cursor)?;
     let mut marks: Vec<(Revision, Moment)> = Vec::new();
@@ -400,31 +407,34 @@ fn parse_times(section: &[u8]) -> Result<Times, FormatFault> {
     for number in 0..cursor.varint()? {
         let step = cursor.varint()?;
         let revision = before.later(step).filter(|_| step > 0 || number == 0);
-        let revision = revision.ok_or_else(|| cursor.senseless())?;
+        let revision = revision.ok_or_else(|| cursor.invalid())?;
         marks.push((revision, Moment(i64::from_le_bytes(cursor.array()?))));
         before = revision;
     }
-    cursor.end()?;
-    Ok(Times { reckoned, marks })
+    cursor.expect_end()?;
+    Ok(RevisionTimes { is_estimated: reckoned, marks })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn some_times() -> Times {
+    fn sample_times() -> RevisionTimes {
         let mark = |revision, at| (Revision::new(revision).unwrap(), Moment(at));
-        Times { reckoned: true, marks: vec![mark(5, 1000), mark(900, -3), mark(901, 70)] }
+        RevisionTimes {
+            is_estimated: true,
+            marks: vec![mark(5, 1000), mark(900, -3), mark(901, 70)],
+        }
     }
 
-    fn some_notes() -> Notes {
+    fn sample_meta() -> SegmentMeta {
         let lease = |id, ttl_s| LeaseGrant { id, ttl_s };
         let range = |first, last| (Revision::new(first).unwrap(), Revision::new(last).unwrap());
-        Notes {
-            times: some_times(),
+        SegmentMeta {
+            times: sample_times(),
             leases: vec![lease(-7, 60), lease(i64::MAX, u64::MAX)],
-            unseen: vec![range(5, 5), range(7, 900), range(902, i64::MAX)],
-            auth: Some(Auth { enabled: true, revision: 300 }),
+            unobserved: vec![range(5, 5), range(7, 900), range(902, i64::MAX)],
+            auth: Some(AuthState { enabled: true, revision: 300 }),
             compactions: [range(3, 4), range(700, 700)]
                 .map(|(revision, seen_at)| Compaction { seen_at, revision })
                 .into(),
@@ -432,19 +442,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let timed = Notes { times: some_times(), ..Notes::default() };
-        let unseen = Notes { leases: Vec::new(), ..some_notes() };
-        for notes in [some_notes(), unseen, timed, Notes::default()] {
-            let content = [&encode(&notes)[..], b"run"].concat();
-            assert_eq!(parse(&content).unwrap(), (notes, &b"run"[..]));
+    fn segment_round_trips() {
+        let timed = SegmentMeta { times: sample_times(), ..SegmentMeta::default() };
+        let unseen = SegmentMeta { leases: Vec::new(), ..sample_meta() };
+        for meta in [sample_meta(), unseen, timed, SegmentMeta::default()] {
+            let content = [&encode(&meta)[..], b"run"].concat();
+            assert_eq!(parse(&content).unwrap(), (meta, &b"run"[..]));
         }
     }
 
     #[test]
-    fn sections_by_themselves_show_any_changed_byte() {
-        let sections = encode(&some_notes());
-        assert_eq!(parse_sections(&sections), Some(some_notes()));
+    fn section_digest_detects_any_changed_byte() {
+        let sections = encode(&sample_meta());
+        assert_eq!(parse_sections(&sections), Some(sample_meta()));
         for at in 0..sections.len() {
             let mut changed = sections.clone();
             changed[at] ^= 2;
@@ -453,12 +463,13 @@ mod tests {
     }
 
     #[test]
-    fn revisions_have_their_times() {
+    fn maps_revisions_to_times() {
         let mark = |revision, at| (Revision::new(revision).unwrap(), Moment(at));
         let marks = vec![mark(10, 1000), mark(20, 2000), mark(30, 2000), mark(31, 2500)];
         let newest_at = |reckoned, marks: &[_], at| {
-            let AtMoment { seen, perhaps } =
-                Times { reckoned, marks: marks.to_vec() }.newest_at(Moment(at));
+            let RevisionAtTime { certain: seen, possible: perhaps } =
+                RevisionTimes { is_estimated: reckoned, marks: marks.to_vec() }
+                    .newest_at(Moment(at));
             (seen.map(|it| (it.revision.get(), it.at.0)), perhaps.map(Revision::get))
         };
         let check = |reckoned, at, seen, perhaps: Option<i64>| {
@@ -480,40 +491,42 @@ mod tests {
         assert_eq!(newest_at(false, &back, 6000), (Some((40, 6000)), None));
         assert_eq!(newest_at(false, &back, 5500), (Some((20, 5000)), Some(31)), "it was set right");
         let of = |reckoned, revision| {
-            let times = Times { reckoned, marks: marks.clone() };
-            let got = times.of(Revision::new(revision).unwrap());
-            got.map(|it| (it.at.0, it.reckoned))
+            let times = RevisionTimes { is_estimated: reckoned, marks: marks.clone() };
+            let got = times.time_of(Revision::new(revision).unwrap());
+            got.map(|it| (it.at.0, it.is_estimated))
         };
         assert_eq!(
             [9, 10, 15, 31, 32].map(|it| of(false, it)),
             [None, Some((1000, false)), Some((2000, false)), Some((2500, false)), None]
         );
         assert_eq!(of(true, 15), Some((1500, true)));
-        let far =
-            Times { reckoned: true, marks: vec![mark(0, i64::MIN), mark(i64::MAX, i64::MAX)] };
-        assert!(far.of(Revision::new(1 << 62).unwrap()).unwrap().reckoned);
+        let far = RevisionTimes {
+            is_estimated: true,
+            marks: vec![mark(0, i64::MIN), mark(i64::MAX, i64::MAX)],
+        };
+        assert!(far.time_of(Revision::new(1 << 62).unwrap()).unwrap().is_estimated);
     }
 
     #[test]
-    fn no_cut_is_a_segment() {
-        let content = encode(&some_notes());
+    fn rejects_truncated_segment() {
+        let content = encode(&sample_meta());
         for length in 0..content.len() {
             assert!(parse(&content[..length]).is_err(), "{length} bytes");
         }
     }
 
     #[test]
-    fn sections_that_are_not_known() {
+    fn skips_even_and_rejects_odd_unknown_sections() {
         let with = |sort| {
             let mut content = vec![1];
             content.put_varint(sort);
-            content.put_sized(b"?");
+            content.put_length_prefixed(b"?");
             content
         };
-        assert_eq!(parse(&with(40)).unwrap(), (Notes::default(), &b""[..]));
+        assert_eq!(parse(&with(40)).unwrap(), (SegmentMeta::default(), &b""[..]));
         assert!(parse(&with(41)).unwrap_err().is_too_new());
-        let mut twice = some_notes();
+        let mut twice = sample_meta();
         twice.times.marks[1].0 = twice.times.marks[0].0;
-        assert!(matches!(parse(&encode(&twice)), Err(FormatFault::Senseless { .. })));
+        assert!(matches!(parse(&encode(&twice)), Err(FormatError::Invalid { .. })));
     }
 }

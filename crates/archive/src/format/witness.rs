@@ -7,25 +7,25 @@
 //!    varint  duration of the request in milliseconds
 //! ```
 
-use super::cursor::{Cursor, Put};
-use super::fault::FormatFault;
+use super::cursor::{Cursor, EncodeExt};
+use super::fault::FormatError;
 
 /// The content of a witness object: one member's response to a HashKV request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Testimony {
+pub struct WitnessBody {
     /// The HashKV that the member reported.
     pub hash: u32,
     /// Duration of the HashKV request, in milliseconds. The member's writes were blocked during
     /// this time.
-    pub took_ms: u64,
+    pub duration_ms: u64,
 }
 
-impl Testimony {
+impl WitnessBody {
     /// Serializes the content of a witness object.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let mut out = self.hash.to_le_bytes().to_vec();
-        out.put_varint(self.took_ms);
+        out.put_varint(self.duration_ms);
         out
     }
 
@@ -33,12 +33,12 @@ impl Testimony {
     ///
     /// # Errors
     /// Fails if the content is malformed, truncated or too long.
-    pub fn parse(content: &[u8]) -> Result<Self, FormatFault> {
+    pub fn parse(content: &[u8]) -> Result<Self, FormatError> {
         let mut cursor = Cursor::new(content, "the stored member hash");
         let hash = u32::from_le_bytes(cursor.array()?);
         let took_ms = cursor.varint()?;
-        cursor.end()?;
-        Ok(Self { hash, took_ms })
+        cursor.expect_end()?;
+        Ok(Self { hash, duration_ms: took_ms })
     }
 }
 
@@ -47,16 +47,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
-        for testimony in
-            [Testimony { hash: 0, took_ms: 0 }, Testimony { hash: u32::MAX, took_ms: u64::MAX }]
-        {
+    fn witness_round_trips_and_rejects_invalid_input() {
+        for testimony in [
+            WitnessBody { hash: 0, duration_ms: 0 },
+            WitnessBody { hash: u32::MAX, duration_ms: u64::MAX },
+        ] {
             let content = testimony.encode();
-            assert_eq!(Testimony::parse(&content), Ok(testimony));
+            assert_eq!(WitnessBody::parse(&content), Ok(testimony));
             for length in 0..content.len() {
-                assert!(Testimony::parse(&content[..length]).is_err());
+                assert!(WitnessBody::parse(&content[..length]).is_err());
             }
-            assert!(Testimony::parse(&[&content[..], &[0]].concat()).is_err());
+            assert!(WitnessBody::parse(&[&content[..], &[0]].concat()).is_err());
         }
     }
 }

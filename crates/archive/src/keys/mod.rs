@@ -18,80 +18,80 @@ mod snapshot;
 mod statement;
 mod stream;
 
-pub(crate) use public::{ArchiveKeys, KNOWN, Public, later_generations};
-pub use rekey::{RekeyFault, RekeyPlan, RekeyRequest};
+pub(crate) use public::{ArchiveKeys, GenerationKeys, SUPPORTED_FEATURES, load_later_generations};
+pub use rekey::{RekeyError, RekeyPlan, RekeyRequest};
 pub(crate) use rekey::{execute, plan};
-pub use seal::{Identity, KeyFault, Recipient, open_sealed};
-pub(crate) use seal::{SealedBody, Unopened, seal_in_place, unseal_body};
-pub use secrets::Closed;
-pub(crate) use secrets::{Secret, Secrets, check_key_object, create_key_object};
+pub(crate) use seal::{DecryptFailure, RangeDecryptor, decrypt_body, encrypt_in_place};
+pub use seal::{Identity, KeyError, Recipient, decrypt_stream};
+pub use secrets::KeyUnavailableReason;
+pub(crate) use secrets::{Secret, Secrets, check_key_file, create_key_file};
 pub use sign::{Signer, SigningKey};
 pub use snapshot::{EncryptedHeader, SnapshotEncryptor};
-pub use statement::stated;
+pub use statement::verify_statement;
 
 use crate::error::Error;
-use crate::format::header::{FLAG_SEALED, FLAG_SIGNED};
+use crate::format::header::{FLAG_ENCRYPTED, FLAG_SIGNED};
 use crate::format::{Generation, Header};
 
 /// The encryption and signing settings for a new archive.
 #[derive(Clone, Debug)]
 pub struct Protection {
     /// Whether the archive is encrypted, and to which recipients.
-    pub sealing: Sealing,
+    pub encryption: EncryptionMode,
     /// Public keys that may sign objects. If empty, objects are not signed.
     pub signers: Vec<Signer>,
 }
 
 /// The encryption setting for a new archive.
 #[derive(Clone, Debug)]
-pub enum Sealing {
+pub enum EncryptionMode {
     /// No encryption. Anyone who can read the store can read the cluster's secrets.
     Unencrypted,
     /// Objects are encrypted with the archive's own key pair, whose private key is encrypted to
     /// these recipients.
-    To(Vec<Recipient>),
+    Recipients(Vec<Recipient>),
 }
 
 /// The public and private keys of an open archive.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
-    first: Public,
+    first: GenerationKeys,
     /// The generations after the first, in order.
-    later: Vec<Public>,
+    later: Vec<GenerationKeys>,
     pub secrets: Secrets,
     pub signing: Option<SigningKey>,
 }
 
 impl Keys {
     /// Creates a key set that has only public keys.
-    pub(crate) fn new(first: Public, later: Vec<Public>) -> Self {
+    pub(crate) fn new(first: GenerationKeys, later: Vec<GenerationKeys>) -> Self {
         Self { first, later, secrets: Secrets::default(), signing: None }
     }
 
     /// The newest generation, whose keys apply to new objects.
-    pub(crate) fn newest(&self) -> &Public {
+    pub(crate) fn newest(&self) -> &GenerationKeys {
         self.later.last().unwrap_or(&self.first)
     }
 
     /// Iterates over all key generations, oldest first.
-    pub(crate) fn generations(&self) -> impl Iterator<Item = &Public> {
+    pub(crate) fn generations(&self) -> impl Iterator<Item = &GenerationKeys> {
         std::iter::once(&self.first).chain(&self.later)
     }
 
-    fn generation(&self, wanted: Generation) -> Option<&Public> {
+    fn generation(&self, wanted: Generation) -> Option<&GenerationKeys> {
         self.generations().find(|public| public.keys.generation == wanted)
     }
 
-    pub(crate) fn is_sealed(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.first.recipient.is_some()
     }
 
     /// The header flags and key generation for a new object.
-    pub(crate) fn marks(&self) -> (u8, Generation) {
+    pub(crate) fn flags_and_generation(&self) -> (u8, Generation) {
         let newest = self.newest();
         let signed = if newest.signers.is_empty() { 0 } else { FLAG_SIGNED };
         match newest.recipient {
-            Some(_) => (FLAG_SEALED | signed, newest.keys.generation),
+            Some(_) => (FLAG_ENCRYPTED | signed, newest.keys.generation),
             None => (signed, Generation::NONE),
         }
     }
@@ -100,20 +100,23 @@ impl Keys {
     /// with `header`; `name` is used in errors.
     pub(crate) fn check(&self, name: &str, header: &Header, object: &[u8]) -> Result<(), Error> {
         let (name, is) = (name.to_owned(), |flag| header.flags & flag != 0);
-        let public = match (self.is_sealed(), is(FLAG_SEALED)) {
+        let public = match (self.is_encrypted(), is(FLAG_ENCRYPTED)) {
             (false, false) => &self.first,
-            (true, false) => return Err(Error::NotSealed { object: name }),
-            (false, true) => return Err(stranger(name, "an encrypted archive")),
+            (true, false) => return Err(Error::NotEncrypted { object: name }),
+            (false, true) => return Err(misplaced(name, "an encrypted archive")),
             (true, true) => {
                 let generation = header.generation;
-                let unknown =
-                    || Error::Closed { object: name.clone(), generation, why: Closed::Unknown };
+                let unknown = || Error::KeyUnavailable {
+                    object: name.clone(),
+                    generation,
+                    why: KeyUnavailableReason::UnknownGeneration,
+                };
                 self.generation(generation).ok_or_else(unknown)?
             }
         };
         match (public.signers.is_empty(), header.signature(object)) {
             (true, None) => Ok(()),
-            (true, Some(_)) => Err(stranger(name, "an archive that requires signatures")),
+            (true, Some(_)) => Err(misplaced(name, "an archive that requires signatures")),
             (false, None) => Err(Error::Unsigned { object: name }),
             (false, Some((signed, signature))) => {
                 let good = public.signers.iter().any(|key| key.has_signed(signed, signature));
@@ -125,7 +128,7 @@ impl Keys {
     /// The private key that decrypts objects of `generation`. `object` is used in errors.
     pub(crate) fn secret(&self, object: &str, generation: Generation) -> Result<&Identity, Error> {
         let found = self.secrets.get(generation);
-        found.map(|secret| &secret.identity).map_err(|why| Error::Closed {
+        found.map(|secret| &secret.identity).map_err(|why| Error::KeyUnavailable {
             object: object.to_owned(),
             generation,
             why,
@@ -133,6 +136,6 @@ impl Keys {
     }
 }
 
-fn stranger(object: String, got: &str) -> Error {
-    Error::Stranger { object, got: got.to_owned(), want: "this archive".to_owned() }
+fn misplaced(object: String, got: &str) -> Error {
+    Error::Misplaced { object, got: got.to_owned(), want: "this archive".to_owned() }
 }

@@ -2,10 +2,10 @@
 
 use super::seal::{Identity, Recipient};
 use super::sign::{Signer, SigningKey};
-use crate::archive::{FORMAT, JSON_MAX, from_json, shown, to_json};
+use crate::archive::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::error::Error;
-use crate::format::header::{Moment, SIGNATURE};
-use crate::format::keys::{PublicKeys, SealingKeys};
+use crate::format::header::{Moment, SIGNATURE_LEN};
+use crate::format::keys::{EncryptionKeys, PublicKeys};
 use crate::format::{ArchiveId, Fingerprint, Generation, hex, parse_hex};
 use crate::names::{self, KeyName};
 use crate::store::Store;
@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 /// The `requires` entry of an unencrypted archive.
 const UNENCRYPTED: &str = "unencrypted";
 /// The `requires` entry of an archive whose object bodies are encrypted.
-const SEALED: &str = "sealed";
+const ENCRYPTED: &str = "sealed";
 /// The `requires` entry of an archive whose objects are signed.
 const SIGNED: &str = "signed";
 /// All `requires` entries that this version supports.
-pub(crate) const KNOWN: [&str; 3] = [UNENCRYPTED, SEALED, SIGNED];
+pub(crate) const SUPPORTED_FEATURES: [&str; 3] = [UNENCRYPTED, ENCRYPTED, SIGNED];
 
 /// The validated public keys of one generation.
 #[derive(Clone, Debug)]
-pub(crate) struct Public {
+pub(crate) struct GenerationKeys {
     pub keys: PublicKeys,
     pub fingerprint: Fingerprint,
     /// The public key that encrypts object bodies, or `None` if the archive is unencrypted.
@@ -33,10 +33,10 @@ pub(crate) struct Public {
     pub signers: Vec<Signer>,
 }
 
-impl Public {
+impl GenerationKeys {
     /// Derives a generation's public keys from its private key, which is `None` for an unencrypted
     /// archive.
-    pub(crate) fn of(
+    pub(crate) fn derive(
         archive: ArchiveId,
         previous: Option<&Self>,
         secret: Option<&Identity>,
@@ -47,15 +47,14 @@ impl Public {
         signers.dedup();
         let recipient = secret.map(Identity::public);
         let endorser = secret.map(|secret| SigningKey::endorser(secret).public());
-        let sealing = recipient.as_ref().zip(endorser).map(|(recipient, endorser)| SealingKeys {
-            recipient: recipient.to_string(),
-            endorser: endorser.to_bytes(),
+        let sealing = recipient.as_ref().zip(endorser).map(|(recipient, endorser)| {
+            EncryptionKeys { recipient: recipient.to_string(), endorser: endorser.to_bytes() }
         });
         let keys = PublicKeys {
             archive,
             generation: previous.map_or(Generation::FIRST, |before| before.keys.generation.next()),
             previous: previous.map(|before| before.fingerprint),
-            sealing,
+            encryption: sealing,
             signers: signers.iter().map(|signer| signer.to_bytes()).collect(),
         };
         let fingerprint = keys.fingerprint();
@@ -64,15 +63,15 @@ impl Public {
 
     /// The `requires` list for this generation's file: the features that a reader must support.
     pub(crate) fn requires(&self) -> Vec<String> {
-        let sealing = if self.recipient.is_some() { SEALED } else { UNENCRYPTED };
+        let sealing = if self.recipient.is_some() { ENCRYPTED } else { UNENCRYPTED };
         let signed = (!self.signers.is_empty()).then_some(SIGNED);
         [sealing].into_iter().chain(signed).map(str::to_owned).collect()
     }
 
     /// Whether `endorsement` is this generation's valid signature of the next generation's
     /// fingerprint.
-    fn has_endorsed(&self, next: &Fingerprint, endorsement: &[u8; SIGNATURE]) -> bool {
-        self.endorser.is_some_and(|key| key.has_signed(&next.endorsed(), endorsement))
+    fn has_endorsed(&self, next: &Fingerprint, endorsement: &[u8; SIGNATURE_LEN]) -> bool {
+        self.endorser.is_some_and(|key| key.has_signed(&next.endorsement_message(), endorsement))
     }
 }
 
@@ -80,7 +79,7 @@ impl Public {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ArchiveKeys {
     #[serde(skip_serializing_if = "Option::is_none")]
-    sealing: Option<SealingFile>,
+    sealing: Option<EncryptionKeysFile>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     signers: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,14 +87,14 @@ pub(crate) struct ArchiveKeys {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct SealingFile {
+struct EncryptionKeysFile {
     recipient: String,
     endorser: String,
 }
 
 impl ArchiveKeys {
-    pub(crate) fn of(public: &Public) -> Self {
-        let sealing = public.keys.sealing.as_ref().map(|keys| SealingFile {
+    pub(crate) fn from_generation(public: &GenerationKeys) -> Self {
+        let sealing = public.keys.encryption.as_ref().map(|keys| EncryptionKeysFile {
             recipient: keys.recipient.clone(),
             endorser: hex(&keys.endorser),
         });
@@ -111,11 +110,11 @@ impl ArchiveKeys {
         object: &str,
         archive: ArchiveId,
         requires: &[String],
-        previous: Option<&Public>,
-    ) -> Result<Public, Error> {
-        let bad = |fault: &str| Error::Json { object: object.to_owned(), fault: fault.to_owned() };
+        previous: Option<&GenerationKeys>,
+    ) -> Result<GenerationKeys, Error> {
+        let bad = |error: &str| Error::Json { object: object.to_owned(), fault: error.to_owned() };
         let is_required = |what| requires.iter().any(|required| required == what);
-        if is_required(SEALED) == is_required(UNENCRYPTED) {
+        if is_required(ENCRYPTED) == is_required(UNENCRYPTED) {
             return Err(bad(
                 "the \"requires\" list must contain exactly one of \"sealed\" and \"unencrypted\"",
             ));
@@ -133,24 +132,24 @@ impl ArchiveKeys {
             self.signers.iter().map(|signer| signer.parse().ok()).collect();
         let signers = signers.ok_or_else(|| bad("the public key of a signer is invalid"))?;
         let sealing = recipient.as_ref().zip(endorser).map(|(to, by): (&Recipient, Signer)| {
-            SealingKeys { recipient: to.to_string(), endorser: by.to_bytes() }
+            EncryptionKeys { recipient: to.to_string(), endorser: by.to_bytes() }
         });
         let keys = PublicKeys {
             archive,
             generation: previous.map_or(Generation::FIRST, |before| before.keys.generation.next()),
             previous: previous.map(|before| before.fingerprint),
-            sealing,
+            encryption: sealing,
             signers: signers.iter().map(|signer| signer.to_bytes()).collect(),
         };
         let fingerprint = keys.fingerprint();
         if !keys.signers.is_sorted_by(|a, b| a < b) {
             return Err(bad("the list of signers is not sorted, or has duplicates"));
         }
-        let public = Public { keys, fingerprint, recipient, endorser, signers };
+        let public = GenerationKeys { keys, fingerprint, recipient, endorser, signers };
         if public.requires() != requires {
             return Err(bad("the keys in the file do not match its \"requires\" list"));
         }
-        let says_so = Self::of(&public).fingerprint == self.fingerprint;
+        let says_so = Self::from_generation(&public).fingerprint == self.fingerprint;
         if says_so {
             Ok(public)
         } else {
@@ -178,58 +177,63 @@ struct GenerationFile {
 }
 
 /// Serializes the file of a new generation, endorsed with the previous generation's private key.
-pub(crate) fn generation_file(
-    public: &Public,
+pub(crate) fn encode_generation_file(
+    public: &GenerationKeys,
     previous: &Fingerprint,
     endorser: &Identity,
     created: Moment,
 ) -> Vec<u8> {
     to_json(&GenerationFile {
-        format: FORMAT,
+        format: FORMAT_VERSION,
         requires: public.requires(),
         archive: public.keys.archive.to_string(),
         generation: public.keys.generation.0,
-        created: shown(created),
+        created: format_time(created),
         previous: previous.to_string(),
-        keys: ArchiveKeys::of(public),
+        keys: ArchiveKeys::from_generation(public),
         endorsement: hex(&SigningKey::endorser(endorser).endorse(&public.fingerprint)),
     })
 }
 
 /// Loads all generations after the first, and verifies that each is endorsed by its predecessor.
-pub(crate) fn later_generations(
+pub(crate) fn load_later_generations(
     store: &Store,
     archive: ArchiveId,
-    first: &Public,
-) -> Result<Vec<Public>, Error> {
+    first: &GenerationKeys,
+) -> Result<Vec<GenerationKeys>, Error> {
     let mut stated = Vec::new();
     for found in store.list(names::KEYS)? {
         if let Some(KeyName::Public(generation)) = names::parse_key(&found.name) {
             stated.push((generation, found.name));
         }
     }
-    let mut later: Vec<Public> = Vec::new();
+    let mut later: Vec<GenerationKeys> = Vec::new();
     for (generation, name) in stated {
         let object = store.full_name(&name);
         let before = later.last().unwrap_or(first);
         if generation != before.keys.generation.next() {
-            let fault = format!(
+            let error = format!(
                 "the previous key generation ({}) is missing from the archive",
                 before.keys.generation.next()
             );
-            return Err(Error::Json { object, fault });
+            return Err(Error::Json { object, fault: error });
         }
-        let file: GenerationFile = from_json(&object, &store.read(&name, JSON_MAX)?)?;
+        let file: GenerationFile = from_json(&object, &store.read(&name, MAX_JSON_BYTES)?)?;
         later.push(file.check(object, archive, before)?);
     }
     Ok(later)
 }
 
 impl GenerationFile {
-    fn check(self, object: String, archive: ArchiveId, before: &Public) -> Result<Public, Error> {
+    fn check(
+        self,
+        object: String,
+        archive: ArchiveId,
+        before: &GenerationKeys,
+    ) -> Result<GenerationKeys, Error> {
         if self.archive != archive.to_string() {
             let (got, want) = (format!("archive {}", self.archive), format!("archive {archive}"));
-            return Err(Error::Stranger { object, got, want });
+            return Err(Error::Misplaced { object, got, want });
         }
         let public = self.keys.check(&object, archive, &self.requires, Some(before))?;
         let endorsement = parse_hex(&self.endorsement);
@@ -246,20 +250,20 @@ mod tests {
     use super::*;
 
     /// Creates the first key generation of an archive, and an empty store for later generations.
-    fn given_keys() -> (Store, ArchiveId, Identity, Public) {
+    fn first_generation() -> (Store, ArchiveId, Identity, GenerationKeys) {
         let (archive, secret) = (ArchiveId([1; 16]), Identity::generate());
-        let first = Public::of(archive, None, Some(&secret), &[]);
+        let first = GenerationKeys::derive(archive, None, Some(&secret), &[]);
         (Store::memory().unwrap(), archive, secret, first)
     }
 
     /// Checks the result of loading a second generation that is endorsed with the key that `by`
     /// returns.
     fn check_endorsed(by: impl Fn(&Identity) -> Identity, want: Result<u32, ()>) {
-        let (store, archive, secret, first) = given_keys();
-        let next = Public::of(archive, Some(&first), Some(&Identity::generate()), &[]);
-        let file = generation_file(&next, &first.fingerprint, &by(&secret), Moment(0));
+        let (store, archive, secret, first) = first_generation();
+        let next = GenerationKeys::derive(archive, Some(&first), Some(&Identity::generate()), &[]);
+        let file = encode_generation_file(&next, &first.fingerprint, &by(&secret), Moment(0));
         store.create(&names::public_keys(Generation(2)), file).unwrap();
-        match (later_generations(&store, archive, &first), want) {
+        match (load_later_generations(&store, archive, &first), want) {
             (Ok(later), Ok(number)) => assert_eq!(later[0].keys.generation, Generation(number)),
             (Err(Error::Unendorsed { .. }), Err(())) => {}
             (got, _) => panic!("{got:?}"),
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_holds_a_generation_begins_the_next() {
+    fn next_generation_requires_endorsement() {
         check_endorsed(Identity::clone, Ok(2));
         check_endorsed(|_| Identity::generate(), Err(()));
     }
@@ -275,37 +279,38 @@ mod tests {
     /// If generation 1 endorses a different generation 2, a successor of the original generation 2
     /// is rejected.
     #[test]
-    fn a_generation_follows_one_only() {
-        let (store, archive, secret, first) = given_keys();
-        let public = |previous, secret| Public::of(archive, Some(previous), Some(secret), &[]);
+    fn rejects_successor_of_a_replaced_generation() {
+        let (store, archive, secret, first) = first_generation();
+        let public =
+            |previous, secret| GenerationKeys::derive(archive, Some(previous), Some(secret), &[]);
         let (one, other) = (Identity::generate(), Identity::generate());
         let (one_public, other_public) = (public(&first, &one), public(&first, &other));
-        let file = generation_file(&other_public, &first.fingerprint, &secret, Moment(0));
+        let file = encode_generation_file(&other_public, &first.fingerprint, &secret, Moment(0));
         store.create(&names::public_keys(Generation(2)), file).unwrap();
         let third = public(&one_public, &Identity::generate());
-        let file = generation_file(&third, &one_public.fingerprint, &one, Moment(0));
+        let file = encode_generation_file(&third, &one_public.fingerprint, &one, Moment(0));
         store.create(&names::public_keys(Generation(3)), file).unwrap();
-        let refused = later_generations(&store, archive, &first).unwrap_err();
+        let refused = load_later_generations(&store, archive, &first).unwrap_err();
         // The fingerprint covers the previous generation's fingerprint.
         assert!(refused.to_string().contains("fingerprint mismatch"), "{refused}");
     }
 
     #[test]
     fn generations_have_no_gaps() {
-        let (store, archive, secret, first) = given_keys();
-        let second = Public::of(archive, Some(&first), Some(&secret), &[]);
-        let third = Public::of(archive, Some(&second), Some(&secret), &[]);
-        let file = generation_file(&third, &second.fingerprint, &secret, Moment(0));
+        let (store, archive, secret, first) = first_generation();
+        let second = GenerationKeys::derive(archive, Some(&first), Some(&secret), &[]);
+        let third = GenerationKeys::derive(archive, Some(&second), Some(&secret), &[]);
+        let file = encode_generation_file(&third, &second.fingerprint, &secret, Moment(0));
         store.create(&names::public_keys(Generation(3)), file).unwrap();
-        let refused = later_generations(&store, archive, &first).unwrap_err();
+        let refused = load_later_generations(&store, archive, &first).unwrap_err();
         assert!(refused.to_string().contains("key generation 2 is missing"), "{refused}");
     }
 
     #[test]
-    fn a_file_says_what_its_keys_need() {
-        let (_, archive, _, first) = given_keys();
+    fn keys_must_match_required_features() {
+        let (_, archive, _, first) = first_generation();
         let check = |change: fn(&mut ArchiveKeys), requires: &[&str], want: &str| {
-            let mut keys = ArchiveKeys::of(&first);
+            let mut keys = ArchiveKeys::from_generation(&first);
             change(&mut keys);
             let requires: Vec<_> = requires.iter().map(ToString::to_string).collect();
             let refused = keys.check("it", archive, &requires, None).unwrap_err().to_string();

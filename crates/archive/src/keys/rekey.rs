@@ -2,15 +2,15 @@
 //! plan.
 
 use super::Keys;
-use super::public::{Public, generation_file};
+use super::public::{GenerationKeys, encode_generation_file};
 use super::seal::{Identity, Recipient};
-use super::secrets::{Secret, create_key_object};
+use super::secrets::{Secret, create_key_file};
 use super::sign::Signer;
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, Generation};
 use crate::names;
-use crate::store::{Store, StoreFaultKind};
+use crate::store::{Store, StoreErrorKind};
 
 /// The recipients and signers to add to an archive or remove from it.
 #[derive(Clone, Debug, Default)]
@@ -28,31 +28,31 @@ pub struct RekeyRequest {
 /// The reason why a key change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RekeyFault {
+pub enum RekeyError {
     /// The request neither adds nor removes a key.
     #[error("nothing to change: no recipient or signer to add or remove was given")]
-    Nothing,
+    NoChange,
     /// A key to be added is already a recipient or signer.
     #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]
-    AlreadyThere {
+    AlreadyPresent {
         /// The public key that was to be added.
         who: String,
     },
     /// A key to be removed is not a current recipient or signer.
     #[error("cannot remove key {who}: the key is not a current recipient or signer of the archive")]
-    NotThere {
+    NotPresent {
         /// The public key that was to be removed.
         who: String,
     },
     /// The request would remove every recipient.
     #[error("cannot remove the last recipient: no private key could decrypt new backups")]
-    Nobody,
+    LastRecipient,
     /// The archive is not encrypted, so it has no keys to change.
     #[error("cannot change the archive's keys: the archive is not encrypted")]
     Unencrypted,
     /// The archive's keys changed after the plan was computed.
     #[error("another process changed the archive's keys while this command was running")]
-    Overtaken,
+    ConcurrentChange,
 }
 
 /// The planned effects of a key change.
@@ -62,7 +62,7 @@ pub struct RekeyPlan {
     pub newest: Generation,
     /// The generation to create, with a new key pair. Set if a recipient is removed or the signers
     /// change.
-    pub begins: Option<Generation>,
+    pub new_generation: Option<Generation>,
     /// The recipients that can decrypt objects written after the change.
     pub recipients: Vec<Recipient>,
     /// The signers that may sign objects after the change.
@@ -80,25 +80,29 @@ pub struct RekeyPlan {
 }
 
 /// Validates a key change and computes its plan. `place` is the archive's location, used in errors.
-pub(crate) fn plan(keys: &Keys, place: &str, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
-    if !keys.is_sealed() {
-        return Err(RekeyFault::Unencrypted.into());
+pub(crate) fn plan(
+    keys: &Keys,
+    location: &str,
+    request: &RekeyRequest,
+) -> Result<RekeyPlan, Error> {
+    if !keys.is_encrypted() {
+        return Err(RekeyError::Unencrypted.into());
     }
     let newest = keys.newest();
     let generation = newest.keys.generation;
-    let secret = keys.secrets.get(generation).map_err(|why| Error::Closed {
-        object: place.to_owned(),
+    let secret = keys.secrets.get(generation).map_err(|why| Error::KeyUnavailable {
+        object: location.to_owned(),
         generation,
         why,
     })?;
-    let recipients = changed(&secret.recipients, &request.add, &request.remove)?;
-    let signers = changed(&newest.signers, &request.add_signers, &request.remove_signers)?;
+    let recipients = apply_changes(&secret.recipients, &request.add, &request.remove)?;
+    let signers = apply_changes(&newest.signers, &request.add_signers, &request.remove_signers)?;
     if recipients.is_empty() {
-        return Err(RekeyFault::Nobody.into());
+        return Err(RekeyError::LastRecipient.into());
     }
     let begins = !request.remove.is_empty() || signers != newest.signers;
     if !begins && request.add.is_empty() {
-        return Err(RekeyFault::Nothing.into());
+        return Err(RekeyError::NoChange.into());
     }
     let all = keys.generations().map(|public| public.keys.generation);
     let (shared, withheld) = match request.add.is_empty() {
@@ -107,7 +111,7 @@ pub(crate) fn plan(keys: &Keys, place: &str, request: &RekeyRequest) -> Result<R
     };
     Ok(RekeyPlan {
         newest: generation,
-        begins: begins.then(|| generation.next()),
+        new_generation: begins.then(|| generation.next()),
         recipients,
         signers,
         added: request.add.clone(),
@@ -119,18 +123,18 @@ pub(crate) fn plan(keys: &Keys, place: &str, request: &RekeyRequest) -> Result<R
 
 /// Applies additions and removals to a list of keys. Fails if a key to add is present or a key to
 /// remove is absent.
-fn changed<T: Clone + PartialEq + ToString>(
+fn apply_changes<T: Clone + PartialEq + ToString>(
     now: &[T],
     add: &[T],
     remove: &[T],
-) -> Result<Vec<T>, RekeyFault> {
+) -> Result<Vec<T>, RekeyError> {
     if let Some(missing) = remove.iter().find(|who| !now.contains(who)) {
-        return Err(RekeyFault::NotThere { who: missing.to_string() });
+        return Err(RekeyError::NotPresent { who: missing.to_string() });
     }
     let mut then: Vec<_> = now.iter().filter(|who| !remove.contains(who)).cloned().collect();
     for who in add {
         if now.contains(who) || then.contains(who) {
-            return Err(RekeyFault::AlreadyThere { who: who.to_string() });
+            return Err(RekeyError::AlreadyPresent { who: who.to_string() });
         }
         then.push(who.clone());
     }
@@ -147,34 +151,35 @@ pub(crate) fn execute(
     now: Moment,
 ) -> Result<(), Error> {
     if keys.newest().keys.generation != plan.newest {
-        return Err(RekeyFault::Overtaken.into());
+        return Err(RekeyError::ConcurrentChange.into());
     }
     for generation in &plan.shared {
-        share(store, archive, keys, plan, *generation)?;
+        share_generation(store, archive, keys, plan, *generation)?;
     }
-    match plan.begins {
-        Some(generation) => begin(store, archive, keys, plan, generation, now),
+    match plan.new_generation {
+        Some(generation) => create_generation(store, archive, keys, plan, generation, now),
         None => Ok(()),
     }
 }
 
 /// Gives the added recipients access to an existing generation, by writing another key file.
-fn share(
+fn share_generation(
     store: &Store,
     archive: ArchiveId,
     keys: &Keys,
     plan: &RekeyPlan,
     generation: Generation,
 ) -> Result<(), Error> {
-    let closed = |why| Error::Closed { object: store.place().to_owned(), generation, why };
+    let closed =
+        |why| Error::KeyUnavailable { object: store.location().to_owned(), generation, why };
     let mut secret = keys.secrets.get(generation).map_err(closed)?.clone();
     // Encrypt to all recipients, so that each of them can see the full recipient list.
     secret.recipients.retain(|who| !plan.removed.contains(who) && !plan.added.contains(who));
     secret.recipients.extend(plan.added.iter().cloned());
-    create_key_object(store, archive, generation, &secret).map(drop)
+    create_key_file(store, archive, generation, &secret).map(drop)
 }
 
-fn begin(
+fn create_generation(
     store: &Store,
     archive: ArchiveId,
     keys: &Keys,
@@ -183,17 +188,17 @@ fn begin(
     now: Moment,
 ) -> Result<(), Error> {
     let before = keys.newest();
-    let endorser = keys.secret(store.place(), before.keys.generation)?;
+    let endorser = keys.secret(store.location(), before.keys.generation)?;
     let identity = Identity::generate();
-    let public = Public::of(archive, Some(before), Some(&identity), &plan.signers);
+    let public = GenerationKeys::derive(archive, Some(before), Some(&identity), &plan.signers);
     let secret = Secret { identity, recipients: plan.recipients.clone() };
-    let object = create_key_object(store, archive, generation, &secret)?;
-    let file = generation_file(&public, &before.fingerprint, endorser, now);
+    let object = create_key_file(store, archive, generation, &secret)?;
+    let file = encode_generation_file(&public, &before.fingerprint, endorser, now);
     match store.create(&names::public_keys(generation), file) {
-        Err(fault) if fault.kind == StoreFaultKind::Exists => {
+        Err(error) if error.kind == StoreErrorKind::Exists => {
             // A leftover key file is harmless: no public key refers to it.
             let _ = store.remove(&object);
-            Err(RekeyFault::Overtaken.into())
+            Err(RekeyError::ConcurrentChange.into())
         }
         created => Ok(created?),
     }

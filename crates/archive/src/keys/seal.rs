@@ -4,7 +4,9 @@
 //!
 //! Invariant: a private key never appears in an error or in `{:?}` output.
 
-use super::stream::{Changed, FILE_KEY, NONCE, PIECE, PayloadKey, TAG};
+use super::stream::{
+    CHUNK_LEN, CorruptPayload, FILE_KEY_LEN, PAYLOAD_NONCE_LEN, PayloadKey, TAG_LEN,
+};
 use age::secrecy::ExposeSecret;
 
 use age_core::format::{FileKey, Stanza};
@@ -20,13 +22,13 @@ use zeroize::{Zeroize, Zeroizing};
 
 /// Upper bound, in bytes, for age's header and nonce. It excludes the 16-byte tag of each 64 KiB
 /// chunk.
-const OVERHEAD: usize = 1024;
+const MAX_HEADER_BYTES: usize = 1024;
 
 /// The reason why text is not a key of the expected type. The error never includes the text, which
 /// may be a misplaced private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum KeyFault {
+pub enum KeyError {
     /// The text is not an age public key, and no more specific variant applies.
     #[error("invalid recipient: expected an age public key, which starts with age1")]
     NotARecipient,
@@ -50,7 +52,7 @@ pub enum KeyFault {
     NoIdentity,
     /// A line of the identity file is not a valid key.
     #[error("line {line} is not a valid age private key")]
-    Line {
+    InvalidLine {
         /// The line number, starting at 1.
         line: usize,
     },
@@ -70,21 +72,21 @@ pub enum KeyFault {
 pub struct Recipient(pub(super) age::x25519::Recipient);
 
 impl FromStr for Recipient {
-    type Err = KeyFault;
+    type Err = KeyError;
 
-    fn from_str(text: &str) -> Result<Self, KeyFault> {
-        let fault = match text {
-            _ if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") => KeyFault::IsSecret,
-            _ if text.starts_with("ssh-") => KeyFault::Ssh,
+    fn from_str(text: &str) -> Result<Self, KeyError> {
+        let error = match text {
+            _ if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") => KeyError::IsSecret,
+            _ if text.starts_with("ssh-") => KeyError::Ssh,
             // A native age key has no other "1" after "age1", because "1" is not a Bech32 digit.
             _ if text.strip_prefix("age1").is_some_and(|rest| rest.contains('1')) => {
-                KeyFault::Plugin
+                KeyError::Plugin
             }
-            _ => KeyFault::NotARecipient,
+            _ => KeyError::NotARecipient,
         };
-        let recipient = text.parse().map(Self).map_err(|_| fault)?;
+        let recipient = text.parse().map(Self).map_err(|_| error)?;
         // Accept only the canonical form, so that keys can be compared as text.
-        if recipient.to_string() == text { Ok(recipient) } else { Err(KeyFault::NotARecipient) }
+        if recipient.to_string() == text { Ok(recipient) } else { Err(KeyError::NotARecipient) }
     }
 }
 
@@ -148,15 +150,15 @@ impl Identity {
     /// Parses the private keys in an identity file. The result is never empty.
     ///
     /// # Errors
-    /// [`KeyFault`] if the file has no key, or has an invalid or unsupported one.
-    pub fn parse_file(text: &str) -> Result<Vec<Self>, KeyFault> {
+    /// [`KeyError`] if the file has no key, or has an invalid or unsupported one.
+    pub fn parse_file(text: &str) -> Result<Vec<Self>, KeyError> {
         let text = text.trim_start_matches('\u{feff}');
         let begins = |head: &str| text.trim_start().starts_with(head);
         if begins("age-encryption.org/") || begins("-----BEGIN AGE ENCRYPTED FILE-----") {
-            return Err(KeyFault::Passphrase);
+            return Err(KeyError::Passphrase);
         }
         if begins("-----BEGIN ") {
-            return Err(KeyFault::Ssh);
+            return Err(KeyError::Ssh);
         }
         let mut identities = Vec::new();
         for (index, line) in text.lines().enumerate() {
@@ -165,12 +167,12 @@ impl Identity {
                 continue;
             }
             identities.push(Self::parse(line).ok_or(match line {
-                _ if line.starts_with("AGE-PLUGIN-") => KeyFault::Plugin,
-                _ if line.starts_with("age1") => KeyFault::IsPublic,
-                _ => KeyFault::Line { line: index + 1 },
+                _ if line.starts_with("AGE-PLUGIN-") => KeyError::Plugin,
+                _ if line.starts_with("age1") => KeyError::IsPublic,
+                _ => KeyError::InvalidLine { line: index + 1 },
             })?);
         }
-        if identities.is_empty() { Err(KeyFault::NoIdentity) } else { Ok(identities) }
+        if identities.is_empty() { Err(KeyError::NoIdentity) } else { Ok(identities) }
     }
 }
 
@@ -179,58 +181,59 @@ impl Identity {
 ///
 /// # Errors
 /// Returns a message if none of the identities matches, or if the input is not a valid age file.
-pub fn open_sealed<'a>(
+pub fn decrypt_stream<'a>(
     identities: &[Identity],
-    sealed: impl BufRead + 'a,
+    ciphertext: impl BufRead + 'a,
 ) -> Result<impl Read + 'a, &'static str> {
-    let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| plain(&error))?;
+    let decryptor =
+        age::Decryptor::new_buffered(ciphertext).map_err(|error| describe_age_error(&error))?;
     let identities = identities.iter().map(|it| &it.0 as &dyn age::Identity);
     decryptor.decrypt(identities).map_err(|error| match error {
         age::DecryptError::NoMatchingKeys => {
             "cannot decrypt the file: none of the private keys (--identity) matches its recipients"
         }
-        error => plain(&error),
+        error => describe_age_error(&error),
     })
 }
 
 /// The reason why decryption failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unopened {
+pub(crate) enum DecryptFailure {
     /// None of the identities matches a recipient of the data.
-    NotOurs,
+    NoMatchingIdentity,
     /// The data is corrupt or is not in the age format.
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// Wraps recipients or identities for the age crate, and records the file key that passes through.
 /// The file key lets this module encrypt and decrypt the payload itself.
-struct Joint<'a, T> {
+struct FileKeyRecorder<'a, T> {
     inner: &'a [T],
-    file_key: RefCell<Option<Zeroizing<[u8; FILE_KEY]>>>,
+    file_key: RefCell<Option<Zeroizing<[u8; FILE_KEY_LEN]>>>,
 }
 
-impl<'a, T> Joint<'a, T> {
+impl<'a, T> FileKeyRecorder<'a, T> {
     fn new(inner: &'a [T]) -> Self {
         Self { inner, file_key: RefCell::default() }
     }
 
-    fn saw(&self, file_key: &FileKey) {
+    fn record_file_key(&self, file_key: &FileKey) {
         *self.file_key.borrow_mut() = Some(Zeroizing::new(*file_key.expose_secret()));
     }
 
     /// Derives the payload key from the recorded file key and the payload's nonce.
-    fn payload_key(self, nonce: Option<&[u8; NONCE]>) -> Option<PayloadKey> {
+    fn payload_key(self, nonce: Option<&[u8; PAYLOAD_NONCE_LEN]>) -> Option<PayloadKey> {
         let file_key = self.file_key.into_inner()?;
         PayloadKey::new(&file_key, nonce?).ok()
     }
 }
 
-impl age::Recipient for Joint<'_, Recipient> {
+impl age::Recipient for FileKeyRecorder<'_, Recipient> {
     fn wrap_file_key(
         &self,
         file_key: &FileKey,
     ) -> Result<(Vec<Stanza>, HashSet<String>), age::EncryptError> {
-        self.saw(file_key);
+        self.record_file_key(file_key);
         let mut stanzas = Vec::new();
         for recipient in self.inner {
             stanzas.extend(recipient.0.wrap_file_key(file_key)?.0);
@@ -240,11 +243,11 @@ impl age::Recipient for Joint<'_, Recipient> {
     }
 }
 
-impl age::Identity for Joint<'_, Identity> {
+impl age::Identity for FileKeyRecorder<'_, Identity> {
     fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, age::DecryptError>> {
         let found = self.inner.iter().find_map(|identity| identity.0.unwrap_stanza(stanza))?;
         if let Ok(file_key) = &found {
-            self.saw(file_key);
+            self.record_file_key(file_key);
         }
         Some(found)
     }
@@ -254,29 +257,29 @@ impl age::Identity for Joint<'_, Identity> {
 ///
 /// # Errors
 /// Returns age's error message if `recipients` is empty.
-pub(crate) fn seal(
+pub(crate) fn encrypt(
     recipients: &[Recipient],
     parts: &[&[u8]],
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
     let len: usize = parts.iter().map(|part| part.len()).sum();
     // Preallocate, because reallocation would leave an unwiped copy of the plaintext in memory.
-    out.reserve_exact(len + len / PIECE * TAG + recipients.len() * 128 + OVERHEAD);
+    out.reserve_exact(len + len / CHUNK_LEN * TAG_LEN + recipients.len() * 128 + MAX_HEADER_BYTES);
     let start = out.len();
     parts.iter().for_each(|part| out.extend_from_slice(part));
-    seal_in_place(recipients, out, start).inspect_err(|_| out.zeroize())
+    encrypt_in_place(recipients, out, start).inspect_err(|_| out.zeroize())
 }
 
 /// Encrypts `bytes[start..]` in place to all recipients.
 ///
 /// # Errors
-/// See [`seal`].
-pub(crate) fn seal_in_place(
+/// See [`encrypt`].
+pub(crate) fn encrypt_in_place(
     recipients: &[Recipient],
     bytes: &mut Vec<u8>,
     start: usize,
 ) -> Result<(), String> {
-    let joint = Joint::new(recipients);
+    let joint = FileKeyRecorder::new(recipients);
     let to = (!recipients.is_empty()).then_some(&joint as &dyn age::Recipient);
     let encryptor = age::Encryptor::with_recipients(to.into_iter());
     let encryptor = encryptor.map_err(|error| error.to_string())?;
@@ -284,37 +287,40 @@ pub(crate) fn seal_in_place(
     let mut head = Vec::new();
     drop(encryptor.wrap_output(&mut head).map_err(|error| error.to_string())?);
     let key = joint.payload_key(head.last_chunk());
-    let sealed = key.ok_or(Changed).and_then(|key| key.seal(&head, bytes, start));
-    sealed.map_err(|Changed| "encryption failed in the cipher library".to_owned())
+    let ciphertext = key.ok_or(CorruptPayload).and_then(|key| key.encrypt(&head, bytes, start));
+    ciphertext.map_err(|CorruptPayload| "encryption failed in the cipher library".to_owned())
 }
 
 /// Decrypts an entire age file into a buffer that is wiped on drop.
-pub(crate) fn unseal(
+pub(crate) fn decrypt(
     identities: &[Identity],
-    sealed: &[u8],
-) -> Result<Zeroizing<Vec<u8>>, Unopened> {
+    ciphertext: &[u8],
+) -> Result<Zeroizing<Vec<u8>>, DecryptFailure> {
     // Preallocate, because reallocation would leave an unwiped copy of the plaintext in memory.
-    let mut opened = Zeroizing::new(Vec::with_capacity(sealed.len()));
-    unseal_into(identities, sealed, &mut opened)?;
+    let mut opened = Zeroizing::new(Vec::with_capacity(ciphertext.len()));
+    decrypt_into(identities, ciphertext, &mut opened)?;
     Ok(opened)
 }
 
 /// Decrypts an object's body. The plaintext is not wiped: it consists of the cluster's records,
 /// which are held elsewhere in memory anyway.
-pub(crate) fn unseal_body(identity: &Identity, sealed: Bytes) -> Result<Bytes, Unopened> {
-    let (key, head) = payload_key(std::slice::from_ref(identity), &sealed)?;
-    match sealed.try_into_mut() {
+pub(crate) fn decrypt_body(
+    identity: &Identity,
+    ciphertext: Bytes,
+) -> Result<Bytes, DecryptFailure> {
+    let (key, head) = payload_key(std::slice::from_ref(identity), &ciphertext)?;
+    match ciphertext.try_into_mut() {
         // The buffer is not shared, so decrypt in place.
         Ok(mut bytes) => {
             bytes.advance(head);
-            let opened = key.open_in_place(&mut bytes).map_err(changed)?;
+            let opened = key.decrypt_in_place(&mut bytes).map_err(corrupt_payload)?;
             bytes.truncate(opened);
             Ok(bytes.freeze())
         }
-        Err(sealed) => {
-            let mut opened = Vec::with_capacity(sealed.len());
-            let payload = sealed.get(head..).unwrap_or_default();
-            key.open(payload, &mut opened).map_err(changed)?;
+        Err(ciphertext) => {
+            let mut opened = Vec::with_capacity(ciphertext.len());
+            let payload = ciphertext.get(head..).unwrap_or_default();
+            key.decrypt(payload, &mut opened).map_err(corrupt_payload)?;
             Ok(opened.into())
         }
     }
@@ -322,81 +328,93 @@ pub(crate) fn unseal_body(identity: &Identity, sealed: Bytes) -> Result<Bytes, U
 
 /// Decrypts ranges of an encrypted body without reading the rest. Each chunk has its own tag, which
 /// authenticates its position and whether it is the last chunk (age-encryption.org/v1, "Payload").
-pub(crate) struct SealedBody {
+pub(crate) struct RangeDecryptor {
     key: PayloadKey,
     /// Byte range of the encrypted chunks within the body.
     payload: Range<usize>,
 }
 
-impl SealedBody {
+impl RangeDecryptor {
     /// Parses the age header in `start`, the first bytes of an encrypted body of `len` bytes.
-    pub(crate) fn of(identity: &Identity, start: &[u8], len: usize) -> Result<Self, Unopened> {
+    pub(crate) fn new(
+        identity: &Identity,
+        start: &[u8],
+        len: usize,
+    ) -> Result<Self, DecryptFailure> {
         let (key, head) = payload_key(std::slice::from_ref(identity), start)?;
         Ok(Self { key, payload: head..len })
     }
 
     /// Length of the plaintext, in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.payload.len().saturating_sub(self.pieces() * TAG)
+        self.payload.len().saturating_sub(self.chunk_count() * TAG_LEN)
     }
 
     /// Byte range, within the encrypted body, of the chunks that contain the plaintext `range`.
-    pub(crate) fn place_of(&self, range: &Range<usize>) -> Range<usize> {
-        let at = |piece: usize| self.payload.end.min(self.payload.start + piece * (PIECE + TAG));
-        at(range.start / PIECE)..at(range.end.div_ceil(PIECE))
+    pub(crate) fn ciphertext_range(&self, range: &Range<usize>) -> Range<usize> {
+        let at =
+            |piece: usize| self.payload.end.min(self.payload.start + piece * (CHUNK_LEN + TAG_LEN));
+        at(range.start / CHUNK_LEN)..at(range.end.div_ceil(CHUNK_LEN))
     }
 
-    /// Decrypts the plaintext `range` from the chunks that [`Self::place_of`] selected.
-    pub(crate) fn open(&self, range: &Range<usize>, pieces: Bytes) -> Result<Bytes, Unopened> {
-        let (mut bytes, skip) = (BytesMut::from(pieces), range.start % PIECE);
-        let opened = self.key.open_part(range.start / PIECE..self.pieces(), &mut bytes);
-        match opened.map_err(changed)? >= skip + range.len() {
+    /// Decrypts the plaintext `range` from the chunks that [`Self::ciphertext_range`] selected.
+    pub(crate) fn decrypt_range(
+        &self,
+        range: &Range<usize>,
+        pieces: Bytes,
+    ) -> Result<Bytes, DecryptFailure> {
+        let (mut bytes, skip) = (BytesMut::from(pieces), range.start % CHUNK_LEN);
+        let opened = self.key.decrypt_part(range.start / CHUNK_LEN..self.chunk_count(), &mut bytes);
+        match opened.map_err(corrupt_payload)? >= skip + range.len() {
             true => Ok(bytes.freeze().slice(skip..skip + range.len())),
-            false => Err(changed(Changed)),
+            false => Err(corrupt_payload(CorruptPayload)),
         }
     }
 
-    fn pieces(&self) -> usize {
-        self.payload.len().div_ceil(PIECE + TAG)
+    fn chunk_count(&self) -> usize {
+        self.payload.len().div_ceil(CHUNK_LEN + TAG_LEN)
     }
 }
 
-fn changed(_: Changed) -> Unopened {
-    Unopened::Damaged("the encrypted data is corrupt or truncated".to_owned())
+fn corrupt_payload(_: CorruptPayload) -> DecryptFailure {
+    DecryptFailure::Corrupt("the encrypted data is corrupt or truncated".to_owned())
 }
 
-fn unseal_into(
+fn decrypt_into(
     identities: &[Identity],
-    sealed: &[u8],
+    ciphertext: &[u8],
     opened: &mut Vec<u8>,
-) -> Result<(), Unopened> {
-    let (key, head) = payload_key(identities, sealed)?;
-    key.open(sealed.get(head..).unwrap_or_default(), opened).map_err(changed)
+) -> Result<(), DecryptFailure> {
+    let (key, head) = payload_key(identities, ciphertext)?;
+    key.decrypt(ciphertext.get(head..).unwrap_or_default(), opened).map_err(corrupt_payload)
 }
 
 /// Decrypts the age header. Returns the payload key and the length of the header, including the
 /// nonce.
-fn payload_key(identities: &[Identity], sealed: &[u8]) -> Result<(PayloadKey, usize), Unopened> {
+fn payload_key(
+    identities: &[Identity],
+    ciphertext: &[u8],
+) -> Result<(PayloadKey, usize), DecryptFailure> {
     let damaged = |error: age::DecryptError| match error {
-        age::DecryptError::NoMatchingKeys => Unopened::NotOurs,
-        error => Unopened::Damaged(plain(&error).to_owned()),
+        age::DecryptError::NoMatchingKeys => DecryptFailure::NoMatchingIdentity,
+        error => DecryptFailure::Corrupt(describe_age_error(&error).to_owned()),
     };
-    let mut payload = sealed;
+    let mut payload = ciphertext;
     let decryptor = age::Decryptor::new_buffered(&mut payload).map_err(damaged)?;
     if decryptor.is_scrypt() {
-        return Err(Unopened::NotOurs);
+        return Err(DecryptFailure::NoMatchingIdentity);
     }
     // This verifies the header's MAC. The reader that it returns has not consumed any payload.
-    let joint = Joint::new(identities);
+    let joint = FileKeyRecorder::new(identities);
     let head = decryptor.decrypt(iter::once(&joint as &dyn age::Identity)).map(drop);
     head.map_err(damaged)?;
-    let len = sealed.len() - payload.len();
-    let key = joint.payload_key(sealed.get(..len).and_then(<[u8]>::last_chunk));
-    Ok((key.ok_or(Changed).map_err(changed)?, len))
+    let len = ciphertext.len() - payload.len();
+    let key = joint.payload_key(ciphertext.get(..len).and_then(<[u8]>::last_chunk));
+    Ok((key.ok_or(CorruptPayload).map_err(corrupt_payload)?, len))
 }
 
 /// Describes an age error in English. age's own messages follow the locale.
-fn plain(error: &age::DecryptError) -> &'static str {
+fn describe_age_error(error: &age::DecryptError) -> &'static str {
     match error {
         age::DecryptError::InvalidMac => "the age encryption header is corrupt (MAC mismatch)",
         age::DecryptError::UnknownFormat => {
@@ -413,38 +431,39 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn what_is_sealed_to_several_is_opened_by_each() {
+    fn each_recipient_can_decrypt() {
         let identities = [Identity::generate(), Identity::generate(), Identity::generate()];
         let recipients: Vec<_> = identities[..2].iter().map(Identity::public).collect();
-        for len in [0, 1, PIECE - 3, PIECE, 3 * PIECE + 1] {
+        for len in [0, 1, CHUNK_LEN - 3, CHUNK_LEN, 3 * CHUNK_LEN + 1] {
             let body = vec![7; len];
-            let mut sealed = b"before".to_vec();
-            seal(&recipients, &[b"abc", &body], &mut sealed).unwrap();
-            assert!(sealed.starts_with(b"before"));
-            let sealed = &sealed[6..];
+            let mut ciphertext = b"before".to_vec();
+            encrypt(&recipients, &[b"abc", &body], &mut ciphertext).unwrap();
+            assert!(ciphertext.starts_with(b"before"));
+            let ciphertext = &ciphertext[6..];
             let want = [&b"abc"[..], &body].concat();
             for identity in &identities[..2] {
-                assert_eq!(unseal_body(identity, sealed.to_vec().into()).unwrap(), want);
-                let shared = Bytes::copy_from_slice(sealed);
-                assert_eq!(unseal_body(identity, shared.clone()).unwrap(), want);
+                assert_eq!(decrypt_body(identity, ciphertext.to_vec().into()).unwrap(), want);
+                let shared = Bytes::copy_from_slice(ciphertext);
+                assert_eq!(decrypt_body(identity, shared.clone()).unwrap(), want);
                 drop(shared);
             }
-            assert_eq!(*unseal(&identities, sealed).unwrap(), want);
-            let nobody = unseal_body(&identities[2], sealed.to_vec().into());
-            assert_eq!(nobody.unwrap_err(), Unopened::NotOurs);
+            assert_eq!(*decrypt(&identities, ciphertext).unwrap(), want);
+            let nobody = decrypt_body(&identities[2], ciphertext.to_vec().into());
+            assert_eq!(nobody.unwrap_err(), DecryptFailure::NoMatchingIdentity);
         }
-        assert!(seal(&[], &[b"x"], &mut Vec::new()).is_err());
+        assert!(encrypt(&[], &[b"x"], &mut Vec::new()).is_err());
     }
 
     /// The age crate decrypts our output, and we decrypt its output.
     #[test]
-    fn it_is_what_age_does() {
+    fn interoperates_with_age() {
         let (one, other) = (Identity::generate(), Identity::generate());
         let recipients = [one.public(), other.public()];
-        for len in [1, PIECE - 1, PIECE, PIECE + 1, 40 * PIECE, 40 * PIECE + 5] {
+        for len in [1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 40 * CHUNK_LEN, 40 * CHUNK_LEN + 5]
+        {
             let body: Vec<u8> = (0..len).map(|at| (at % 241) as u8).collect();
             let mut ours = Vec::new();
-            seal(&recipients, &[&body[..len / 2], &body[len / 2..]], &mut ours).unwrap();
+            encrypt(&recipients, &[&body[..len / 2], &body[len / 2..]], &mut ours).unwrap();
             let decryptor = age::Decryptor::new(&ours[..]).unwrap();
             let mut reader = decryptor.decrypt(iter::once(&other.0 as _)).unwrap();
             let mut opened = Vec::new();
@@ -457,64 +476,70 @@ mod tests {
             let mut writer = encryptor.wrap_output(&mut theirs).unwrap();
             writer.write_all(&body).unwrap();
             writer.finish().unwrap();
-            assert!(unseal_body(&other, theirs.into()).unwrap() == body, "{len}");
+            assert!(decrypt_body(&other, theirs.into()).unwrap() == body, "{len}");
         }
     }
 
     #[test]
-    fn recipients_are_public_keys_of_age() {
+    fn parses_age_recipients() {
         let identity = Identity::generate();
         let (secret, public) = (identity.text(), identity.public().to_string());
         assert_eq!(public.parse(), Ok(identity.public()));
         let check = |text: &str, want| assert_eq!(text.parse::<Recipient>(), Err(want), "{text}");
-        check("", KeyFault::NotARecipient);
-        check(&public[..20], KeyFault::NotARecipient);
-        check(&public.to_uppercase(), KeyFault::NotARecipient);
-        check(&secret, KeyFault::IsSecret);
-        check("ssh-ed25519 AAAA", KeyFault::Ssh);
-        check("age1yubikey1qqqq", KeyFault::Plugin);
+        check("", KeyError::NotARecipient);
+        check(&public[..20], KeyError::NotARecipient);
+        check(&public.to_uppercase(), KeyError::NotARecipient);
+        check(&secret, KeyError::IsSecret);
+        check("ssh-ed25519 AAAA", KeyError::Ssh);
+        check("age1yubikey1qqqq", KeyError::Plugin);
         assert!(!format!("{identity:?}").contains(secret.as_str()));
     }
 
     #[test]
-    fn identity_files_are_ages() {
+    fn parses_age_identity_files() {
         let (one, other) = (Identity::generate(), Identity::generate());
         let text = format!("{}\n\n  {}\n", one.file_text().as_str(), other.text().as_str());
         let read = Identity::parse_file(&text).unwrap();
         let publics: Vec<_> = read.iter().map(Identity::public).collect();
         assert_eq!(publics, [one.public(), other.public()]);
         let check = |text: &str, want| {
-            let fault = Identity::parse_file(text).unwrap_err();
-            assert_eq!(fault, want);
+            let error = Identity::parse_file(text).unwrap_err();
+            assert_eq!(error, want);
         };
-        check("", KeyFault::NoIdentity);
-        check("# nothing\n", KeyFault::NoIdentity);
-        check("age-encryption.org/v1\n-> scrypt", KeyFault::Passphrase);
-        check("-----BEGIN AGE ENCRYPTED FILE-----\n", KeyFault::Passphrase);
-        check("-----BEGIN OPENSSH PRIVATE KEY-----\n", KeyFault::Ssh);
-        check("AGE-PLUGIN-YUBIKEY-1QQQ\n", KeyFault::Plugin);
-        check(&one.public().to_string(), KeyFault::IsPublic);
-        check("\nnonsense\n", KeyFault::Line { line: 2 });
+        check("", KeyError::NoIdentity);
+        check("# nothing\n", KeyError::NoIdentity);
+        check("age-encryption.org/v1\n-> scrypt", KeyError::Passphrase);
+        check("-----BEGIN AGE ENCRYPTED FILE-----\n", KeyError::Passphrase);
+        check("-----BEGIN OPENSSH PRIVATE KEY-----\n", KeyError::Ssh);
+        check("AGE-PLUGIN-YUBIKEY-1QQQ\n", KeyError::Plugin);
+        check(&one.public().to_string(), KeyError::IsPublic);
+        check("\nnonsense\n", KeyError::InvalidLine { line: 2 });
     }
 
     #[test]
-    fn any_range_of_a_body_opens_by_itself_and_in_its_own_place_only() {
+    fn ranges_decrypt_only_at_their_own_offset() {
         let identity = Identity::generate();
-        for len in [3 * PIECE, 3 * PIECE + 9] {
-            let (plain, mut sealed) = (rekindle_testkit::content::noise(1, len), Vec::new());
-            seal(&[identity.public()], &[&plain], &mut sealed).unwrap();
-            let body = SealedBody::of(&identity, &sealed[..OVERHEAD], sealed.len()).unwrap();
+        for len in [3 * CHUNK_LEN, 3 * CHUNK_LEN + 9] {
+            let (plain, mut ciphertext) = (rekindle_testkit::content::noise(1, len), Vec::new());
+            encrypt(&[identity.public()], &[&plain], &mut ciphertext).unwrap();
+            let body =
+                RangeDecryptor::new(&identity, &ciphertext[..MAX_HEADER_BYTES], ciphertext.len())
+                    .unwrap();
             assert_eq!(body.len(), len);
-            let pieces = |range| Bytes::copy_from_slice(&sealed[body.place_of(&range)]);
-            let borders = [0, 1, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, len - 1, len];
+            let pieces = |range| Bytes::copy_from_slice(&ciphertext[body.ciphertext_range(&range)]);
+            let borders =
+                [0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 2 * CHUNK_LEN, len - 1, len];
             let ranges = borders.into_iter().flat_map(|start| borders.map(|end| start..end));
             for range in ranges.filter(|range| !range.is_empty()) {
-                assert!(body.open(&range, pieces(range.clone())).unwrap() == plain[range]);
+                assert!(body.decrypt_range(&range, pieces(range.clone())).unwrap() == plain[range]);
             }
-            body.open(&(0..9), pieces(PIECE..PIECE + 9)).expect_err("another piece");
-            body.open(&(0..PIECE + 1), pieces(0..9)).expect_err("too few pieces");
-            let cut = SealedBody::of(&identity, &sealed, body.place_of(&(0..9)).end).unwrap();
-            cut.open(&(0..9), pieces(0..9)).expect_err("it is not the last");
+            body.decrypt_range(&(0..9), pieces(CHUNK_LEN..CHUNK_LEN + 9))
+                .expect_err("another piece");
+            body.decrypt_range(&(0..CHUNK_LEN + 1), pieces(0..9)).expect_err("too few pieces");
+            let cut =
+                RangeDecryptor::new(&identity, &ciphertext, body.ciphertext_range(&(0..9)).end)
+                    .unwrap();
+            cut.decrypt_range(&(0..9), pieces(0..9)).expect_err("it is not the last");
         }
     }
 }

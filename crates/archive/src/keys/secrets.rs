@@ -1,50 +1,50 @@
 //! The private keys of an archive's generations. They are stored in `keys/`, encrypted to the
 //! archive's recipients, and decrypted only in memory.
 
-use super::public::Public;
-use super::seal::{Identity, Recipient, Unopened, seal, unseal};
+use super::public::GenerationKeys;
+use super::seal::{DecryptFailure, Identity, Recipient, decrypt, encrypt};
 use crate::error::Error;
-use crate::format::keys::{SECRET_TEXT_MAX, SecretText};
-use crate::format::{ArchiveId, Domain, Generation, ObjectId};
+use crate::format::keys::{KeyFileText, MAX_KEY_FILE_BYTES};
+use crate::format::{ArchiveId, DigestDomain, Generation, ObjectId};
 use crate::names::{self, KeyName};
-use crate::store::{Store, StoreFaultKind};
+use crate::store::{Store, StoreErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The reason why the private key of a generation is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Closed {
+pub enum KeyUnavailableReason {
     /// No identity was given.
     NoIdentity,
     /// The generation's key is encrypted to other recipients than the given identities.
-    Others {
+    OtherRecipients {
         /// The generations that the given identities do decrypt.
         open: Vec<Generation>,
     },
     /// The archive has no such generation.
-    Unknown,
+    UnknownGeneration,
     /// All key files of the generation are missing.
-    Gone,
+    Missing,
     /// The generation's key file is corrupt.
-    Damaged {
+    Corrupt {
         /// The error from reading the key file.
         fault: String,
     },
 }
 
-impl Closed {
+impl KeyUnavailableReason {
     /// Whether the key is lost, as opposed to being accessible only with a different identity.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(self, Self::Gone | Self::Damaged { .. })
+        matches!(self, Self::Missing | Self::Corrupt { .. })
     }
 }
 
-impl fmt::Display for Closed {
+impl fmt::Display for KeyUnavailableReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoIdentity => f.write_str("no private key (--identity) was given"),
-            Self::Others { open } => {
+            Self::OtherRecipients { open } => {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
                 write!(
                     f,
@@ -52,13 +52,13 @@ impl fmt::Display for Closed {
                     open.join(", ")
                 )
             }
-            Self::Unknown => f.write_str("the archive has no such key generation"),
-            Self::Gone => f.write_str(
+            Self::UnknownGeneration => f.write_str("the archive has no such key generation"),
+            Self::Missing => f.write_str(
                 "the key file for this key generation is missing from the archive's keys/ \
                  directory",
             ),
-            Self::Damaged { fault } => {
-                write!(f, "the key file of this generation is unusable: {fault}")
+            Self::Corrupt { fault: error } => {
+                write!(f, "the key file of this generation is unusable: {error}")
             }
         }
     }
@@ -77,19 +77,21 @@ pub(crate) struct Secret {
 pub(crate) struct Secrets {
     open: BTreeMap<Generation, Secret>,
     /// For each generation with an unusable key file, the error from the first such file.
-    damaged: BTreeMap<Generation, String>,
+    corrupt: BTreeMap<Generation, String>,
     /// Generations that have at least one key file.
-    sealed: BTreeSet<Generation>,
+    with_key_file: BTreeSet<Generation>,
 }
 
 impl Secrets {
-    pub(crate) fn get(&self, generation: Generation) -> Result<&Secret, Closed> {
-        self.open.get(&generation).ok_or_else(|| match self.damaged.get(&generation) {
-            Some(fault) => Closed::Damaged { fault: fault.clone() },
+    pub(crate) fn get(&self, generation: Generation) -> Result<&Secret, KeyUnavailableReason> {
+        self.open.get(&generation).ok_or_else(|| match self.corrupt.get(&generation) {
+            Some(error) => KeyUnavailableReason::Corrupt { fault: error.clone() },
             // If identities were given, at least one generation was decrypted.
-            None if self.open.is_empty() => Closed::NoIdentity,
-            None if !self.sealed.contains(&generation) => Closed::Gone,
-            None => Closed::Others { open: self.open.keys().copied().collect() },
+            None if self.open.is_empty() => KeyUnavailableReason::NoIdentity,
+            None if !self.with_key_file.contains(&generation) => KeyUnavailableReason::Missing,
+            None => {
+                KeyUnavailableReason::OtherRecipients { open: self.open.keys().copied().collect() }
+            }
         })
     }
 
@@ -98,7 +100,7 @@ impl Secrets {
     /// first has lost.
     pub(crate) fn open<'a>(
         stores: &[&Store],
-        generations: impl Iterator<Item = &'a Public>,
+        generations: impl Iterator<Item = &'a GenerationKeys>,
         identities: &[Identity],
     ) -> Result<Self, Error> {
         let publics: BTreeMap<_, _> =
@@ -109,33 +111,35 @@ impl Secrets {
             found.extend(store.list(names::KEYS)?.into_iter().map(|found| (*store, found.name)));
         }
         for (store, name) in found {
-            let Some(KeyName::Object(generation, _)) = names::parse_key(&name) else {
+            let Some(KeyName::Secret(generation, _)) = names::parse_key(&name) else {
                 continue;
             };
             // Skip a key file left by a writer that was killed while creating a generation.
             let Some(public) = publics.get(&generation) else { continue };
-            secrets.sealed.insert(generation);
+            secrets.with_key_file.insert(generation);
             let object = store.full_name(&name);
-            let secret = match store.read(&name, SECRET_TEXT_MAX) {
-                Err(fault) if fault.kind == StoreFaultKind::TooLarge => {
-                    Err(Error::KeyObject { object, fault: fault.cause })
+            let secret = match store.read(&name, MAX_KEY_FILE_BYTES) {
+                Err(fault) if fault.kind == StoreErrorKind::TooLarge => {
+                    Err(Error::InvalidKeyFile { object, fault: fault.cause })
                 }
-                sealed => read_key_object(&object, &sealed?, public, identities),
+                sealed => read_key_file(&object, &sealed?, public, identities),
             };
             match secret {
                 Ok(Some(secret)) => secrets.add(generation, secret),
                 Ok(None) => {}
                 Err(error) => {
-                    secrets.damaged.entry(generation).or_insert_with(|| error.to_string());
+                    secrets.corrupt.entry(generation).or_insert_with(|| error.to_string());
                     first_fault = first_fault.or(Some(error));
                 }
             }
         }
-        let place = stores.first().map(|store| store.place().to_owned()).unwrap_or_default();
+        let place = stores.first().map(|store| store.location().to_owned()).unwrap_or_default();
         match (secrets.open.is_empty(), first_fault) {
             (false, _) => Ok(secrets),
             (true, Some(fault)) => Err(fault),
-            (true, None) if secrets.sealed.is_empty() => Err(Error::KeysGone { place }),
+            (true, None) if secrets.with_key_file.is_empty() => {
+                Err(Error::KeyFileMissing { place })
+            }
             (true, None) => Err(Error::WrongIdentity { place }),
         }
     }
@@ -154,23 +158,23 @@ impl Secrets {
 }
 
 /// Decrypts and validates a key file. Returns `None` if it is encrypted to other recipients.
-fn read_key_object(
+fn read_key_file(
     object: &str,
     sealed: &[u8],
-    public: &Public,
+    public: &GenerationKeys,
     identities: &[Identity],
 ) -> Result<Option<Secret>, Error> {
-    let bad = |fault: String| Error::KeyObject { object: object.to_owned(), fault };
-    check_key_object(object, sealed)?;
-    let text = match unseal(identities, sealed) {
+    let bad = |error: String| Error::InvalidKeyFile { object: object.to_owned(), fault: error };
+    check_key_file(object, sealed)?;
+    let text = match decrypt(identities, sealed) {
         Ok(text) => text,
-        Err(Unopened::NotOurs) => return Ok(None),
-        Err(Unopened::Damaged(fault)) => return Err(bad(fault)),
+        Err(DecryptFailure::NoMatchingIdentity) => return Ok(None),
+        Err(DecryptFailure::Corrupt(error)) => return Err(bad(error)),
     };
-    let text = SecretText::parse(&text).map_err(|fault| bad(fault.to_string()))?;
+    let text = KeyFileText::parse(&text).map_err(|error| bad(error.to_string()))?;
     let (archive, generation) = (public.keys.archive, public.keys.generation);
     if text.archive != archive {
-        return Err(Error::Stranger {
+        return Err(Error::Misplaced {
             object: object.to_owned(),
             got: format!("archive {}", text.archive),
             want: format!("archive {archive}"),
@@ -187,16 +191,16 @@ fn read_key_object(
         (Some(identity), Some(recipients)) if Some(identity.public()) == public.recipient => {
             Ok(Some(Secret { identity, recipients }))
         }
-        (Some(_), Some(_)) => Err(Error::SwappedKey { object: object.to_owned(), generation }),
+        (Some(_), Some(_)) => Err(Error::KeyMismatch { object: object.to_owned(), generation }),
         _ => Err(bad("the decrypted key file does not contain a valid key".to_owned())),
     }
 }
 
 /// Verifies a key file against the digest in its name. This requires no identity.
-pub(crate) fn check_key_object(object: &str, sealed: &[u8]) -> Result<(), Error> {
-    match object.ends_with(&format!("-{}.age", key_object_id(sealed))) {
+pub(crate) fn check_key_file(object: &str, sealed: &[u8]) -> Result<(), Error> {
+    match object.ends_with(&format!("-{}.age", key_file_id(sealed))) {
         true => Ok(()),
-        false => Err(Error::KeyObject {
+        false => Err(Error::InvalidKeyFile {
             object: object.to_owned(),
             fault: "checksum mismatch: the content of the key file does not match the digest in \
                     its name"
@@ -207,8 +211,8 @@ pub(crate) fn check_key_object(object: &str, sealed: &[u8]) -> Result<(), Error>
 
 /// Derives a key file's ID from its content, so that corruption can be detected without decrypting
 /// the file.
-fn key_object_id(sealed: &[u8]) -> ObjectId {
-    let digest = Domain::KeyObject.digest(&[sealed]);
+fn key_file_id(sealed: &[u8]) -> ObjectId {
+    let digest = DigestDomain::KeyFile.digest(&[sealed]);
     let mut id = [0; 16];
     id.iter_mut().zip(digest).for_each(|(byte, digit)| *byte = digit);
     ObjectId(id)
@@ -216,7 +220,7 @@ fn key_object_id(sealed: &[u8]) -> ObjectId {
 
 /// Encrypts a generation's private key to its recipients and stores it. Returns the name of the new
 /// object.
-pub(crate) fn create_key_object(
+pub(crate) fn create_key_file(
     store: &Store,
     archive: ArchiveId,
     generation: Generation,
@@ -225,11 +229,11 @@ pub(crate) fn create_key_object(
     let recipients: Vec<_> = secret.recipients.iter().map(ToString::to_string).collect();
     let text = secret.identity.text();
     let recipients = recipients.iter().map(String::as_str).collect();
-    let text = SecretText { archive, generation, recipients, secret: &text }.encode();
+    let text = KeyFileText { archive, generation, recipients, secret: &text }.encode();
     let mut sealed = Vec::new();
-    seal(&secret.recipients, &[&text], &mut sealed)
-        .map_err(|cause| Error::Sealing { what: "an archive key", cause })?;
-    let name = names::key_object(generation, key_object_id(&sealed));
+    encrypt(&secret.recipients, &[&text], &mut sealed)
+        .map_err(|cause| Error::Encryption { what: "an archive key", cause })?;
+    let name = names::key_file(generation, key_file_id(&sealed));
     store.create(&name, sealed)?;
     Ok(name)
 }

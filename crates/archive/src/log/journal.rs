@@ -20,14 +20,16 @@
 //! 32   BLAKE3 of all preceding bytes
 //! ```
 
-use super::cut::{Cut, Witness};
+use super::cut::{PendingSegment, SourceMember};
 use crate::error::Error;
 use crate::format::cursor::Cursor;
 use crate::format::header::Moment;
-use crate::format::run::Run;
-use crate::format::{ArchiveId, DIGEST, Domain, FormatFault, ObjectId, TimelineId, segment};
+use crate::format::run::RunIndex;
+use crate::format::{
+    ArchiveId, DIGEST_LEN, DigestDomain, FormatError, ObjectId, TimelineId, segment,
+};
 use crate::object;
-use crate::prune::GRACE;
+use crate::prune::GRACE_PERIOD_MS;
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -38,41 +40,41 @@ use std::sync::Arc;
 
 const MAGIC: &[u8; 16] = b"rekindle cut 1\0\0";
 /// The size of a journal file's header in bytes.
-const HEAD: usize = MAGIC.len() + 10 * 8;
-const WHAT: &str = "a journal file";
-const EXTENSION: &str = "cut";
+const HEADER_LEN: usize = MAGIC.len() + 10 * 8;
+const ERROR_SUBJECT: &str = "a journal file";
+const ENTRY_EXTENSION: &str = "cut";
 /// Extension of the file that names the archive timeline that this journal is written to.
-const MARK: &str = "feeds";
+const LINK_EXTENSION: &str = "feeds";
 /// Extension of the file that names the archive timeline to which another host writes the same
 /// changes.
-const BESIDE: &str = "beside";
+const STANDBY_EXTENSION: &str = "beside";
 /// Extension of the file that names the archive timeline that the cluster has left.
-const LEFT: &str = "left";
+const ABANDONED_EXTENSION: &str = "left";
 /// Extension of the temporary directory in which a new journal is prepared while the old one is
 /// moved.
-const NEXT: &str = "next";
+const NEXT_EXTENSION: &str = "next";
 /// Name of the file that holds the writer ID.
-const WRITER: &str = "writer";
+const WRITER_FILE: &str = "writer";
 /// Name of the file that holds the authentication status in the last base backup.
-const AUTH: &str = "auth";
+const AUTH_FILE: &str = "auth";
 /// Maximum bytes of recent cuts kept in memory when the disk is full. Archives are then written
 /// from memory.
-const MEMORY_MAX: u64 = 32 << 20;
+const MAX_MEMORY_BYTES: u64 = 32 << 20;
 
 /// The local buffer of one cluster's captured changes, with one file for each cut.
 #[derive(Debug)]
 pub struct Journal {
     directory: PathBuf,
-    kept: VecDeque<Kept>,
+    entries: VecDeque<JournalEntry>,
     bytes: u64,
-    bytes_max: u64,
+    max_bytes: u64,
     /// The lock file, which keeps other processes from using the journal.
     _lock: File,
 }
 
 /// A cut stored in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct JournalEntry {
     path: Arc<Path>,
     /// The cut's first revision.
     pub first: Revision,
@@ -81,15 +83,15 @@ pub struct Kept {
     /// The number of records in the cut.
     pub records: u64,
     /// The time at which the cluster was at the last revision.
-    pub state: Moment,
+    pub state_at: Moment,
     /// The member that reported the revisions.
-    pub witness: Witness,
+    pub source: SourceMember,
     logical_bytes: u64,
     leases: u64,
     /// The size of the cut's content in bytes.
     pub bytes: u64,
     /// The cut itself, if the disk was too full to store it.
-    memory: Option<Arc<Cut>>,
+    memory: Option<Arc<PendingSegment>>,
 }
 
 impl Journal {
@@ -99,14 +101,14 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn open(directory: &Path, bytes_max: u64, now: Moment) -> Result<Self, Error> {
-        let failed = |error: io::Error| at(directory, &error);
+    pub fn open(directory: &Path, max_bytes: u64, now: Moment) -> Result<Self, Error> {
+        let failed = |error: io::Error| spool_error(directory, &error);
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700).create(directory).map_err(failed)?;
         let path = directory.join("lock");
         let mut options = OpenOptions::new();
         let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let lock = lock.map_err(|error| at(&path, &error))?;
+        let lock = lock.map_err(|error| spool_error(&path, &error))?;
         if lock.try_lock().is_err() {
             let cause =
                 "the journal is locked by another capture process on this host, which is running \
@@ -114,19 +116,19 @@ impl Journal {
                     .to_owned();
             return Err(Error::Spool { path: directory.display().to_string(), cause });
         }
-        let paths = files(directory, EXTENSION)?;
+        let paths = list_files(directory, ENTRY_EXTENSION)?;
         let mut journal = Self {
             directory: directory.to_owned(),
-            kept: VecDeque::new(),
+            entries: VecDeque::new(),
             bytes: 0,
-            bytes_max,
+            max_bytes,
             _lock: lock,
         };
         // From the newest cut backwards, keep contiguous cuts, and cuts before a gap that an
         // archive still needs.
-        let waiting = journal.waiting()?;
+        let waiting = journal.pending_limits()?;
         for path in paths.into_iter().rev() {
-            let kept = Kept::open(&path).filter(|kept| match journal.kept.front() {
+            let kept = JournalEntry::open(&path).filter(|kept| match journal.entries.front() {
                 Some(next) => {
                     kept.last.later(1) == Some(next.first)
                         || kept.last < next.first && waiting.contains(&kept.last)
@@ -137,9 +139,9 @@ impl Journal {
             match kept {
                 Some(kept) => {
                     journal.bytes += kept.bytes;
-                    journal.kept.push_front(kept);
+                    journal.entries.push_front(kept);
                 }
-                None => std::fs::remove_file(&path).map_err(|error| at(&path, &error))?,
+                None => std::fs::remove_file(&path).map_err(|error| spool_error(&path, &error))?,
             }
         }
         if journal.newest().is_none_or(|kept| kept.is_old(now)) {
@@ -154,48 +156,48 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<Kept>, Error> {
-        let newest = files(directory, EXTENSION)?.into_iter().next_back();
-        let newest = newest.and_then(|path| Kept::open(&path));
+    pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<JournalEntry>, Error> {
+        let newest = list_files(directory, ENTRY_EXTENSION)?.into_iter().next_back();
+        let newest = newest.and_then(|path| JournalEntry::open(&path));
         Ok(newest.filter(|kept| !kept.is_old(now)))
     }
 
     /// The cuts in a directory, without locking or changing the journal. `None` if the directory cannot be listed.
-    pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<LogView> {
-        let paths = files(directory, EXTENSION).ok()?;
-        let kept = paths.iter().filter_map(|path| Kept::open(path)).collect();
-        Some(LogView { timeline, kept, next: None })
+    pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<JournalView> {
+        let paths = list_files(directory, ENTRY_EXTENSION).ok()?;
+        let kept = paths.iter().filter_map(|path| JournalEntry::open(path)).collect();
+        Some(JournalView { timeline, entries: kept, next: None })
     }
 
     /// Whether the changes in a journal directory were written to `archive`, by this host or
     /// another. Does not take the lock.
     #[must_use]
-    pub fn is_of(directory: &Path, archive: ArchiveId) -> bool {
-        let fed = directory.join(format!("{archive}.{MARK}"));
-        fed.exists() || beside(directory, archive).exists()
+    pub fn belongs_to(directory: &Path, archive: ArchiveId) -> bool {
+        let fed = directory.join(format!("{archive}.{LINK_EXTENSION}"));
+        fed.exists() || standby_path(directory, archive).exists()
     }
 
     /// The timeline of `archive` that this journal continues. Set once this host has written a base
     /// backup to it, and until the cluster's history is found to have changed.
     #[must_use]
-    pub fn feeds(&self, archive: ArchiveId) -> Option<TimelineId> {
-        let text = std::fs::read_to_string(self.mark(archive)).ok()?;
-        parse_mark(&text).filter(|(_, until)| until.is_none()).map(|(timeline, _)| timeline)
+    pub fn linked_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
+        let text = std::fs::read_to_string(self.link_path(archive)).ok()?;
+        parse_link(&text).filter(|(_, until)| until.is_none()).map(|(timeline, _)| timeline)
     }
 
     /// The timeline of `archive` that this journal continued only up to a revision, and that
     /// revision. Later revisions may belong to another history.
     #[must_use]
-    pub fn fed_until(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
-        let text = std::fs::read_to_string(self.mark(archive)).ok()?;
-        let (timeline, until) = parse_mark(&text)?;
+    pub fn link_limit(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
+        let text = std::fs::read_to_string(self.link_path(archive)).ok()?;
+        let (timeline, until) = parse_link(&text)?;
         Some((timeline, until?))
     }
 
     /// The revisions up to which cuts must still be written to archives that were unreachable.
-    fn waiting(&self) -> Result<BTreeSet<Revision>, Error> {
-        let marks = files(&self.directory, MARK)?.into_iter();
-        let until = marks.filter_map(|path| parse_mark(&std::fs::read_to_string(path).ok()?)?.1);
+    fn pending_limits(&self) -> Result<BTreeSet<Revision>, Error> {
+        let marks = list_files(&self.directory, LINK_EXTENSION)?.into_iter();
+        let until = marks.filter_map(|path| parse_link(&std::fs::read_to_string(path).ok()?)?.1);
         Ok(until.collect())
     }
 
@@ -203,9 +205,9 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn feed(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
-        self.put(&self.mark(archive), format!("{timeline}\n").as_bytes())?;
-        self.has_begun(archive)
+    pub fn link(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
+        self.write_state_file(&self.link_path(archive), format!("{timeline}\n").as_bytes())?;
+        self.mark_timeline_started(archive)
     }
 
     /// Records that the first base backup of the new timeline exists. Later base backups are
@@ -213,8 +215,8 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn has_begun(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        remove_if_there(&self.left(archive))
+    pub fn mark_timeline_started(&mut self, archive: ArchiveId) -> Result<(), Error> {
+        remove_if_exists(&self.abandoned_path(archive))
     }
 
     /// Records that the cluster has left `timeline`, so that the next base backup in `archive`
@@ -222,27 +224,33 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn leave(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
-        self.put(&self.left(archive), format!("{timeline}\n").as_bytes())
+    pub fn abandon_timeline(
+        &mut self,
+        archive: ArchiveId,
+        timeline: TimelineId,
+    ) -> Result<(), Error> {
+        self.write_state_file(&self.abandoned_path(archive), format!("{timeline}\n").as_bytes())
     }
 
-    /// Calls [`Self::leave`] for every archive that this journal's changes were written to.
+    /// Calls [`Self::abandon_timeline`] for every archive that this journal's changes were written to.
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn leave_all(&mut self) -> Result<(), Error> {
-        self.fed()?.into_iter().try_for_each(|(archive, timeline)| self.leave(archive, timeline))
+    pub fn abandon_all_timelines(&mut self) -> Result<(), Error> {
+        self.linked_timelines()?
+            .into_iter()
+            .try_for_each(|(archive, timeline)| self.abandon_timeline(archive, timeline))
     }
 
     /// The timeline of `archive` that the cluster has left, unless this host has written a base
     /// backup since. Another host may already have started the next timeline.
     #[must_use]
-    pub fn has_left(&self, archive: ArchiveId) -> Option<TimelineId> {
-        TimelineId::parse(std::fs::read_to_string(self.left(archive)).ok()?.trim())
+    pub fn abandoned_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
+        TimelineId::parse(std::fs::read_to_string(self.abandoned_path(archive)).ok()?.trim())
     }
 
-    fn left(&self, archive: ArchiveId) -> PathBuf {
-        self.directory.join(format!("{archive}.{LEFT}"))
+    fn abandoned_path(&self, archive: ArchiveId) -> PathBuf {
+        self.directory.join(format!("{archive}.{ABANDONED_EXTENSION}"))
     }
 
     /// Records that another host writes the same changes to `timeline` in `archive`. The first
@@ -251,11 +259,15 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn stand_by(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
-        let path = beside(&self.directory, archive);
+    pub fn link_as_standby(
+        &mut self,
+        archive: ArchiveId,
+        timeline: TimelineId,
+    ) -> Result<(), Error> {
+        let path = standby_path(&self.directory, archive);
         match path.exists() {
             true => Ok(()),
-            false => self.put(&path, format!("{timeline}\n").as_bytes()),
+            false => self.write_state_file(&path, format!("{timeline}\n").as_bytes()),
         }
     }
 
@@ -263,8 +275,8 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn feed_not(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        remove_if_there(&self.mark(archive))
+    pub fn unlink(&mut self, archive: ArchiveId) -> Result<(), Error> {
+        remove_if_exists(&self.link_path(archive))
     }
 
     /// Withholds future cuts from each archive until its next base backup. Existing cuts may still
@@ -272,34 +284,36 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn feed_no_further(&mut self) -> Result<(), Error> {
-        let Some(until) = self.last() else { return self.feed_none() };
-        for path in files(&self.directory, MARK)? {
-            let text = std::fs::read_to_string(&path).map_err(|error| at(&path, &error))?;
-            if let Some((timeline, None)) = parse_mark(&text) {
-                self.put(&path, format!("{timeline} {until}\n").as_bytes())?;
+    pub fn limit_all_links(&mut self) -> Result<(), Error> {
+        let Some(until) = self.last() else { return self.unlink_all() };
+        for path in list_files(&self.directory, LINK_EXTENSION)? {
+            let text =
+                std::fs::read_to_string(&path).map_err(|error| spool_error(&path, &error))?;
+            if let Some((timeline, None)) = parse_link(&text) {
+                self.write_state_file(&path, format!("{timeline} {until}\n").as_bytes())?;
             }
         }
         Ok(())
     }
 
-    /// Like [`Self::feed_no_further`] for one archive, in which another host now writes a different
+    /// Like [`Self::limit_all_links`] for one archive, in which another host now writes a different
     /// timeline.
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn feed_one_no_further(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        match self.feeds(archive).zip(self.last()) {
-            Some((timeline, until)) => {
-                self.put(&self.mark(archive), format!("{timeline} {until}\n").as_bytes())
-            }
+    pub fn limit_link(&mut self, archive: ArchiveId) -> Result<(), Error> {
+        match self.linked_timeline(archive).zip(self.last()) {
+            Some((timeline, until)) => self.write_state_file(
+                &self.link_path(archive),
+                format!("{timeline} {until}\n").as_bytes(),
+            ),
             None => Ok(()),
         }
     }
 
-    fn feed_none(&mut self) -> Result<(), Error> {
-        for path in files(&self.directory, MARK)? {
-            std::fs::remove_file(&path).map_err(|error| at(&path, &error))?;
+    fn unlink_all(&mut self) -> Result<(), Error> {
+        for path in list_files(&self.directory, LINK_EXTENSION)? {
+            std::fs::remove_file(&path).map_err(|error| spool_error(&path, &error))?;
         }
         Ok(())
     }
@@ -308,7 +322,7 @@ impl Journal {
     /// of users and roles.
     #[must_use]
     pub fn auth(&self) -> Option<(bool, u64)> {
-        let text = std::fs::read_to_string(self.directory.join(AUTH)).ok()?;
+        let text = std::fs::read_to_string(self.directory.join(AUTH_FILE)).ok()?;
         let (enabled, revision) = text.trim().split_once(' ')?;
         Some((enabled.parse().ok()?, revision.parse().ok()?))
     }
@@ -317,63 +331,66 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn know_auth(&mut self, (enabled, revision): (bool, u64)) -> Result<(), Error> {
-        self.put(&self.directory.join(AUTH), format!("{enabled} {revision}\n").as_bytes())
+    pub fn set_auth(&mut self, (enabled, revision): (bool, u64)) -> Result<(), Error> {
+        self.write_state_file(
+            &self.directory.join(AUTH_FILE),
+            format!("{enabled} {revision}\n").as_bytes(),
+        )
     }
 
     /// Writes a small state file, deleting the oldest cuts if the disk is full. If that does not
     /// free enough space, the file is removed. A restarted capture then lacks this state and takes
     /// a base backup.
-    fn put(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+    fn write_state_file(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let part = path.with_extension("part");
         loop {
             let written = std::fs::write(&part, bytes).and_then(|()| std::fs::rename(&part, path));
             match written {
-                Err(error) if is_full(&error) && self.has_files() => self.forget_oldest()?,
-                Err(error) if is_full(&error) => {
-                    remove_if_there(&part)?;
-                    return remove_if_there(path);
+                Err(error) if is_disk_full(&error) && self.has_files() => self.evict_oldest()?,
+                Err(error) if is_disk_full(&error) => {
+                    remove_if_exists(&part)?;
+                    return remove_if_exists(path);
                 }
-                written => return written.map_err(|error| at(path, &error)),
+                written => return written.map_err(|error| spool_error(path, &error)),
             }
         }
     }
 
-    fn mark(&self, archive: ArchiveId) -> PathBuf {
-        self.directory.join(format!("{archive}.{MARK}"))
+    fn link_path(&self, archive: ArchiveId) -> PathBuf {
+        self.directory.join(format!("{archive}.{LINK_EXTENSION}"))
     }
 
     /// The ID that identifies this journal's owner in writer claims. Created on first use.
     ///
     /// # Errors
     /// [`Error::Spool`]; [`Error::Machine`] if random bytes are unavailable.
-    pub fn writer(&self) -> Result<ObjectId, Error> {
-        let path = self.directory.join(WRITER);
-        let there = std::fs::read_to_string(&path).ok();
-        if let Some(id) = there.and_then(|text| ObjectId::parse(text.trim())) {
+    pub fn writer_id(&self) -> Result<ObjectId, Error> {
+        let path = self.directory.join(WRITER_FILE);
+        let existing = std::fs::read_to_string(&path).ok();
+        if let Some(id) = existing.and_then(|text| ObjectId::parse(text.trim())) {
             return Ok(id);
         }
         let id = object::random_id()?;
-        std::fs::write(&path, format!("{id}\n")).map_err(|error| at(&path, &error))?;
+        std::fs::write(&path, format!("{id}\n")).map_err(|error| spool_error(&path, &error))?;
         Ok(id)
     }
 
     /// The first revision in the journal.
     #[must_use]
     pub fn first(&self) -> Option<Revision> {
-        self.kept.front().map(|kept| kept.first)
+        self.entries.front().map(|kept| kept.first)
     }
 
     /// The last revision in the journal.
     #[must_use]
     pub fn last(&self) -> Option<Revision> {
-        self.kept.back().map(|kept| kept.last)
+        self.entries.back().map(|kept| kept.last)
     }
 
     /// The first revision from which the journal has no gap up to its end.
     #[must_use]
-    pub fn unbroken(&self) -> Option<Revision> {
-        let mut kept = self.kept.iter().rev();
+    pub fn contiguous_start(&self) -> Option<Revision> {
+        let mut kept = self.entries.iter().rev();
         let newest = kept.next()?.first;
         Some(
             kept.fold((newest, true), |(first, goes_on), before| {
@@ -386,8 +403,8 @@ impl Journal {
 
     /// The newest cut in the journal.
     #[must_use]
-    pub fn newest(&self) -> Option<&Kept> {
-        self.kept.back()
+    pub fn newest(&self) -> Option<&JournalEntry> {
+        self.entries.back()
     }
 
     /// The directory that holds the journal's files.
@@ -398,9 +415,9 @@ impl Journal {
 
     /// The cut that contains `revision`.
     #[must_use]
-    pub fn having(&self, revision: Revision) -> Option<&Kept> {
-        let place = self.kept.partition_point(|kept| kept.last < revision);
-        self.kept.get(place).filter(|kept| kept.first <= revision)
+    pub fn entry_containing(&self, revision: Revision) -> Option<&JournalEntry> {
+        let place = self.entries.partition_point(|kept| kept.last < revision);
+        self.entries.get(place).filter(|kept| kept.first <= revision)
     }
 
     /// Appends a cut. If it overlaps the last cut, the journal is cleared first. The oldest cuts
@@ -409,22 +426,26 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn add(&mut self, cut: &Cut) -> Result<(), Error> {
+    pub fn add(&mut self, cut: &PendingSegment) -> Result<(), Error> {
         if self.last().is_some_and(|last| cut.first <= last) {
             self.clear()?;
         }
         let kept = loop {
-            match Kept::write(&self.directory, cut) {
+            match JournalEntry::write(&self.directory, cut) {
                 Ok(kept) => break kept,
-                Err((_, error)) if is_full(&error) && self.has_files() => self.forget_oldest()?,
-                Err((path, error)) if is_full(&error) => break Kept::in_memory(path, cut),
-                Err((path, error)) => return Err(at(&path, &error)),
+                Err((_, error)) if is_disk_full(&error) && self.has_files() => {
+                    self.evict_oldest()?
+                }
+                Err((path, error)) if is_disk_full(&error) => {
+                    break JournalEntry::in_memory(path, cut);
+                }
+                Err((path, error)) => return Err(spool_error(&path, &error)),
             }
         };
         self.bytes += kept.bytes;
-        self.kept.push_back(kept);
-        while self.is_too_much() && self.kept.len() > 1 {
-            self.forget_oldest()?;
+        self.entries.push_back(kept);
+        while self.is_over_limit() && self.entries.len() > 1 {
+            self.evict_oldest()?;
         }
         Ok(())
     }
@@ -435,23 +456,25 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn forget_old(&mut self, settled: Revision, now: Moment) -> Result<(), Error> {
-        let is_old = |kept: &Kept| now.0.saturating_sub(kept.state.0) >= 2 * GRACE;
-        while self.kept.len() > 1
-            && self.kept.front().is_some_and(|kept| kept.last <= settled && is_old(kept))
+    pub fn evict_old(&mut self, settled: Revision, now: Moment) -> Result<(), Error> {
+        let is_old =
+            |kept: &JournalEntry| now.0.saturating_sub(kept.state_at.0) >= 2 * GRACE_PERIOD_MS;
+        while self.entries.len() > 1
+            && self.entries.front().is_some_and(|kept| kept.last <= settled && is_old(kept))
         {
-            self.forget_oldest()?;
+            self.evict_oldest()?;
         }
         Ok(())
     }
 
     fn has_files(&self) -> bool {
-        self.kept.iter().any(|kept| kept.memory.is_none())
+        self.entries.iter().any(|kept| kept.memory.is_none())
     }
 
-    fn is_too_much(&self) -> bool {
-        let in_memory = self.kept.iter().filter(|kept| kept.memory.is_some());
-        self.bytes > self.bytes_max || in_memory.map(|kept| kept.bytes).sum::<u64>() > MEMORY_MAX
+    fn is_over_limit(&self) -> bool {
+        let in_memory = self.entries.iter().filter(|kept| kept.memory.is_some());
+        self.bytes > self.max_bytes
+            || in_memory.map(|kept| kept.bytes).sum::<u64>() > MAX_MEMORY_BYTES
     }
 
     /// Whether the newest cut is only in memory because the disk was full.
@@ -460,8 +483,8 @@ impl Journal {
         self.newest().is_some_and(|kept| kept.memory.is_some())
     }
 
-    fn forget_oldest(&mut self) -> Result<(), Error> {
-        let Some(oldest) = self.kept.pop_front() else { return Ok(()) };
+    fn evict_oldest(&mut self) -> Result<(), Error> {
+        let Some(oldest) = self.entries.pop_front() else { return Ok(()) };
         self.bytes -= oldest.bytes;
         oldest.remove()
     }
@@ -471,11 +494,11 @@ impl Journal {
     /// # Errors
     /// [`Error::Spool`].
     pub fn clear(&mut self) -> Result<(), Error> {
-        self.feed_none()?;
-        for path in files(&self.directory, BESIDE)? {
-            remove_if_there(&path)?;
+        self.unlink_all()?;
+        for path in list_files(&self.directory, STANDBY_EXTENSION)? {
+            remove_if_exists(&path)?;
         }
-        while let Some(kept) = self.kept.pop_front() {
+        while let Some(kept) = self.entries.pop_front() {
             kept.remove()?;
         }
         self.bytes = 0;
@@ -488,28 +511,29 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`]. This journal is unchanged after an error.
-    pub fn set_aside(&mut self, directory: &Path, now: Moment) -> Result<Self, Error> {
-        let next = directory.with_extension(NEXT);
+    pub fn rotate_to(&mut self, directory: &Path, now: Moment) -> Result<Self, Error> {
+        let next = directory.with_extension(NEXT_EXTENSION);
         for old in [directory, &next] {
             match std::fs::remove_dir_all(old) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(at(old, &error));
+                    return Err(spool_error(old, &error));
                 }
                 _ => {}
             }
         }
-        let begun = self.begin_next(&next, now).inspect_err(|_| _ = std::fs::remove_dir_all(&next));
+        let begun =
+            self.create_successor(&next, now).inspect_err(|_| _ = std::fs::remove_dir_all(&next));
         let mut begun = begun?;
         let own = self.directory.clone();
         let moved = std::fs::rename(&own, directory).and_then(|()| {
             let begins = std::fs::rename(&next, &own);
             begins.inspect_err(|_| _ = std::fs::rename(directory, &own))
         });
-        moved.map_err(|error| at(&own, &error))?;
+        moved.map_err(|error| spool_error(&own, &error))?;
         begun.directory = own;
         let mut aside = std::mem::replace(self, begun);
         directory.clone_into(&mut aside.directory);
-        for kept in &mut aside.kept {
+        for kept in &mut aside.entries {
             kept.path = directory.join(kept.path.file_name().unwrap_or_default()).into();
         }
         Ok(aside)
@@ -517,13 +541,13 @@ impl Journal {
 
     /// Creates an empty journal that keeps the writer ID, the authentication status and the
     /// timelines that were left.
-    fn begin_next(&self, directory: &Path, now: Moment) -> Result<Self, Error> {
-        let next = Self::open(directory, self.bytes_max, now)?;
-        let mut small = files(&self.directory, LEFT)?;
-        small.extend([WRITER, AUTH].map(|name| self.directory.join(name)));
+    fn create_successor(&self, directory: &Path, now: Moment) -> Result<Self, Error> {
+        let next = Self::open(directory, self.max_bytes, now)?;
+        let mut small = list_files(&self.directory, ABANDONED_EXTENSION)?;
+        small.extend([WRITER_FILE, AUTH_FILE].map(|name| self.directory.join(name)));
         for path in small.iter().filter(|path| path.exists()) {
             let to = directory.join(path.file_name().unwrap_or_default());
-            std::fs::copy(path, &to).map_err(|error| at(&to, &error))?;
+            std::fs::copy(path, &to).map_err(|error| spool_error(&to, &error))?;
         }
         Ok(next)
     }
@@ -533,27 +557,27 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn fed(&self) -> Result<BTreeMap<ArchiveId, TimelineId>, Error> {
+    pub fn linked_timelines(&self) -> Result<BTreeMap<ArchiveId, TimelineId>, Error> {
         // This host's own entries come last, so that they take precedence.
-        let marks = files(&self.directory, BESIDE)?.into_iter();
-        let marks = marks.chain(files(&self.directory, MARK)?);
+        let marks = list_files(&self.directory, STANDBY_EXTENSION)?.into_iter();
+        let marks = marks.chain(list_files(&self.directory, LINK_EXTENSION)?);
         let parse = |path: PathBuf| {
             let archive = ArchiveId::parse(path.file_stem()?.to_str()?)?;
-            Some((archive, parse_mark(&std::fs::read_to_string(path).ok()?)?.0))
+            Some((archive, parse_link(&std::fs::read_to_string(path).ok()?)?.0))
         };
         Ok(marks.filter_map(parse).collect())
     }
 
     /// A view of the cuts up to revision `last`, for writing a base backup to `timeline`.
     #[must_use]
-    pub fn view(&self, timeline: TimelineId, last: Revision) -> LogView {
-        let kept = self.kept.iter().filter(|kept| kept.first <= last).cloned().collect();
-        let next = self.kept.iter().find(|kept| kept.last > last).cloned();
-        LogView { timeline, kept, next }
+    pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
+        let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
+        let next = self.entries.iter().find(|kept| kept.last > last).cloned();
+        JournalView { timeline, entries: kept, next }
     }
 }
 
-impl Kept {
+impl JournalEntry {
     /// Whether the cut is only in memory because the disk was full.
     pub(super) fn is_in_memory(&self) -> bool {
         self.memory.is_some()
@@ -566,11 +590,11 @@ impl Kept {
     }
 
     /// Writes a cut to a new file. The file is removed on failure.
-    fn write(directory: &Path, cut: &Cut) -> Result<Self, (Arc<Path>, io::Error)> {
+    fn write(directory: &Path, cut: &PendingSegment) -> Result<Self, (Arc<Path>, io::Error)> {
         let (first, last) = (cut.first, cut.last);
-        let name = format!("{:020}-{:020}.{EXTENSION}", first.get(), last.get());
+        let name = format!("{:020}-{:020}.{ENTRY_EXTENSION}", first.get(), last.get());
         let path: Arc<Path> = directory.join(name).into();
-        let mut head = Vec::with_capacity(HEAD);
+        let mut head = Vec::with_capacity(HEADER_LEN);
         head.extend_from_slice(MAGIC);
         for number in [first.get(), last.get()] {
             head.extend_from_slice(&number.to_le_bytes());
@@ -578,12 +602,12 @@ impl Kept {
         for number in [cut.records, cut.logical_bytes, cut.leases] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        head.extend_from_slice(&cut.state.0.to_le_bytes());
-        let Witness { cluster, member, term } = cut.witness;
+        head.extend_from_slice(&cut.state_at.0.to_le_bytes());
+        let SourceMember { cluster, member, term } = cut.source;
         for number in [cluster.0, member.0, term.0, cut.content.len() as u64] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        let digest = Domain::Table.digest(&[&head, &cut.content]);
+        let digest = DigestDomain::Table.digest(&[&head, &cut.content]);
         // Write the content without copying it: it may be many megabytes, and capture is blocked
         // meanwhile.
         let parts: [&[u8]; 3] = [&head, &cut.content, &digest];
@@ -591,27 +615,27 @@ impl Kept {
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
         // The file is not synced: changes lost in a crash are recovered from a snapshot. See
-        // [`Kept::sync`].
+        // [`JournalEntry::sync`].
         let write = |mut file: File| parts.iter().try_for_each(|part| file.write_all(part));
         if let Err(error) = file.and_then(write) {
             let _ = std::fs::remove_file(&path);
             return Err((path, error));
         }
-        Ok(Self::of(path, cut))
+        Ok(Self::new(path, cut))
     }
 
-    fn in_memory(path: Arc<Path>, cut: &Cut) -> Self {
-        Self { memory: Some(Arc::new(cut.clone())), ..Self::of(path, cut) }
+    fn in_memory(path: Arc<Path>, cut: &PendingSegment) -> Self {
+        Self { memory: Some(Arc::new(cut.clone())), ..Self::new(path, cut) }
     }
 
-    fn of(path: Arc<Path>, cut: &Cut) -> Self {
+    fn new(path: Arc<Path>, cut: &PendingSegment) -> Self {
         Self {
             path,
             first: cut.first,
             last: cut.last,
             records: cut.records,
-            state: cut.state,
-            witness: cut.witness,
+            state_at: cut.state_at,
+            source: cut.source,
             logical_bytes: cut.logical_bytes,
             leases: cut.leases,
             bytes: cut.content.len() as u64,
@@ -623,36 +647,36 @@ impl Kept {
     /// keys were erased.
     #[must_use]
     pub fn is_old(&self, now: Moment) -> bool {
-        now.0.saturating_sub(self.state.0) >= GRACE
+        now.0.saturating_sub(self.state_at.0) >= GRACE_PERIOD_MS
     }
 
     /// Reads the header of a journal file. Returns `None` if the file is invalid or has the wrong
     /// size.
     fn open(path: &Path) -> Option<Self> {
-        let mut head = [0; HEAD];
+        let mut head = [0; HEADER_LEN];
         let mut file = File::open(path).ok()?;
         file.read_exact(&mut head).ok()?;
         let kept = Self::parse(path, &head).ok()?;
-        let len = (HEAD + DIGEST) as u64;
+        let len = (HEADER_LEN + DIGEST_LEN) as u64;
         let whole = file.metadata().ok()?.len() == len.saturating_add(kept.bytes);
         Some(kept).filter(|_| whole)
     }
 
-    fn parse(path: &Path, head: &[u8]) -> Result<Self, FormatFault> {
-        let mut cursor = Cursor::new(head, WHAT);
+    fn parse(path: &Path, head: &[u8]) -> Result<Self, FormatError> {
+        let mut cursor = Cursor::new(head, ERROR_SUBJECT);
         if cursor.array()? != *MAGIC {
-            return Err(FormatFault::NotOurs);
+            return Err(FormatError::BadMagic);
         }
         let mut number = || cursor.array().map(u64::from_le_bytes);
-        let mut next = || -> Result<Revision, FormatFault> {
+        let mut next = || -> Result<Revision, FormatError> {
             let revision = Revision::new(number()?.cast_signed());
-            revision.ok_or(FormatFault::Senseless { what: WHAT })
+            revision.ok_or(FormatError::Invalid { what: ERROR_SUBJECT })
         };
         let (first, last) = (next()?, next()?);
         let (records, logical_bytes, leases) = (number()?, number()?, number()?);
         let state = Moment(number()?.cast_signed());
         let (cluster, member) = (ClusterId(number()?), MemberId(number()?));
-        let witness = Witness { cluster, member, term: RaftTerm(number()?) };
+        let witness = SourceMember { cluster, member, term: RaftTerm(number()?) };
         let (path, bytes) = (path.into(), number()?);
         match first <= last {
             true => Ok(Self {
@@ -660,21 +684,21 @@ impl Kept {
                 first,
                 last,
                 records,
-                state,
-                witness,
+                state_at: state,
+                source: witness,
                 logical_bytes,
                 leases,
                 bytes,
                 memory: None,
             }),
-            false => Err(FormatFault::Senseless { what: WHAT }),
+            false => Err(FormatError::Invalid { what: ERROR_SUBJECT }),
         }
     }
 
     /// Opens the cut's file, so that it stays readable if the journal is moved. `None` if there is
     /// no file.
     #[must_use]
-    pub fn file(&self) -> Option<File> {
+    pub fn open_file(&self) -> Option<File> {
         File::open(&self.path).ok()
     }
 
@@ -682,43 +706,43 @@ impl Kept {
     ///
     /// # Errors
     /// [`Error::Journal`].
-    pub fn read(&self) -> Result<Cut, Error> {
-        self.read_from(self.file())
+    pub fn read(&self) -> Result<PendingSegment, Error> {
+        self.read_from(self.open_file())
     }
 
-    /// Reads and verifies the cut from a handle returned by [`Self::file`].
+    /// Reads and verifies the cut from a handle returned by [`Self::open_file`].
     ///
     /// # Errors
     /// [`Error::Journal`].
-    pub fn read_from(&self, file: Option<File>) -> Result<Cut, Error> {
+    pub fn read_from(&self, file: Option<File>) -> Result<PendingSegment, Error> {
         if let Some(cut) = &self.memory {
-            return Ok(Cut::clone(cut));
+            return Ok(PendingSegment::clone(cut));
         }
-        let damaged = |fault| self.damaged(&fault);
+        let damaged = |fault| self.corrupt(&fault);
         let mut bytes = Vec::new();
         let read = file.ok_or(io::ErrorKind::NotFound.into());
         let read = read.and_then(|mut file| file.read_to_end(&mut bytes));
-        read.map_err(|error: io::Error| self.damaged(&error))?;
-        let end = bytes.len().checked_sub(DIGEST).filter(|end| *end >= HEAD);
-        let end = end.ok_or_else(|| damaged(FormatFault::Ends { what: WHAT }))?;
+        read.map_err(|error: io::Error| self.corrupt(&error))?;
+        let end = bytes.len().checked_sub(DIGEST_LEN).filter(|end| *end >= HEADER_LEN);
+        let end = end.ok_or_else(|| damaged(FormatError::Truncated { what: ERROR_SUBJECT }))?;
         let (whole, digest) = bytes.split_at(end);
-        if Domain::Table.digest(&[whole]) != *digest {
-            return Err(damaged(FormatFault::Digest { what: WHAT }));
+        if DigestDomain::Table.digest(&[whole]) != *digest {
+            return Err(damaged(FormatError::DigestMismatch { what: ERROR_SUBJECT }));
         }
         if Self::parse(&self.path, whole).map_err(damaged)? != *self {
-            return Err(damaged(FormatFault::Foreign));
+            return Err(damaged(FormatError::BodyMismatch));
         }
         // Trim in place, because the content may be many megabytes.
         bytes.truncate(end);
-        bytes.drain(..HEAD);
-        Ok(Cut {
+        bytes.drain(..HEADER_LEN);
+        Ok(PendingSegment {
             first: self.first,
             last: self.last,
             records: self.records,
             logical_bytes: self.logical_bytes,
             leases: self.leases,
-            state: self.state,
-            witness: self.witness,
+            state_at: self.state_at,
+            source: self.source,
             content: bytes,
         })
     }
@@ -727,10 +751,10 @@ impl Kept {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub(crate) fn seen(&self, revision: Revision) -> Result<Option<Moment>, Error> {
+    pub(crate) fn received_at(&self, revision: Revision) -> Result<Option<Moment>, Error> {
         let cut = self.read()?;
-        let (notes, _) = segment::parse(&cut.content).map_err(|fault| self.damaged(&fault))?;
-        Ok(notes.times.of(revision).map(|seen| seen.at))
+        let (meta, _) = segment::parse(&cut.content).map_err(|error| self.corrupt(&error))?;
+        Ok(meta.times.time_of(revision).map(|seen| seen.at))
     }
 
     /// The records of the cut's last revision.
@@ -751,12 +775,12 @@ impl Kept {
 
     fn records_from(&self, first: Revision) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
         let cut = self.read()?;
-        let find = || -> Result<_, FormatFault> {
+        let find = || -> Result<_, FormatError> {
             let (_, content) = segment::parse(&cut.content)?;
-            let run = Run::parse_index(content)?;
+            let run = RunIndex::parse_index(content)?;
             let mut found = Vec::new();
             for (range, entry) in run.blocks().filter(|(_, it)| it.last.revision >= first) {
-                let mut records = Run::open(content, &range, entry)?;
+                let mut records = RunIndex::open_block(content, &range, entry)?;
                 while let Some(key) = records.advance() {
                     if key.revision >= first {
                         found.push((key, records.value().to_vec()));
@@ -765,48 +789,48 @@ impl Kept {
             }
             Ok(found)
         };
-        find().map_err(|fault| self.damaged(&fault))
+        find().map_err(|error| self.corrupt(&error))
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(super) fn damaged(&self, why: &dyn std::fmt::Display) -> Error {
+    pub(super) fn corrupt(&self, why: &dyn std::fmt::Display) -> Error {
         Error::Journal { path: self.path.display().to_string(), cause: why.to_string() }
     }
 
     fn remove(&self) -> Result<(), Error> {
-        remove_if_there(&self.path)
+        remove_if_exists(&self.path)
     }
 }
 
 /// Parses a `.feeds` file: the timeline, and the last revision to write to it if there is a limit.
-fn parse_mark(text: &str) -> Option<(TimelineId, Option<Revision>)> {
+fn parse_link(text: &str) -> Option<(TimelineId, Option<Revision>)> {
     let Some((timeline, until)) = text.trim().split_once(' ') else {
         return Some((TimelineId::parse(text.trim())?, None));
     };
     Some((TimelineId::parse(timeline)?, Some(Revision::new(until.parse().ok()?)?)))
 }
 
-fn beside(directory: &Path, archive: ArchiveId) -> PathBuf {
-    directory.join(format!("{archive}.{BESIDE}"))
+fn standby_path(directory: &Path, archive: ArchiveId) -> PathBuf {
+    directory.join(format!("{archive}.{STANDBY_EXTENSION}"))
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-fn remove_if_there(path: &Path) -> Result<(), Error> {
+fn remove_if_exists(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(path, &error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(spool_error(path, &error)),
         _ => Ok(()),
     }
 }
 
 /// The files with this extension in a directory, sorted by name.
-fn files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> {
-    let failed = |error: io::Error| at(directory, &error);
+fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> {
+    let failed = |error: io::Error| spool_error(directory, &error);
     let mut paths = Vec::new();
     for found in std::fs::read_dir(directory).map_err(failed)? {
         let path = found.map_err(failed)?.path();
@@ -818,45 +842,49 @@ fn files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> {
     Ok(paths)
 }
 
-fn at(path: &Path, error: &io::Error) -> Error {
+fn spool_error(path: &Path, error: &io::Error) -> Error {
     Error::Spool { path: path.display().to_string(), cause: error.to_string() }
 }
 
 /// A view of the journal for writing a base backup. Segments that were written from these cuts can
 /// be compared without reading the archive.
 #[derive(Clone, Debug)]
-pub struct LogView {
+pub struct JournalView {
     /// The timeline that the cuts belong to.
     pub timeline: TimelineId,
-    kept: Vec<Kept>,
+    entries: Vec<JournalEntry>,
     /// The first cut with revisions after the view's last revision.
-    pub(crate) next: Option<Kept>,
+    pub(crate) next: Option<JournalEntry>,
 }
 
-impl LogView {
+impl JournalView {
     /// The first revision from which the journal has no gap up to `last`.
-    pub(crate) fn unbroken_before(&self, last: Revision) -> Option<Revision> {
-        let mut runs = self.kept.chunk_by(|one, next| one.last.later(1) == Some(next.first));
+    pub(crate) fn contiguous_start(&self, last: Revision) -> Option<Revision> {
+        let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
         let run =
             runs.find(|run| run.iter().any(|kept| (kept.first..=kept.last).contains(&last)))?;
         run.first().map(|kept| kept.first)
     }
 
     /// Contiguous cuts that cover a range of revisions. The first and last may extend beyond it.
-    pub(crate) fn around(&self, first: Revision, last: Revision) -> Option<&[Kept]> {
-        let begin = self.kept.partition_point(|kept| kept.last < first);
-        let end = self.kept.partition_point(|kept| kept.first <= last);
-        let pieces = self.kept.get(begin..end)?;
+    pub(crate) fn entries_covering(
+        &self,
+        first: Revision,
+        last: Revision,
+    ) -> Option<&[JournalEntry]> {
+        let begin = self.entries.partition_point(|kept| kept.last < first);
+        let end = self.entries.partition_point(|kept| kept.first <= last);
+        let pieces = self.entries.get(begin..end)?;
         let goes_on = pieces.is_sorted_by(|one, next| one.last.later(1) == Some(next.first));
         let ends = (pieces.first()?.first <= first, pieces.last()?.last >= last);
         (goes_on && ends == (true, true)).then_some(pieces)
     }
 
     /// The contiguous cuts that cover exactly this range of revisions. Empty if there are none.
-    pub(crate) fn pieces(&self, first: Revision, last: Revision) -> &[Kept] {
-        let begin = self.kept.partition_point(|kept| kept.first < first);
-        let end = self.kept.partition_point(|kept| kept.last <= last);
-        let pieces = self.kept.get(begin..end).unwrap_or_default();
+    pub(crate) fn exact_entries(&self, first: Revision, last: Revision) -> &[JournalEntry] {
+        let begin = self.entries.partition_point(|kept| kept.first < first);
+        let end = self.entries.partition_point(|kept| kept.last <= last);
+        let pieces = self.entries.get(begin..end).unwrap_or_default();
         let goes_on = pieces.windows(2).all(|pair| match pair {
             [one, next] => one.last.later(1) == Some(next.first),
             _ => true,

@@ -7,11 +7,11 @@
 //! Invariants: segments of different epochs are never merged, journal data never replaces segments
 //! written by another host, and a merged segment is never removed if it is the only copy.
 
-use super::cut::{Cut, Cutter, Witness};
-use super::journal::{Kept, LogView};
-use super::writer::{Turn, Written};
+use super::cut::{PendingSegment, SegmentBuilder, SourceMember};
+use super::journal::{JournalEntry, JournalView};
+use super::writer::{WriterTenure, WrittenSegment};
 use crate::error::Error;
-use crate::format::header::{Facts, Moment};
+use crate::format::header::{Moment, ObjectFacts};
 use crate::index::is_large;
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
@@ -21,14 +21,14 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// Extra bytes reserved for a merged segment, so that its buffer does not grow during encryption.
-const MARGIN: usize = 1 << 20;
+const BUFFER_MARGIN_BYTES: usize = 1 << 20;
 /// Delay before retrying a merge after a storage failure, in milliseconds.
-const PATIENCE: i64 = 60_000;
+const RETRY_DELAY_MS: i64 = 60_000;
 
 /// Tracks the segments written from a journal and their merge levels.
 #[derive(Debug, Default)]
-pub struct Merging {
-    stretches: Vec<Stretch>,
+pub struct MergeScheduler {
+    candidates: Vec<MergeCandidate>,
     /// No merge is attempted before this time.
     not_before: Option<Moment>,
     is_signed: bool,
@@ -36,31 +36,31 @@ pub struct Merging {
 
 /// A segment together with the journal cuts that it was written from.
 #[derive(Clone, Debug)]
-struct Stretch {
+struct MergeCandidate {
     /// The segment. Its level is also raised when it had no neighbour to merge with.
     segment: SegmentEntry,
     /// The time of the segment's last revision.
     at: Moment,
     /// The journal cuts that hold the same revisions.
-    kept: Vec<Kept>,
+    entries: Vec<JournalEntry>,
 }
 
-impl Stretch {
+impl MergeCandidate {
     /// Returns `None` if the journal lacks the cuts, or holds any in memory, where they would be
     /// pinned for a day.
-    fn of(segment: SegmentEntry, kept: Vec<Kept>) -> Option<Self> {
-        let at = kept.last()?.state;
-        kept.iter().all(|kept| !kept.is_in_memory()).then_some(Self { segment, at, kept })
+    fn new(segment: SegmentEntry, kept: Vec<JournalEntry>) -> Option<Self> {
+        let at = kept.last()?.state_at;
+        kept.iter().all(|kept| !kept.is_in_memory()).then_some(Self { segment, at, entries: kept })
     }
 
-    fn written(written: &Written, kept: Vec<Kept>) -> Option<Self> {
-        Self::of(SegmentEntry::named(&written.name, written.bytes)?, kept)
+    fn from_written(written: &WrittenSegment, kept: Vec<JournalEntry>) -> Option<Self> {
+        Self::new(SegmentEntry::from_name(&written.name, written.bytes)?, kept)
     }
 }
 
 /// A group of segments to merge into one.
 #[derive(Clone, Debug)]
-pub struct Merge {
+pub struct MergeJob {
     epoch: Epoch,
     level: u8,
     first: Revision,
@@ -68,12 +68,12 @@ pub struct Merge {
     /// The total size of the input segments in bytes.
     bytes: u64,
     /// The journal cuts of each input segment.
-    parts: Vec<Vec<Kept>>,
+    parts: Vec<Vec<JournalEntry>>,
     /// The object names of the input segments.
     names: Vec<String>,
 }
 
-impl Merge {
+impl MergeJob {
     /// Whether the merge needs tens of megabytes of memory.
     #[must_use]
     pub fn is_large(&self) -> bool {
@@ -81,8 +81,10 @@ impl Merge {
     }
 
     /// Returns `None` for fewer than two segments.
-    fn of(group: &[Stretch]) -> Option<Self> {
-        let [Stretch { segment: first, .. }, .., Stretch { segment: last, .. }] = group else {
+    fn from_group(group: &[MergeCandidate]) -> Option<Self> {
+        let [MergeCandidate { segment: first, .. }, .., MergeCandidate { segment: last, .. }] =
+            group
+        else {
             return None;
         };
         Some(Self {
@@ -91,26 +93,26 @@ impl Merge {
             first: first.first,
             last: last.last,
             bytes: group.iter().map(|stretch| stretch.segment.bytes).sum(),
-            parts: group.iter().map(|stretch| stretch.kept.clone()).collect(),
+            parts: group.iter().map(|stretch| stretch.entries.clone()).collect(),
             names: group.iter().map(|stretch| stretch.segment.name.clone()).collect(),
         })
     }
 
     /// Builds the merged cut from the journal.
-    fn cut(&self) -> Result<Cut, Error> {
-        let room = usize::try_from(self.bytes).unwrap_or_default() + MARGIN;
-        let mut cutter = Cutter::merging(self.first, room);
-        self.parts.iter().flatten().try_for_each(|kept| cutter.add_cut(&kept.read()?))?;
+    fn build_segment(&self) -> Result<PendingSegment, Error> {
+        let room = usize::try_from(self.bytes).unwrap_or_default() + BUFFER_MARGIN_BYTES;
+        let mut cutter = SegmentBuilder::for_merge(self.first, room);
+        self.parts.iter().flatten().try_for_each(|kept| cutter.add_segment(&kept.read()?))?;
         let last = self.parts.iter().flatten().next_back().ok_or(Error::Panicked)?;
-        cutter.cut(last.witness, last.state)
+        cutter.take_segment(last.source, last.state_at)
     }
 }
 
-impl Merging {
+impl MergeScheduler {
     /// Registers a segment that was written from a journal cut.
-    pub fn wrote(&mut self, kept: Kept, written: Written) {
+    pub fn record_segment(&mut self, kept: JournalEntry, written: WrittenSegment) {
         self.is_signed = written.is_signed;
-        self.stretches.extend(Stretch::written(&written, vec![kept]));
+        self.candidates.extend(MergeCandidate::from_written(&written, vec![kept]));
     }
 
     /// Finds unmerged segments of earlier epochs whose cuts are still in the journal. A restarted
@@ -118,64 +120,75 @@ impl Merging {
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn find_left(&mut self, Merger { turn }: &Merger, log: &LogView) -> Result<(), Error> {
+    pub fn load_unmerged(
+        &mut self,
+        Merger { tenure: turn }: &Merger,
+        log: &JournalView,
+    ) -> Result<(), Error> {
         self.is_signed = turn.is_signed();
-        let living = turn.living()?;
+        let living = turn.live_segments()?;
         let merged: BTreeSet<_> = superseded(&living).into_iter().map(|it| &it.0.name).collect();
         let is_left = |it: &&SegmentEntry| it.epoch < turn.epoch && !merged.contains(&it.name);
         let left = living.iter().filter(is_left);
-        let stretch =
-            |it: &SegmentEntry| Stretch::of(it.clone(), log.pieces(it.first, it.last).to_vec());
+        let stretch = |it: &SegmentEntry| {
+            MergeCandidate::new(it.clone(), log.exact_entries(it.first, it.last).to_vec())
+        };
         let mut left: Vec<_> = left.filter_map(stretch).collect();
         left.sort_by_key(|stretch| (stretch.segment.epoch, stretch.segment.first));
-        self.stretches.splice(0..0, left);
+        self.candidates.splice(0..0, left);
         Ok(())
     }
 
     /// The next merge that is due, given that all changes before `until` are written. While an
     /// archive catches up, `until` must lag the current time, or each segment would be treated as
     /// the only one of its period.
-    pub fn due(&mut self, until: Moment) -> Option<Merge> {
+    pub fn next_due(&mut self, until: Moment) -> Option<MergeJob> {
         if self.not_before.is_some_and(|moment| until < moment) {
             return None;
         }
         loop {
-            self.stretches.retain(|stretch| stretch.segment.level < merge::LAST);
-            let log: Vec<_> = self.stretches.iter().map(|it| (&it.segment, it.at)).collect();
+            self.candidates.retain(|stretch| stretch.segment.level < merge::LAST_LEVEL);
+            let log: Vec<_> = self.candidates.iter().map(|it| (&it.segment, it.at)).collect();
             let places = merge::next(&log, until, self.is_signed)?;
-            match self.stretches.get_mut(places)? {
+            match self.candidates.get_mut(places)? {
                 [alone] => alone.segment.level += 1,
-                group => return Merge::of(group),
+                group => return MergeJob::from_group(group),
             }
         }
     }
 
     /// Records the result of a merge. A storage failure is retried later. After any other failure,
     /// such as missing cuts or an erasure, the segments stay unmerged.
-    pub fn done(&mut self, merge: &Merge, result: Result<Written, Error>, now: Moment) {
-        let is_of = |stretch: &Stretch| merge.names.contains(&stretch.segment.name);
-        let Some(at) = self.stretches.iter().position(is_of) else { return };
+    pub fn record_result(
+        &mut self,
+        merge: &MergeJob,
+        result: Result<WrittenSegment, Error>,
+        now: Moment,
+    ) {
+        let is_of = |stretch: &MergeCandidate| merge.names.contains(&stretch.segment.name);
+        let Some(at) = self.candidates.iter().position(is_of) else { return };
         if let Err(Error::Store(_)) = result {
-            self.not_before = Some(Moment(now.0.saturating_add(PATIENCE)));
+            self.not_before = Some(Moment(now.0.saturating_add(RETRY_DELAY_MS)));
             return;
         }
         // Forget unmergeable segments, which would block their neighbours at the next level.
-        self.stretches.retain(|stretch| !is_of(stretch));
-        let merged =
-            result.ok().and_then(|written| Stretch::written(&written, merge.parts.concat()));
-        self.stretches.splice(at..at, merged);
+        self.candidates.retain(|stretch| !is_of(stretch));
+        let merged = result
+            .ok()
+            .and_then(|written| MergeCandidate::from_written(&written, merge.parts.concat()));
+        self.candidates.splice(at..at, merged);
     }
 }
 
 /// Merges the segments of the current epoch and of earlier epochs.
 #[derive(Clone, Debug)]
 pub struct Merger {
-    turn: Turn,
+    tenure: WriterTenure,
 }
 
 impl Merger {
-    pub(super) fn new(turn: Turn) -> Self {
-        Self { turn }
+    pub(super) fn new(turn: WriterTenure) -> Self {
+        Self { tenure: turn }
     }
 
     /// Builds and writes a merged segment. Needs memory for one copy of the result and a few
@@ -184,24 +197,28 @@ impl Merger {
     /// # Errors
     /// [`Error::Journal`] if the journal lacks the cuts or has different ones; [`Error::Vanished`]
     /// if an input was erased concurrently; [`Error::Overtaken`]; [`Error::Store`].
-    pub fn merge(&self, merge: &Merge, now: impl Fn() -> Moment) -> Result<Written, Error> {
-        self.turn.check()?;
-        if merge.epoch != self.turn.epoch {
-            self.check_is_of_journal(merge)?;
+    pub fn merge(
+        &self,
+        merge: &MergeJob,
+        now: impl Fn() -> Moment,
+    ) -> Result<WrittenSegment, Error> {
+        self.tenure.check()?;
+        if merge.epoch != self.tenure.epoch {
+            self.check_written_from_journal(merge)?;
         }
         // Do not recreate data that a prune is about to delete.
-        if let Some(object) = self.turn.pruned(&merge.names)? {
+        if let Some(object) = self.tenure.first_marked(&merge.names)? {
             return Err(Error::Vanished { object });
         }
-        let cut = Cow::Owned(merge.cut()?);
-        let merged = self.turn.create((merge.level, merge.epoch), cut, now())?;
+        let cut = Cow::Owned(merge.build_segment()?);
+        let merged = self.tenure.create((merge.level, merge.epoch), cut, now())?;
         // An erasure searches again after writing its mark, so either it finds the merged segment
         // or this check finds the mark.
-        if let Some(object) = self.turn.gone(&merge.names)? {
-            if !self.has_others(merge)? {
+        if let Some(object) = self.tenure.first_missing(&merge.names)? {
+            if !self.is_covered_without_merge(merge)? {
                 return Ok(merged);
             }
-            self.turn.remove(&merged.name)?;
+            self.tenure.remove(&merged.name)?;
             return Err(Error::Vanished { object });
         }
         Ok(merged)
@@ -209,8 +226,8 @@ impl Merger {
 
     /// Whether the log covers the range without the merged segment. It does not if this host
     /// stalled and a prune deleted the inputs because the merged segment existed.
-    fn has_others(&self, merge: &Merge) -> Result<bool, Error> {
-        let living = self.turn.living()?;
+    fn is_covered_without_merge(&self, merge: &MergeJob) -> Result<bool, Error> {
+        let living = self.tenure.live_segments()?;
         let is_other = |it: &&SegmentEntry| {
             it.epoch == merge.epoch && (it.level < merge.level || it.is_redacted())
         };
@@ -219,16 +236,16 @@ impl Merger {
 
     /// Checks that segments of an earlier epoch were written from this journal. Another host may
     /// have cut the log at the same revisions, but its timestamps would differ.
-    fn check_is_of_journal(&self, merge: &Merge) -> Result<(), Error> {
-        let headers = self.turn.headers(&merge.names)?;
+    fn check_written_from_journal(&self, merge: &MergeJob) -> Result<(), Error> {
+        let headers = self.tenure.headers(&merge.names)?;
         for (header, pieces) in headers.into_iter().zip(&merge.parts) {
-            let Facts { records, state, cluster, member, term, .. } = header?.facts;
+            let ObjectFacts { records, state_at: state, cluster, member, term, .. } = header?.facts;
             let Some(last) = pieces.last() else { continue };
             let kept: u64 = pieces.iter().map(|kept| kept.records).sum();
-            let latest = pieces.iter().map(|kept| kept.state).max();
-            let told = (records, Some(state), Witness { cluster, member, term });
-            if told != (kept, latest, last.witness) {
-                return Err(last.damaged(
+            let latest = pieces.iter().map(|kept| kept.state_at).max();
+            let told = (records, Some(state), SourceMember { cluster, member, term });
+            if told != (kept, latest, last.source) {
+                return Err(last.corrupt(
                     &"the archive already has a change-log segment for these revisions, and that \
                       segment was not written from this local journal",
                 ));

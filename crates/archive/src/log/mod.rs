@@ -10,8 +10,8 @@ mod merge;
 mod rows;
 mod writer;
 
-pub use cut::{Change, Cut, Cutter, Witness};
-pub use journal::{Journal, Kept, LogView};
-pub use merge::{Merge, Merger, Merging};
-pub(crate) use rows::{LogFound, LogRange, LogRows, LogSource, Stored};
-pub use writer::{Activity, Claim, LogEnd, LogWriter, Signs, Written};
+pub use cut::{Change, PendingSegment, SegmentBuilder, SourceMember};
+pub use journal::{Journal, JournalEntry, JournalView};
+pub use merge::{MergeJob, MergeScheduler, Merger};
+pub(crate) use rows::{LogRows, LogSource, LogSummary, ReadableLogRange, StoredSegment};
+pub use writer::{Claim, LivenessWriter, LogEnd, LogWriter, WriterActivity, WrittenSegment};

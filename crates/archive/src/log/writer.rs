@@ -4,18 +4,20 @@
 //! previous writer finds that claim after its next segment. It must not count that segment as
 //! written, because the new writer may have listed the log before the segment appeared.
 
-use super::cut::{Cut, Witness};
+use super::cut::{PendingSegment, SourceMember};
 use super::merge::Merger;
-use crate::archive::{Archive, BaseEntry, FORMAT, JSON_MAX, Listing, from_json, shown, to_json};
+use crate::archive::{
+    Archive, BaseEntry, FORMAT_VERSION, Listing, MAX_JSON_BYTES, format_time, from_json, to_json,
+};
 use crate::error::Error;
-use crate::format::header::{Facts, Header, Moment};
-use crate::format::{Kind, ObjectId, TimelineId};
+use crate::format::header::{Header, Moment, ObjectFacts};
+use crate::format::{ObjectId, ObjectKind, TimelineId};
 use crate::names::{self, Epoch, SegmentName};
 use crate::object;
-use crate::plan::cover::{SegmentEntry, reach};
+use crate::plan::cover::{SegmentEntry, cover_from};
 use crate::prune;
-use crate::store::StoreFaultKind;
-use crate::tail::{Erased, headers};
+use crate::store::StoreErrorKind;
+use crate::tail::{ErasedObjects, headers};
 use rekindle_etcd::{ClusterId, RaftIndex, Revision};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -23,7 +25,7 @@ use std::collections::BTreeSet;
 
 /// The number of recent claims to keep. A stalled writer with an older epoch finds that its own
 /// claim is gone.
-const CLAIMS: u64 = 16;
+const RETAINED_CLAIMS: u64 = 16;
 
 /// The contents of `writers/<epoch>.json`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,11 +54,11 @@ pub struct Claim {
 /// An observation of the current writer. The writer is alive if two observations at different times
 /// differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Activity {
+pub struct WriterActivity {
     /// The claim with the highest epoch, if any.
     pub claim: Option<Claim>,
     /// The names of that epoch's latest segments and liveness markers.
-    signs: Vec<String>,
+    recent_objects: Vec<String>,
     /// The first revision of those segments.
     first: Revision,
     timeline: TimelineId,
@@ -75,34 +77,34 @@ pub struct LogEnd {
     pub last: Revision,
     /// Whether part of the log after the base backup is missing or was erased. That part must not
     /// be rewritten from a journal, so only a new base backup can advance the archive.
-    pub has_hole: bool,
+    pub has_gap: bool,
     /// The last captured revision, if it precedes the base backup, for example after a separate
     /// `save`. The revisions in between may still be written from a journal. `None` if any of them
     /// was erased.
-    pub followed: Option<Revision>,
+    pub last_captured: Option<Revision>,
 }
 
 /// Writes the change log of a timeline for as long as its claim is the newest.
 #[derive(Debug)]
 pub struct LogWriter {
-    turn: Turn,
+    tenure: WriterTenure,
     /// The last segment created, while it is not yet confirmed as part of the log.
-    created: Option<((Revision, Revision, Moment), Written)>,
+    unconfirmed: Option<((Revision, Revision, Moment), WrittenSegment)>,
     /// The name of the latest heartbeat segment.
-    beat: Option<String>,
+    last_heartbeat: Option<String>,
 }
 
 /// Writes liveness markers, which show that the writer is running while it writes no segments.
 #[derive(Debug)]
-pub struct Signs {
-    turn: Turn,
+pub struct LivenessWriter {
+    tenure: WriterTenure,
     /// The name of the latest marker.
     last: Option<String>,
 }
 
 /// One writer's epoch on the change log of a timeline.
 #[derive(Clone, Debug)]
-pub(super) struct Turn {
+pub(super) struct WriterTenure {
     archive: Archive,
     timeline: TimelineId,
     pub(super) epoch: Epoch,
@@ -116,7 +118,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`]. Also fails if the location no longer holds this archive.
     pub fn log_end(&self, cluster: ClusterId) -> Result<Option<LogEnd>, Error> {
-        self.check_place()?;
+        self.check_location()?;
         let listing = self.list()?;
         match self.current_timeline(&listing, cluster)? {
             Some(current) => self.timeline_end(&listing, current),
@@ -133,18 +135,18 @@ impl Archive {
         listing: &Listing,
         timeline: TimelineId,
     ) -> Result<Option<LogEnd>, Error> {
-        let of_it = |base: &&BaseEntry| base.header.facts.timeline == timeline;
-        let Some(newest) = listing.bases.iter().rev().find(of_it) else { return Ok(None) };
+        let matching = |base: &&BaseEntry| base.header.facts.timeline == timeline;
+        let Some(newest) = listing.bases.iter().rev().find(matching) else { return Ok(None) };
         let facts = &newest.header.facts;
-        let (timeline, base, base_at) = (facts.timeline, facts.last, facts.state);
-        let erased = Erased::read(self)?;
-        let stock = self.stock(std::iter::once(timeline))?;
-        let living = erased.living_log(&stock, timeline);
-        let reached = base.later(1).map(|next| reach(&living, next)).unwrap_or_default();
+        let (timeline, base, base_at) = (facts.timeline, facts.last, facts.state_at);
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(timeline))?;
+        let living = erased.live_segments(&inventory, timeline);
+        let reached = base.later(1).map(|next| cover_from(&living, next)).unwrap_or_default();
         let last = reached.last().map_or(base, |piece| piece.to);
         let names: BTreeSet<_> = living.iter().map(|segment| &segment.name).collect();
         let is_erased = |it: &SegmentEntry| it.last > base && !names.contains(&it.name);
-        let has_hole = stock.log(timeline).iter().any(is_erased)
+        let has_hole = inventory.log(timeline).iter().any(is_erased)
             || living.iter().any(|it| !it.is_empty() && it.last > last);
         let is_followed = |it: &&SegmentEntry| it.epoch != Epoch::NONE && !it.is_empty();
         let followed = living.iter().filter(is_followed).map(|segment| segment.last).max();
@@ -152,20 +154,27 @@ impl Archive {
         // Journals still hold records that were erased from a later base backup or segment, and
         // must not restore them.
         let is_whole = |end: &Revision| {
-            let bases = listing.bases.iter().filter(of_it).map(|base| &base.header.facts);
-            let log = stock.log(timeline).iter().filter(|it| it.last > *end);
-            bases.filter(|base| base.last > *end).all(|base| !base.erased)
+            let bases = listing.bases.iter().filter(matching).map(|base| &base.header.facts);
+            let log = inventory.log(timeline).iter().filter(|it| it.last > *end);
+            bases.filter(|base| base.last > *end).all(|base| !base.has_erased)
                 && log.into_iter().all(|it| !it.is_redacted() && names.contains(&it.name))
         };
         let followed = followed.filter(is_whole);
-        Ok(Some(LogEnd { timeline, base, base_at, last, has_hole, followed }))
+        Ok(Some(LogEnd {
+            timeline,
+            base,
+            base_at,
+            last,
+            has_gap: has_hole,
+            last_captured: followed,
+        }))
     }
 
     /// Observes the current writer of a timeline's log.
     ///
     /// # Errors
-    /// [`Error::Store`], [`Error::TooNew`].
-    pub fn activity(&self, timeline: TimelineId) -> Result<Activity, Error> {
+    /// [`Error::Store`], [`Error::UnsupportedVersion`].
+    pub fn activity(&self, timeline: TimelineId) -> Result<WriterActivity, Error> {
         self.activity_from(timeline, |_| Revision::default())
     }
 
@@ -174,7 +183,7 @@ impl Archive {
     ///
     /// # Errors
     /// As [`Self::activity`].
-    pub fn activity_since(&self, before: &Activity) -> Result<Activity, Error> {
+    pub fn activity_since(&self, before: &WriterActivity) -> Result<WriterActivity, Error> {
         self.activity_from(before.timeline, |claim| match *claim == before.claim {
             true => before.first,
             false => Revision::default(),
@@ -185,20 +194,20 @@ impl Archive {
         &self,
         timeline: TimelineId,
         first: impl FnOnce(&Option<Claim>) -> Revision,
-    ) -> Result<Activity, Error> {
+    ) -> Result<WriterActivity, Error> {
         let claim = self.newest_claim(timeline)?;
         let (epoch, first) =
             (claim.as_ref().map(|claim| claim.epoch).unwrap_or_default(), first(&claim));
-        let after = names::written_before(timeline, epoch, first);
-        let listed = self.store().list_behind(&names::written(timeline), &after)?;
+        let after = names::unmerged_list_start(timeline, epoch, first);
+        let listed = self.store().list_after(&names::unmerged_dir(timeline), &after)?;
         let named = listed.into_iter().filter_map(|it| Some((names::parse_segment(&it.name)?, it)));
         let mut segments: Vec<_> = named.filter(|(segment, _)| segment.epoch == epoch).collect();
         let first = segments.iter().map(|(segment, _)| segment.first).max().unwrap_or(first);
         segments.retain(|(segment, _)| segment.first == first);
         let signs = self.store().list(&names::claims(timeline))?.into_iter();
-        let signs = signs.filter(|it| names::parse_sign(&it.name) == Some(epoch));
+        let signs = signs.filter(|it| names::parse_liveness_marker(&it.name) == Some(epoch));
         let signs = segments.into_iter().map(|(_, it)| it).chain(signs).map(|it| it.name).collect();
-        Ok(Activity { claim, signs, first, timeline })
+        Ok(WriterActivity { claim, recent_objects: signs, first, timeline })
     }
 
     fn newest_claim(&self, timeline: TimelineId) -> Result<Option<Claim>, Error> {
@@ -218,7 +227,7 @@ impl Archive {
 
     fn read_claim(&self, timeline: TimelineId, epoch: Epoch) -> Result<Claim, Error> {
         let name = names::claim(timeline, epoch);
-        let bytes = self.store().read(&name, JSON_MAX)?;
+        let bytes = self.store().read(&name, MAX_JSON_BYTES)?;
         let object = self.store().full_name(&name);
         let file: ClaimFile = from_json(&object, &bytes)?;
         let writer = ObjectId::parse(&file.writer);
@@ -237,7 +246,7 @@ impl Archive {
     /// Claims the next epoch. The caller must list the log only after this call.
     ///
     /// # Errors
-    /// [`Error::Overtaken`] if another writer claimed the epoch first; [`Error::Store`].
+    /// [`Error::WriterSuperseded`] if another writer claimed the epoch first; [`Error::Store`].
     pub fn claim(
         &self,
         timeline: TimelineId,
@@ -246,44 +255,44 @@ impl Archive {
         now: Moment,
     ) -> Result<LogWriter, Error> {
         self.check_writable()?;
-        self.check_place()?;
+        self.check_location()?;
         let listed = self.store().list(&names::claims(timeline))?;
         let newest = listed.iter().filter_map(|it| names::parse_claim(&it.name)).max();
         let epoch = newest.unwrap_or_default().next().ok_or(Error::Panicked)?;
         let file = ClaimFile {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             requires: Vec::new(),
             timeline: timeline.to_string(),
             epoch: epoch.0,
             writer: writer.to_string(),
             host: host.to_owned(),
-            claimed: shown(now),
+            claimed: format_time(now),
         };
         match self.store().create(&names::claim(timeline, epoch), to_json(&file)) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => {
-                Err(self.overtaken(timeline, epoch))
+            Err(error) if error.kind == StoreErrorKind::Exists => {
+                Err(self.superseded_error(timeline, epoch))
             }
             created => {
                 created?;
                 // Remove old claims and the liveness markers of earlier writers.
                 let is_over = |name: &str| {
                     let claimed = names::parse_claim(name);
-                    names::parse_sign(name).is_some()
-                        || claimed.is_some_and(|it| it.0.saturating_add(CLAIMS) <= epoch.0)
+                    names::parse_liveness_marker(name).is_some()
+                        || claimed.is_some_and(|it| it.0.saturating_add(RETAINED_CLAIMS) <= epoch.0)
                 };
                 for over in listed.iter().filter(|it| is_over(&it.name)) {
                     let _ = self.store().remove(&over.name);
                 }
-                let turn = Turn { archive: self.clone(), timeline, epoch, writer };
-                Ok(LogWriter { turn, created: None, beat: None })
+                let turn = WriterTenure { archive: self.clone(), timeline, epoch, writer };
+                Ok(LogWriter { tenure: turn, unconfirmed: None, last_heartbeat: None })
             }
         }
     }
 
-    fn overtaken(&self, timeline: TimelineId, epoch: Epoch) -> Error {
+    fn superseded_error(&self, timeline: TimelineId, epoch: Epoch) -> Error {
         let host = self.read_claim(timeline, epoch).map(|claim| claim.host);
         let host = host.unwrap_or_else(|_| "an unknown host".to_owned());
-        Error::Overtaken { place: self.store().place().to_owned(), host }
+        Error::WriterSuperseded { place: self.store().location().to_owned(), host }
     }
 }
 
@@ -291,31 +300,31 @@ impl LogWriter {
     /// The timeline whose log this writer writes.
     #[must_use]
     pub fn timeline(&self) -> TimelineId {
-        self.turn.timeline
+        self.tenure.timeline
     }
 
     /// Writes a cut as a segment. The segment is durably part of the log only if this call
     /// succeeds. After a storage failure, the same cut may be appended again.
     ///
     /// # Errors
-    /// [`Error::Overtaken`]; [`Error::KeysChanged`], in which case nothing was written;
+    /// [`Error::WriterSuperseded`]; [`Error::KeysChanged`], in which case nothing was written;
     /// [`Error::Store`].
-    pub fn append(&mut self, cut: &Cut, now: Moment) -> Result<Written, Error> {
-        let own = (cut.first, cut.last, cut.state);
-        let created = self.created.take().filter(|(created, _)| *created == own);
+    pub fn append(&mut self, cut: &PendingSegment, now: Moment) -> Result<WrittenSegment, Error> {
+        let own = (cut.first, cut.last, cut.state_at);
+        let created = self.unconfirmed.take().filter(|(created, _)| *created == own);
         let written = match created {
             // The earlier attempt may have written under the mount point while the file system was
             // unmounted.
-            Some((_, created)) if self.turn.is_there(&created.name)? => created,
-            _ => self.turn.create((0, self.turn.epoch), Cow::Borrowed(cut), now)?,
+            Some((_, created)) if self.tenure.exists(&created.name)? => created,
+            _ => self.tenure.create((0, self.tenure.epoch), Cow::Borrowed(cut), now)?,
         };
-        self.created = Some((own, written.clone()));
-        self.check_turn()?;
-        self.created = None;
+        self.unconfirmed = Some((own, written.clone()));
+        self.check_claim()?;
+        self.unconfirmed = None;
         // The new segment supersedes the previous heartbeat.
         let beat = cut.is_empty().then(|| written.name.clone());
-        if let Some(before) = std::mem::replace(&mut self.beat, beat) {
-            let _ = self.turn.archive.store().remove(&before);
+        if let Some(before) = std::mem::replace(&mut self.last_heartbeat, beat) {
+            let _ = self.tenure.archive.store().remove(&before);
         }
         Ok(written)
     }
@@ -323,35 +332,35 @@ impl LogWriter {
     /// Returns a handle that shows other hosts that this writer is alive, even during a slow
     /// upload.
     #[must_use]
-    pub fn signs(&self) -> Signs {
-        Signs { turn: self.turn.clone(), last: None }
+    pub fn liveness_writer(&self) -> LivenessWriter {
+        LivenessWriter { tenure: self.tenure.clone(), last: None }
     }
 
     /// Checks that no newer claim exists. Also checks this writer's own claim, because after an
     /// unmount the directory under the mount point accepts all writes.
     ///
     /// # Errors
-    /// [`Error::Overtaken`]; [`Error::ClaimGone`]; [`Error::Store`] if the claims cannot be read.
-    pub fn check_turn(&self) -> Result<(), Error> {
-        self.turn.check()
+    /// [`Error::WriterSuperseded`]; [`Error::ClaimMissing`]; [`Error::Store`] if the claims cannot be read.
+    pub fn check_claim(&self) -> Result<(), Error> {
+        self.tenure.check()
     }
 
     /// Returns a merger for the segments of this epoch and of earlier ones.
     #[must_use]
     pub fn merger(&self) -> Merger {
-        Merger::new(self.turn.clone())
+        Merger::new(self.tenure.clone())
     }
 }
 
-impl Signs {
+impl LivenessWriter {
     /// Writes a liveness marker and removes the previous one.
     ///
     /// # Errors
-    /// [`Error::Overtaken`]; [`Error::ClaimGone`]; [`Error::Store`].
-    pub fn show(&mut self) -> Result<(), Error> {
-        let Turn { archive, timeline, epoch, .. } = &self.turn;
-        let name = names::sign(*timeline, *epoch, object::random_id()?);
-        self.turn.check()?;
+    /// [`Error::WriterSuperseded`]; [`Error::ClaimMissing`]; [`Error::Store`].
+    pub fn write_marker(&mut self) -> Result<(), Error> {
+        let WriterTenure { archive, timeline, epoch, .. } = &self.tenure;
+        let name = names::liveness_marker(*timeline, *epoch, object::random_id()?);
+        self.tenure.check()?;
         archive.store().create(&name, Vec::new())?;
         if let Some(before) = self.last.replace(name) {
             let _ = archive.store().remove(&before);
@@ -360,14 +369,14 @@ impl Signs {
     }
 }
 
-impl Turn {
+impl WriterTenure {
     pub(super) fn is_signed(&self) -> bool {
         !self.archive.signers().is_empty()
     }
 
-    fn is_there(&self, name: &str) -> Result<bool, Error> {
+    fn exists(&self, name: &str) -> Result<bool, Error> {
         match self.archive.store().modified(name) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(false),
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
             looked => Ok(looked.map(|_| true)?),
         }
     }
@@ -377,13 +386,13 @@ impl Turn {
     pub(super) fn create(
         &self,
         (level, epoch): (u8, Epoch),
-        cut: Cow<'_, Cut>,
+        cut: Cow<'_, PendingSegment>,
         now: Moment,
-    ) -> Result<Written, Error> {
+    ) -> Result<WrittenSegment, Error> {
         self.archive.check_newest_keys()?;
-        let Witness { cluster, member, term } = cut.witness;
-        let facts = Facts {
-            kind: Kind::Segment,
+        let SourceMember { cluster, member, term } = cut.source;
+        let facts = ObjectFacts {
+            kind: ObjectKind::Segment,
             archive: self.archive.id(),
             timeline: self.timeline,
             id: object::random_id()?,
@@ -392,16 +401,16 @@ impl Turn {
             compact: None,
             term,
             index: RaftIndex::default(),
-            state: cut.state,
-            ended: now,
+            state_at: cut.state_at,
+            ended_at: now,
             records: cut.records,
             keys: cut.leases,
             logical_bytes: cut.logical_bytes,
             new_bytes: 0,
             cluster,
             member,
-            etcd: String::new(),
-            erased: false,
+            etcd_version: String::new(),
+            has_erased: false,
         };
         let built = match cut {
             Cow::Borrowed(cut) => object::build(&self.archive, &facts, &[&cut.content])?,
@@ -412,32 +421,32 @@ impl Turn {
         let name = names::segment(self.timeline, place, facts.id);
         let bytes = built.bytes.len() as u64;
         self.archive.store().create(&name, built.bytes)?;
-        Ok(Written { name, bytes, is_signed: self.is_signed() })
+        Ok(WrittenSegment { name, bytes, is_signed: self.is_signed() })
     }
 
     /// Lists the timeline's segments, except those that an erasure has marked for deletion.
-    pub(super) fn living(&self) -> Result<Vec<SegmentEntry>, Error> {
-        let erased = Erased::read(&self.archive)?;
-        let stock = self.archive.stock(std::iter::once(self.timeline))?;
-        Ok(erased.living_log(&stock, self.timeline))
+    pub(super) fn live_segments(&self) -> Result<Vec<SegmentEntry>, Error> {
+        let erased = ErasedObjects::read(&self.archive)?;
+        let inventory = self.archive.inventory(std::iter::once(self.timeline))?;
+        Ok(erased.live_segments(&inventory, self.timeline))
     }
 
     /// The first of `names` that is missing or was marked by an erasure.
-    pub(super) fn gone(&self, names: &[String]) -> Result<Option<String>, Error> {
-        let living = self.living()?;
+    pub(super) fn first_missing(&self, names: &[String]) -> Result<Option<String>, Error> {
+        let living = self.live_segments()?;
         let is_living = |name: &String| living.iter().any(|segment| segment.name == *name);
         Ok(names.iter().find(|name| !is_living(name)).cloned())
     }
 
     /// The first of `names` that is marked for deletion.
-    pub(super) fn pruned(&self, names: &[String]) -> Result<Option<String>, Error> {
+    pub(super) fn first_marked(&self, names: &[String]) -> Result<Option<String>, Error> {
         let marked = prune::marked_objects(&self.archive)?;
         Ok(names.iter().find(|name| marked.contains(*name)).cloned())
     }
 
     /// Reads the header of each named segment.
     pub(super) fn headers(&self, names: &[String]) -> Result<Vec<Result<Header, Error>>, Error> {
-        let living = self.living()?;
+        let living = self.live_segments()?;
         let named = |name: &String| {
             let found = living.iter().find(|segment| segment.name == *name);
             found.cloned().ok_or_else(|| Error::Vanished { object: name.clone() })
@@ -451,26 +460,26 @@ impl Turn {
 
     pub(super) fn check(&self) -> Result<(), Error> {
         let own = names::claim(self.timeline, self.epoch);
-        let gone = || Error::ClaimGone { object: self.archive.store().full_name(&own) };
+        let gone = || Error::ClaimMissing { object: self.archive.store().full_name(&own) };
         match self.archive.read_claim(self.timeline, self.epoch) {
             Ok(claim) if claim.writer == self.writer => {}
-            Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
-                return Err(fault.into());
+            Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
+                return Err(error.into());
             }
             _ => return Err(gone()),
         }
         let next = self.epoch.next().ok_or(Error::Panicked)?;
-        match self.archive.store().read(&names::claim(self.timeline, next), JSON_MAX) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(()),
-            Err(fault) if fault.kind != StoreFaultKind::TooLarge => Err(fault.into()),
-            _ => Err(self.archive.overtaken(self.timeline, next)),
+        match self.archive.store().read(&names::claim(self.timeline, next), MAX_JSON_BYTES) {
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(()),
+            Err(error) if error.kind != StoreErrorKind::TooLarge => Err(error.into()),
+            _ => Err(self.archive.superseded_error(self.timeline, next)),
         }
     }
 }
 
 /// A segment that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WrittenSegment {
     /// The object name, relative to the archive.
     pub(super) name: String,
     pub(super) is_signed: bool,

@@ -24,7 +24,7 @@ pub struct SegmentEntry {
 
 impl SegmentEntry {
     /// Parses an object name. Returns `None` if it is not a segment's name.
-    pub(crate) fn named(name: &str, bytes: u64) -> Option<Self> {
+    pub(crate) fn from_name(name: &str, bytes: u64) -> Option<Self> {
         let SegmentName { level, epoch, first, last } = names::parse_segment(name)?;
         Some(Self { name: name.to_owned(), bytes, level, epoch, first, last })
     }
@@ -42,7 +42,7 @@ impl SegmentEntry {
 
 /// The range of revisions to read from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece<'a> {
+pub(crate) struct SegmentSlice<'a> {
     pub segment: &'a SegmentEntry,
     /// The first revision to read.
     pub from: Revision,
@@ -55,8 +55,8 @@ pub(crate) fn cover<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
     last: Revision,
-) -> Result<Vec<Piece<'a>>, Revision> {
-    match go_on(segments, first, last) {
+) -> Result<Vec<SegmentSlice<'a>>, Revision> {
+    match cover_until_gap(segments, first, last) {
         (pieces, None) => Ok(pieces),
         (_, Some(missing)) => Err(missing),
     }
@@ -68,7 +68,7 @@ pub(crate) fn cover_earliest<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
     last: Revision,
-) -> Result<Vec<Piece<'a>>, Revision> {
+) -> Result<Vec<SegmentSlice<'a>>, Revision> {
     let touches = |it: &&SegmentEntry| !it.is_empty() && it.first <= last && it.last >= first;
     let segments: Vec<_> = segments.into_iter().filter(touches).collect();
     let turns: BTreeSet<_> = segments.iter().map(|segment| segment.epoch).collect();
@@ -84,20 +84,20 @@ pub(crate) fn cover_earliest<'a>(
 }
 
 /// The fewest segments that cover the revisions from `first` up to the first gap.
-pub(crate) fn reach(segments: &[SegmentEntry], first: Revision) -> Vec<Piece<'_>> {
-    go_on(segments, first, Revision::MAX).0
+pub(crate) fn cover_from(segments: &[SegmentEntry], first: Revision) -> Vec<SegmentSlice<'_>> {
+    cover_until_gap(segments, first, Revision::MAX).0
 }
 
 /// The first and last revision of each contiguous range that the segments cover, in order.
-pub(crate) fn ranges_of(
+pub(crate) fn contiguous_ranges(
     segments: &[SegmentEntry],
 ) -> impl Iterator<Item = (Revision, Revision)> + use<> {
     let spans = segments.iter().filter(|it| !it.is_empty());
-    merged(spans.map(|segment| (segment.first, segment.last)).collect()).into_iter()
+    merge_ranges(spans.map(|segment| (segment.first, segment.last)).collect()).into_iter()
 }
 
 /// Sorts ranges and joins those that overlap or are adjacent.
-pub(crate) fn merged(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Revision)> {
+pub(crate) fn merge_ranges(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Revision)> {
     spans.sort_unstable();
     let mut ranges: Vec<(Revision, Revision)> = Vec::new();
     for (first, end) in spans {
@@ -112,7 +112,7 @@ pub(crate) fn merged(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Rev
 }
 
 /// The revisions in `ranges` that are not in `others`. Both inputs must be sorted.
-pub(crate) fn only_in(
+pub(crate) fn subtract_ranges(
     ranges: &[(Revision, Revision)],
     others: &[(Revision, Revision)],
 ) -> Vec<(Revision, Revision)> {
@@ -136,11 +136,11 @@ pub(crate) fn only_in(
 /// Pairs each redundant segment with a merged segment of the same epoch that contains it. A segment
 /// rewritten by an erasure supersedes nothing, because base backups may need the original records.
 pub(crate) fn superseded(segments: &[SegmentEntry]) -> Vec<(&SegmentEntry, &SegmentEntry)> {
-    contained(segments.iter().filter(|segment| !segment.is_redacted()))
+    contained_pairs(segments.iter().filter(|segment| !segment.is_redacted()))
 }
 
 /// Pairs each segment with a segment of a higher level and the same epoch that contains it, if any.
-fn contained<'a>(
+fn contained_pairs<'a>(
     segments: impl Iterator<Item = &'a SegmentEntry>,
 ) -> Vec<(&'a SegmentEntry, &'a SegmentEntry)> {
     let mut in_order: Vec<_> = segments.filter(|segment| !segment.is_empty()).collect();
@@ -174,7 +174,7 @@ pub(crate) fn superseding(segments: &[SegmentEntry]) -> Vec<&SegmentEntry> {
 /// Selects one consistent version of a log: the one before an erasure if it is complete, otherwise
 /// the one after. Both exist during an erasure, and in a copy that was updated after one. Mixing an
 /// original put with its erased, empty delete would restore a deleted key.
-pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
+pub(crate) fn consistent_version(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
     let (mut renewed, whole): (Vec<_>, Vec<_>) =
         log.into_iter().partition(SegmentEntry::is_redacted);
     let is_whole = |it: &SegmentEntry| {
@@ -191,7 +191,7 @@ pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
     let newest = renewed.into_iter().map(|it| ((it.epoch, it.first, it.last), it));
     let newest: BTreeMap<_, _> = newest.collect();
     let mut log: Vec<_> = whole.into_iter().chain(newest.into_values()).collect();
-    let stale = contained(log.iter()).into_iter().filter(|(_, by)| by.is_redacted());
+    let stale = contained_pairs(log.iter()).into_iter().filter(|(_, by)| by.is_redacted());
     let stale: BTreeSet<_> = stale.map(|(segment, _)| segment.name.clone()).collect();
     log.retain(|segment| !stale.contains(&segment.name));
     log
@@ -199,11 +199,11 @@ pub(crate) fn unmixed(log: Vec<SegmentEntry>) -> Vec<SegmentEntry> {
 
 /// The fewest segments that cover a range up to its first gap, and the first missing revision, if
 /// any.
-fn go_on<'a>(
+fn cover_until_gap<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
     last: Revision,
-) -> (Vec<Piece<'a>>, Option<Revision>) {
+) -> (Vec<SegmentSlice<'a>>, Option<Revision>) {
     let mut by_first: Vec<_> = segments.into_iter().filter(|segment| !segment.is_empty()).collect();
     by_first.sort_by_key(|segment| segment.first);
     let mut waiting = by_first.into_iter().peekable();
@@ -212,7 +212,7 @@ fn go_on<'a>(
     let mut next = first;
     while next <= last {
         while let Some(segment) = waiting.next_if(|segment| segment.first <= next) {
-            if farthest.is_none_or(|there| segment.last > there.last) {
+            if farthest.is_none_or(|existing| segment.last > existing.last) {
                 farthest = Some(segment);
             }
         }
@@ -220,7 +220,7 @@ fn go_on<'a>(
             return (pieces, Some(next));
         };
         let to = segment.last.min(last);
-        pieces.push(Piece { segment, from: next, to });
+        pieces.push(SegmentSlice { segment, from: next, to });
         let Some(after) = to.later(1) else { break };
         next = after;
     }
@@ -263,7 +263,7 @@ mod tests {
         let segments = entries(segments);
         let got = match cover(&segments, revision(first), revision(last)) {
             Ok(pieces) => {
-                let shown = |piece: &Piece<'_>| {
+                let shown = |piece: &SegmentSlice<'_>| {
                     format!("{}:{}-{}", piece.segment.name, piece.from, piece.to)
                 };
                 pieces.iter().map(shown).collect::<Vec<_>>().join(" ")
@@ -274,10 +274,10 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_told_without_their_seams() {
+    fn adjacent_ranges_are_joined() {
         let told = |all: &[(i64, i64)]| {
             let shown = |(first, last): (Revision, Revision)| format!("{first}-{last}");
-            ranges_of(&entries(all)).map(shown).collect::<Vec<_>>().join(" ")
+            contiguous_ranges(&entries(all)).map(shown).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(told(&[(6, 9), (1, 5), (2, 3), (11, 12), (13, 12), (12, 20)]), "1-9 11-20");
         assert_eq!(told(&[(5, 4)]), "");
@@ -285,11 +285,11 @@ mod tests {
     }
 
     #[test]
-    fn what_only_some_have() {
+    fn subtracts_ranges() {
         let told = |all: &[(i64, i64)], others: &[(i64, i64)]| {
             let shown = |(first, last): &(Revision, Revision)| format!("{first}-{last}");
-            let ranges = |all| ranges_of(&entries(all)).collect::<Vec<_>>();
-            let only = only_in(&ranges(all), &ranges(others));
+            let ranges = |all| contiguous_ranges(&entries(all)).collect::<Vec<_>>();
+            let only = subtract_ranges(&ranges(all), &ranges(others));
             only.iter().map(shown).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(told(&[(1, 9)], &[]), "1-9");
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_merged_is_superseded_in_its_own_turn() {
+    fn merged_segment_supersedes_only_its_own_epoch() {
         let check = |all: &[(u8, u64, i64, i64)], want: &str| {
             let segments: Vec<_> = all.iter().map(named).collect();
             let found = superseded(&segments);
@@ -319,12 +319,12 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_read_from_before_an_erasure_or_from_after_it() {
+    fn original_and_erased_segments_are_not_mixed() {
         const NEW: u8 = names::REDACTED;
         let check = |all: &[(u8, u64, i64, i64)], want: &str| {
             let numbered = all.iter().map(named).enumerate();
             let log = numbered.map(|(id, it)| SegmentEntry { name: format!("{id}"), ..it });
-            let left = unmixed(log.collect()).into_iter().map(|segment| segment.name);
+            let left = consistent_version(log.collect()).into_iter().map(|segment| segment.name);
             assert_eq!(left.collect::<Vec<_>>().join(" "), want);
         };
         // The original log is complete, although its segments have different bounds.
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_or_what_is_missing_is_named() {
+    fn covers_range_or_reports_missing_revision() {
         check(&[(1, 10)], (1, 10), "1-10:1-10");
         check(&[(1, 10)], (4, 5), "1-10:4-5");
         check(&[(6, 10), (1, 5)], (1, 10), "1-5:1-5 6-10:6-10");
@@ -350,7 +350,7 @@ mod tests {
         check(&[(5, 6)], (3, 4), "no 3");
         let reached = |all: &[(i64, i64)], first| {
             let segments = entries(all);
-            reach(&segments, revision(first)).last().map(|piece| piece.to.get())
+            cover_from(&segments, revision(first)).last().map(|piece| piece.to.get())
         };
         assert_eq!(reached(&[(1, 5), (6, 9), (11, 12)], 3), Some(9));
         assert_eq!(reached(&[(1, 5)], 6), None);

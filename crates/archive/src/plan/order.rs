@@ -14,24 +14,24 @@ impl BaseEntry {
     /// same backup, the one with the most erased records sorts last, because the erasure was
     /// intended and also applies to the log.
     #[must_use]
-    pub fn position(&self) -> impl Ord + use<> {
+    pub fn sort_key(&self) -> impl Ord + use<> {
         let facts = &self.header.facts;
         // Of two duplicates, the one that prune keeps sorts last.
         let left = Reverse((facts.records, facts.logical_bytes, facts.id.0));
-        let by_clock = (facts.term == RaftTerm::default()).then_some(facts.state);
-        (facts.term, by_clock, facts.index, facts.state, facts.erased, left)
+        let by_clock = (facts.term == RaftTerm::default()).then_some(facts.state_at);
+        (facts.term, by_clock, facts.index, facts.state_at, facts.has_erased, left)
     }
 }
 
 /// Sorts base backups by time, oldest first. A backup's time is capped at the time of any backup
 /// that follows it in raft order.
 pub(crate) fn sort(bases: &mut Vec<BaseEntry>) {
-    bases.sort_by_cached_key(BaseEntry::position);
-    let (mut dated, mut behind) = (Vec::new(), BTreeMap::new());
+    bases.sort_by_cached_key(BaseEntry::sort_key);
+    let (mut dated, mut after) = (Vec::new(), BTreeMap::new());
     while let Some(base) = bases.pop() {
         let facts = &base.header.facts;
-        let at = behind.entry(facts.timeline).or_insert(facts.state);
-        *at = facts.state.min(*at);
+        let at = after.entry(facts.timeline).or_insert(facts.state_at);
+        *at = facts.state_at.min(*at);
         dated.push((*at, base));
     }
     // Keep the raft order for equal times.
@@ -44,23 +44,23 @@ pub(crate) fn sort(bases: &mut Vec<BaseEntry>) {
 mod tests {
     use super::*;
     use crate::format::header::Moment;
-    use crate::format::header::tests::some_facts;
-    use crate::format::{DIGEST, Generation, Header, Kind, TimelineId};
+    use crate::format::header::tests::sample_facts;
+    use crate::format::{DIGEST_LEN, Generation, Header, ObjectKind, TimelineId};
     use rekindle_etcd::RaftIndex;
 
     /// Asserts the sorted order of base backups, each given as timeline, raft index and time.
     #[track_caller]
     fn check(bases: &[(u8, u64, i64)], want: &[&str]) {
-        check_in(RaftTerm(4), bases, want);
+        check_with_term(RaftTerm(4), bases, want);
     }
 
     #[track_caller]
-    fn check_in(term: RaftTerm, bases: &[(u8, u64, i64)], want: &[&str]) {
+    fn check_with_term(term: RaftTerm, bases: &[(u8, u64, i64)], want: &[&str]) {
         let entry = |(timeline, index, state): &(u8, u64, i64)| {
-            let mut facts = some_facts(Kind::Base);
+            let mut facts = sample_facts(ObjectKind::Base);
             (facts.timeline, facts.term) = (TimelineId([*timeline; 16]), term);
-            (facts.index, facts.state) = (RaftIndex(*index), Moment(*state));
-            let (generation, body_digest) = (Generation::default(), [0; DIGEST]);
+            (facts.index, facts.state_at) = (RaftIndex(*index), Moment(*state));
+            let (generation, body_digest) = (Generation::default(), [0; DIGEST_LEN]);
             let header = Header { facts, flags: 0, generation, body_bytes: 1, body_digest };
             BaseEntry { name: format!("{timeline}:{index}"), bytes: 1, header }
         };
@@ -71,12 +71,12 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_clock_made_a_newer_base_the_older_one() {
+    fn raft_order_overrides_slow_clock() {
         check(&[(1, 5, 100), (1, 7, 90), (1, 9, 130)], &["1:5", "1:7", "1:9"]);
     }
 
     #[test]
-    fn a_clock_that_was_ahead_once_had_the_last_word_for_years() {
+    fn raft_order_overrides_future_timestamp() {
         check(&[(1, 5, 100), (1, 7, 9999), (1, 9, 130)], &["1:5", "1:7", "1:9"]);
         // That backup is also older than the backups of a later timeline.
         let restored = [(1, 7, 9999), (1, 9, 130), (2, 3, 140), (2, 4, 150)];
@@ -88,6 +88,6 @@ mod tests {
     #[test]
     fn bases_of_a_restored_etcd_3_4_stay_the_newest() {
         let restored = [(1, 900, 100), (1, 5, 200), (1, 7, 300)];
-        check_in(RaftTerm::default(), &restored, &["1:900", "1:5", "1:7"]);
+        check_with_term(RaftTerm::default(), &restored, &["1:900", "1:5", "1:7"]);
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::archive::BaseEntry;
 use crate::format::header::Moment;
-use crate::format::{Facts, TimelineId};
+use crate::format::{ObjectFacts, TimelineId};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rekindle_etcd::Revision;
@@ -20,10 +20,10 @@ use std::fmt;
 
 /// Retention rules and limits. Durations are in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Policy {
+pub struct RetentionPolicy {
     /// The point-in-time recovery window: keeps the log of this period and the base backups that it
     /// needs.
-    pub log: Option<i64>,
+    pub pitr_window: Option<i64>,
     /// Keeps all base backups up to this age.
     pub within: Option<i64>,
     /// Keeps this number of the newest base backups.
@@ -38,56 +38,56 @@ pub struct Policy {
     pub monthly: usize,
     /// The maximum age of a base backup. Overrides the rules, but not the backups that are always
     /// kept.
-    pub ttl: Option<i64>,
+    pub max_age: Option<i64>,
     /// The maximum number of base backups. Overrides the rules, but not the backups that are always
     /// kept.
     pub max_bases: Option<usize>,
 }
 
-impl Policy {
+impl RetentionPolicy {
     /// Applies the policy to backups with these times, given newest first. The newest is always
     /// kept.
     #[must_use]
-    pub fn judge(&self, newest_first: &[Moment], now: Moment) -> Vec<Reason> {
+    pub fn evaluate(&self, newest_first: &[Moment], now: Moment) -> Vec<RetentionReason> {
         let dated = |at: &Moment| (*at, TimelineId([0; 16]), Revision::default());
         let dated: Vec<_> = newest_first.iter().map(dated).collect();
-        of_one_cluster(&dated, &Self { log: None, ..self.clone() }, &BTreeSet::new(), now)
+        retain_cluster(&dated, &Self { pitr_window: None, ..self.clone() }, &BTreeSet::new(), now)
     }
 
     /// Whether no rule is set, so that every backup within the limits is kept.
-    fn is_without_rules(&self) -> bool {
+    fn has_no_rules(&self) -> bool {
         let counts = [self.last, self.hourly, self.daily, self.weekly, self.monthly];
-        self.log.is_none() && self.within.is_none() && counts == [0; 5]
+        self.pitr_window.is_none() && self.within.is_none() && counts == [0; 5]
     }
 }
 
 /// The reason why a backup is kept or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum RetentionReason {
     /// Kept: the newest backup of its cluster.
     Newest,
     /// Kept: the newest backup with no missing or truncated objects.
-    Whole,
+    NewestComplete,
     /// Kept: the newest backup whose HashKV was verified.
-    Proven,
+    NewestHashVerified,
     /// Kept: the newest backup that was fully read and matched its digests.
-    Read,
+    NewestReadVerified,
     /// Kept: the newest backup of a timeline that reached a higher revision than all later ones. An
     /// etcd started on an emptied directory begins an almost empty timeline.
-    Further,
+    HigherRevision,
     /// Kept: the newest backup of a timeline that the cluster left within the last week. The
     /// resulting data loss may not have been noticed yet.
-    Left,
+    RecentlyAbandoned,
     /// The snapshot is kept because no later one can be read.
     NewestReadable,
     /// Kept: the backup is within the limits, and no rule is set.
     NoRule,
-    /// Kept by [`Policy::last`].
+    /// Kept by [`RetentionPolicy::last`].
     Last,
-    /// Kept by [`Policy::within`].
+    /// Kept by [`RetentionPolicy::within`].
     Within,
     /// Kept: the retained change log continues from this backup.
-    Log,
+    PitrWindow,
     /// Kept: the newest backup of an hour, day, week or month.
     Period {
         /// The kind of period: `hour`, `day`, `week` or `month`.
@@ -99,69 +99,69 @@ pub enum Reason {
     /// together with its replacement.
     Replaced,
     /// Deleted: a duplicate, left by concurrent or repeated erasures of the same records.
-    Twin {
+    Duplicate {
         /// The object name of the identical backup that is kept.
         base: String,
     },
     /// Kept until the next prune, because this prune has reached its limit of deletions.
     Postponed,
     /// Deleted: no rule keeps the backup.
-    Unkept,
+    NotRetained,
     /// Deleted: the backup exceeds the maximum age.
     TooOld,
     /// Deleted: newer backups already reach the maximum number.
     TooMany,
 }
 
-impl Reason {
+impl RetentionReason {
     /// Why the last snapshot of a history that the cluster has left is kept in spite of all rules and limits, if it is.
     /// `highest_later` is the highest revision of the later snapshots, and `noticed` is when the change was first seen.
     #[must_use]
-    pub fn of_abandoned(
+    pub fn for_abandoned(
         revision: Revision,
         highest_later: Revision,
         noticed: Moment,
         now: Moment,
     ) -> Option<Self> {
         if revision > highest_later {
-            return Some(Self::Further);
+            return Some(Self::HigherRevision);
         }
-        (now.0.saturating_sub(noticed.0) < WEEK).then_some(Self::Left)
+        (now.0.saturating_sub(noticed.0) < WEEK_MS).then_some(Self::RecentlyAbandoned)
     }
 
     /// Whether the backup is kept.
     #[must_use]
-    pub fn stays(&self) -> bool {
-        !matches!(self, Self::Twin { .. } | Self::Unkept | Self::TooOld | Self::TooMany)
+    pub fn is_kept(&self) -> bool {
+        !matches!(self, Self::Duplicate { .. } | Self::NotRetained | Self::TooOld | Self::TooMany)
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for RetentionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Newest => f.write_str("newest backup"),
-            Self::Whole => f.write_str("newest complete backup"),
-            Self::Proven => f.write_str("newest backup verified by HashKV"),
-            Self::Read => f.write_str("newest backup verified by checksums"),
-            Self::Further => f.write_str(
+            Self::NewestComplete => f.write_str("newest complete backup"),
+            Self::NewestHashVerified => f.write_str("newest backup verified by HashKV"),
+            Self::NewestReadVerified => f.write_str("newest backup verified by checksums"),
+            Self::HigherRevision => f.write_str(
                 "last backup before the cluster was restored or replaced; no later timeline has \
                  reached its revision yet",
             ),
-            Self::Left => f.write_str(
+            Self::RecentlyAbandoned => f.write_str(
                 "last backup before the cluster was restored or rolled back (kept for a week)",
             ),
             Self::NewestReadable => f.write_str("newest readable backup"),
             Self::NoRule => f.write_str("within the retention limits"),
             Self::Last => f.write_str("among the most recent backups"),
             Self::Within => f.write_str("within the retention period"),
-            Self::Log => f.write_str("required for point-in-time recovery"),
+            Self::PitrWindow => f.write_str("required for point-in-time recovery"),
             Self::Period { unit, begins } => write!(f, "newest backup of the {unit} {begins}"),
             Self::Postponed => f.write_str("deletion postponed to the next prune"),
             Self::Replaced => f.write_str(
                 "replaced by a copy without the erased keys: run rekindle archive forget again",
             ),
-            Self::Twin { .. } => f.write_str("duplicate of another backup"),
-            Self::Unkept => f.write_str("matches no retention rule"),
+            Self::Duplicate { .. } => f.write_str("duplicate of another backup"),
+            Self::NotRetained => f.write_str("matches no retention rule"),
             Self::TooOld => f.write_str("exceeds the maximum age"),
             Self::TooMany => f.write_str("exceeds the maximum number of backups"),
         }
@@ -169,28 +169,28 @@ impl fmt::Display for Reason {
 }
 
 /// The timelines and revisions of the base backups that the retained log needs.
-pub(crate) type Standing = BTreeSet<(TimelineId, Revision)>;
+pub(crate) type LogAnchors = BTreeSet<(TimelineId, Revision)>;
 
 /// The inputs to retention that are not in the headers of base backups.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
-    pub standing: Standing,
+pub(crate) struct RetentionContext {
+    pub anchors: LogAnchors,
     /// The current timeline of each cluster.
     pub current: BTreeSet<TimelineId>,
     /// The last restorable revision of each timeline.
-    pub reached: BTreeMap<TimelineId, Revision>,
+    pub last_restorable: BTreeMap<TimelineId, Revision>,
     /// The name of each cluster's newest complete base backup.
-    pub whole: BTreeSet<String>,
+    pub newest_complete: BTreeSet<String>,
     /// The names of the base backups verified at level `proven`, and of those verified at any
     /// level.
-    pub found: [BTreeSet<String>; 2],
+    pub verified: [BTreeSet<String>; 2],
 }
 
 /// One week in milliseconds.
-const WEEK: i64 = 7 * 24 * 60 * 60 * 1000;
+const WEEK_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The time, timeline and revision of a base backup.
-type Dated = (Moment, TimelineId, Revision);
+type DatedBase = (Moment, TimelineId, Revision);
 
 /// Groups the indices of `bases` by cluster ID, newest first. `bases` must be sorted by time. The
 /// newest backup of the current timeline comes first, even if a backup of an abandoned timeline has
@@ -218,39 +218,43 @@ pub(crate) fn newest_first(
 /// Returns the retention decision for each of `bases`, which must be sorted by time.
 pub(crate) fn retain(
     bases: &[BaseEntry],
-    policy: &Policy,
-    known: &Known,
+    policy: &RetentionPolicy,
+    known: &RetentionContext,
     now: Moment,
-) -> Vec<Reason> {
-    let mut reasons = vec![Reason::Unkept; bases.len()];
-    let replaced = replaced(bases);
+) -> Vec<RetentionReason> {
+    let mut reasons = vec![RetentionReason::NotRetained; bases.len()];
+    let replaced = find_replacements(bases);
     for mut places in newest_first(bases, &known.current).into_values() {
         places.retain(|place| !replaced.contains_key(place));
         let dated = |place: &usize| {
             let facts = &bases.get(*place)?.header.facts;
-            Some((facts.state, facts.timeline, facts.last))
+            Some((facts.state_at, facts.timeline, facts.last))
         };
         let dated: Vec<_> = places.iter().filter_map(dated).collect();
-        let mut reasons_of_it = of_one_cluster(&dated, policy, &known.standing, now);
-        for (found, why) in known.found.iter().zip([Reason::Proven, Reason::Read]) {
+        let mut reasons_of_it = retain_cluster(&dated, policy, &known.anchors, now);
+        for (found, why) in known
+            .verified
+            .iter()
+            .zip([RetentionReason::NewestHashVerified, RetentionReason::NewestReadVerified])
+        {
             let is_found =
                 |place: &usize| bases.get(*place).is_some_and(|base| found.contains(&base.name));
             let newest = places.iter().position(is_found);
             let newest = newest.and_then(|at| reasons_of_it.get_mut(at));
-            newest.filter(|reason| !reason.stays()).into_iter().for_each(|it| *it = why.clone());
+            newest.filter(|reason| !reason.is_kept()).into_iter().for_each(|it| *it = why.clone());
         }
         let (mut top, mut seen) = (Revision::default(), BTreeSet::new());
         for ((state, timeline, last), reason) in dated.iter().zip(&mut reasons_of_it) {
             let is_last = seen.insert(*timeline);
             if is_last
-                && *reason == Reason::Unkept
-                && now.0.saturating_sub(state.0).saturating_abs() < WEEK
+                && *reason == RetentionReason::NotRetained
+                && now.0.saturating_sub(state.0).saturating_abs() < WEEK_MS
             {
-                *reason = Reason::Left;
+                *reason = RetentionReason::RecentlyAbandoned;
             }
-            let reached = known.reached.get(timeline).copied().unwrap_or(*last);
-            if reached > top && !reason.stays() {
-                *reason = Reason::Further;
+            let reached = known.last_restorable.get(timeline).copied().unwrap_or(*last);
+            if reached > top && !reason.is_kept() {
+                *reason = RetentionReason::HigherRevision;
             }
             top = top.max(reached);
         }
@@ -266,55 +270,61 @@ pub(crate) fn retain(
         else {
             continue;
         };
-        let reason = match reason.stays() {
+        let reason = match reason.is_kept() {
             false => reason.clone(),
-            true if is_twin(&base.header.facts, &other.header.facts) => {
-                Reason::Twin { base: other.name.clone() }
+            true if is_duplicate(&base.header.facts, &other.header.facts) => {
+                RetentionReason::Duplicate { base: other.name.clone() }
             }
-            true => Reason::Replaced,
+            true => RetentionReason::Replaced,
         };
         if let Some(slot) = reasons.get_mut(place) {
             *slot = reason;
         }
     }
     for (base, reason) in bases.iter().zip(&mut reasons) {
-        let is_told = matches!(reason, Reason::Newest | Reason::Replaced);
-        if known.whole.contains(&base.name) && !is_told {
-            *reason = Reason::Whole;
+        let is_told = matches!(reason, RetentionReason::Newest | RetentionReason::Replaced);
+        if known.newest_complete.contains(&base.name) && !is_told {
+            *reason = RetentionReason::NewestComplete;
         }
     }
     reasons
 }
 
 /// Whether one of two base backups is the result of erasing records from the other.
-pub(crate) fn stands_for(one: &Facts, other: &Facts) -> bool {
-    let Facts { id, records, keys, logical_bytes, erased, .. } = *other;
-    one.id != id && Facts { id, records, keys, logical_bytes, erased, ..one.clone() } == *other
+pub(crate) fn is_erasure_pair(one: &ObjectFacts, other: &ObjectFacts) -> bool {
+    let ObjectFacts { id, records, keys, logical_bytes, has_erased: erased, .. } = *other;
+    one.id != id
+        && ObjectFacts { id, records, keys, logical_bytes, has_erased: erased, ..one.clone() }
+            == *other
 }
 
 /// Whether the headers of two base backups are equal except for their IDs.
-pub(crate) fn is_twin(one: &Facts, other: &Facts) -> bool {
-    one.id != other.id && Facts { id: one.id, ..other.clone() } == *one
+pub(crate) fn is_duplicate(one: &ObjectFacts, other: &ObjectFacts) -> bool {
+    one.id != other.id && ObjectFacts { id: one.id, ..other.clone() } == *one
 }
 
 /// Base backups of the same cluster state, each with its index.
-type Twins<'a> = Vec<(usize, &'a Facts)>;
+type SameStateBases<'a> = Vec<(usize, &'a ObjectFacts)>;
 
 /// Maps the index of each base backup that an erasure replaced to the index of the replacement with
 /// the most erased records.
-fn replaced(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
-    let mut moments: BTreeMap<_, Twins<'_>> = BTreeMap::new();
+fn find_replacements(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
+    let mut moments: BTreeMap<_, SameStateBases<'_>> = BTreeMap::new();
     for (place, base) in bases.iter().enumerate() {
         let facts = &base.header.facts;
-        moments.entry((facts.state, facts.ended, facts.last)).or_default().push((place, facts));
+        moments
+            .entry((facts.state_at, facts.ended_at, facts.last))
+            .or_default()
+            .push((place, facts));
     }
-    let left =
-        |facts: &Facts| (Reverse(facts.erased), facts.records, facts.logical_bytes, facts.id.0);
+    let left = |facts: &ObjectFacts| {
+        (Reverse(facts.has_erased), facts.records, facts.logical_bytes, facts.id.0)
+    };
     let mut replaced = BTreeMap::new();
     for twins in moments.into_values().filter(|twins| twins.len() > 1) {
         for (place, facts) in &twins {
             let stand = twins.iter().filter(|(_, other)| {
-                other.erased && stands_for(other, facts) && left(other) < left(facts)
+                other.has_erased && is_erasure_pair(other, facts) && left(other) < left(facts)
             });
             if let Some((by, _)) = stand.min_by_key(|(_, other)| left(other)) {
                 replaced.insert(*place, *by);
@@ -325,26 +335,26 @@ fn replaced(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
 }
 
 /// Returns the retention decision for each base backup of one cluster, given newest first.
-fn of_one_cluster(
-    newest_first: &[Dated],
-    policy: &Policy,
-    standing: &Standing,
+fn retain_cluster(
+    newest_first: &[DatedBase],
+    policy: &RetentionPolicy,
+    standing: &LogAnchors,
     now: Moment,
-) -> Vec<Reason> {
+) -> Vec<RetentionReason> {
     let age = |at: &Moment| now.0.saturating_sub(at.0);
-    let stands = stands(newest_first, policy, standing, age);
-    let mut periods = Periods::new(policy);
-    let judge = |(place, (at, ..)): (usize, &Dated)| {
+    let stands = pitr_bases(newest_first, policy, standing, age);
+    let mut periods = PeriodTracker::new(policy);
+    let judge = |(place, (at, ..)): (usize, &DatedBase)| {
         let kept = periods.keep(*at);
         match () {
-            () if place == 0 => Reason::Newest,
-            () if policy.ttl.is_some_and(|ttl| age(at) > ttl) => Reason::TooOld,
-            () if policy.max_bases.is_some_and(|max| place >= max) => Reason::TooMany,
-            () if policy.is_without_rules() => Reason::NoRule,
-            () if place < policy.last => Reason::Last,
-            () if policy.within.is_some_and(|within| age(at) <= within) => Reason::Within,
-            () if stands.contains(&place) => Reason::Log,
-            () => kept.unwrap_or(Reason::Unkept),
+            () if place == 0 => RetentionReason::Newest,
+            () if policy.max_age.is_some_and(|ttl| age(at) > ttl) => RetentionReason::TooOld,
+            () if policy.max_bases.is_some_and(|max| place >= max) => RetentionReason::TooMany,
+            () if policy.has_no_rules() => RetentionReason::NoRule,
+            () if place < policy.last => RetentionReason::Last,
+            () if policy.within.is_some_and(|within| age(at) <= within) => RetentionReason::Within,
+            () if stands.contains(&place) => RetentionReason::PitrWindow,
+            () => kept.unwrap_or(RetentionReason::NotRetained),
         }
     };
     newest_first.iter().enumerate().map(judge).collect()
@@ -357,14 +367,14 @@ fn of_one_cluster(
 ///   old as the window, or else the oldest;
 /// - the newest of each day in the window, because the log will continue from it when the window
 ///   moves.
-fn stands(
-    newest_first: &[Dated],
-    policy: &Policy,
-    standing: &Standing,
+fn pitr_bases(
+    newest_first: &[DatedBase],
+    policy: &RetentionPolicy,
+    standing: &LogAnchors,
     age: impl Fn(&Moment) -> i64,
 ) -> BTreeSet<usize> {
-    let Some(log) = policy.log else { return BTreeSet::new() };
-    let place = |found: Option<(usize, &Dated)>| found.map(|(place, _)| place);
+    let Some(log) = policy.pitr_window else { return BTreeSet::new() };
+    let place = |found: Option<(usize, &DatedBase)>| found.map(|(place, _)| place);
     // Of several backups with the same revision, the newest has the latest users and roles.
     let of_log = |base: &(TimelineId, Revision)| {
         place(newest_first.iter().enumerate().find(|(_, it)| (it.1, it.2) == *base))
@@ -374,22 +384,22 @@ fn stands(
     let before = own.clone().find(|(_, (at, ..))| age(at) >= log);
     let oldest = place(before.or_else(|| own.next_back()));
     let mut days = BTreeSet::new();
-    let mut is_newest_of_day = |(_, (at, timeline, _)): &(usize, &Dated)| {
-        age(at) < log && days.insert((*timeline, begin("day", *at)))
+    let mut is_newest_of_day = |(_, (at, timeline, _)): &(usize, &DatedBase)| {
+        age(at) < log && days.insert((*timeline, period_start("day", *at)))
     };
     let daily = newest_first.iter().enumerate().filter(&mut is_newest_of_day).map(|it| it.0);
     standing.iter().filter_map(of_log).chain(oldest).chain(daily).collect()
 }
 
 /// Tracks the periods for which a base backup has been kept.
-struct Periods {
+struct PeriodTracker {
     /// For each kind of period: its name, the number to keep, and the periods that already have a
     /// backup.
     units: [(&'static str, usize, BTreeSet<String>); 4],
 }
 
-impl Periods {
-    fn new(policy: &Policy) -> Self {
+impl PeriodTracker {
+    fn new(policy: &RetentionPolicy) -> Self {
         let units = [
             ("month", policy.monthly),
             ("week", policy.weekly),
@@ -401,12 +411,12 @@ impl Periods {
 
     /// The reason to keep a backup with this time, if any. Must be called for the newest backup
     /// first.
-    fn keep(&mut self, at: Moment) -> Option<Reason> {
+    fn keep(&mut self, at: Moment) -> Option<RetentionReason> {
         let mut reason = None;
         for (unit, count, seen) in &mut self.units {
-            let begins = begin(unit, at);
+            let begins = period_start(unit, at);
             if seen.len() < *count && seen.insert(begins.clone()) && reason.is_none() {
-                reason = Some(Reason::Period { unit, begins });
+                reason = Some(RetentionReason::Period { unit, begins });
             }
         }
         reason
@@ -414,7 +424,7 @@ impl Periods {
 }
 
 /// The start of the period that contains `at`, in UTC. Weeks start on Monday.
-fn begin(unit: &str, at: Moment) -> String {
+fn period_start(unit: &str, at: Moment) -> String {
     let at = Timestamp::from_millisecond(at.0).unwrap_or_default();
     let time = TimeZone::UTC.to_datetime(at);
     match unit {
@@ -437,15 +447,15 @@ mod tests {
     const DAY: i64 = 24 * HOUR;
 
     /// Asserts the decisions for base backups with these ages in hours, newest first.
-    fn check(policy: &Policy, ages: &[i64], want: &str) {
+    fn check(policy: &RetentionPolicy, ages: &[i64], want: &str) {
         // A Wednesday.
         let now = "2026-11-18T12:30:00Z".parse::<Timestamp>().unwrap().as_millisecond();
         let dated =
             |hours: &i64| (Moment(now - hours * HOUR), TimelineId([1; 16]), Revision::default());
         let dated: Vec<_> = ages.iter().map(dated).collect();
-        let reasons = of_one_cluster(&dated, policy, &BTreeSet::new(), Moment(now));
-        let name = |reason: &Reason| match reason {
-            Reason::Period { unit, begins } => format!("{unit} of {begins}"),
+        let reasons = retain_cluster(&dated, policy, &BTreeSet::new(), Moment(now));
+        let name = |reason: &RetentionReason| match reason {
+            RetentionReason::Period { unit, begins } => format!("{unit} of {begins}"),
             other => format!("{other:?}"),
         };
         let shown: Vec<_> = reasons.iter().map(name).collect();
@@ -453,21 +463,21 @@ mod tests {
     }
 
     #[test]
-    fn rules_keep() {
-        let none = Policy::default();
+    fn rules_retain_backups() {
+        let none = RetentionPolicy::default();
         check(&none, &[], "");
         check(&none, &[1, 50], "Newest; NoRule");
-        let last = Policy { last: 2, ..Policy::default() };
+        let last = RetentionPolicy { last: 2, ..RetentionPolicy::default() };
         check(&last, &[1, 2, 3], "Newest; Last; Unkept");
-        let within = Policy { within: Some(DAY), ..Policy::default() };
+        let within = RetentionPolicy { within: Some(DAY), ..RetentionPolicy::default() };
         check(&within, &[40, 50], "Newest; Unkept");
         check(&within, &[1, 24, 25], "Newest; Within; Unkept");
-        let daily = Policy { daily: 2, ..Policy::default() };
+        let daily = RetentionPolicy { daily: 2, ..RetentionPolicy::default() };
         // Days without a backup are not counted.
         check(&daily, &[1, 2, 70, 71, 100], "Newest; Unkept; day of 2026-11-15; Unkept; Unkept");
-        let hourly = Policy { hourly: 2, ..Policy::default() };
+        let hourly = RetentionPolicy { hourly: 2, ..RetentionPolicy::default() };
         check(&hourly, &[0, 0, 1], "Newest; Unkept; hour of 2026-11-18T11:00Z");
-        let weekly = Policy { weekly: 3, monthly: 2, ..Policy::default() };
+        let weekly = RetentionPolicy { weekly: 3, monthly: 2, ..RetentionPolicy::default() };
         check(
             &weekly,
             &[1, 24, 4 * 24, 11 * 24, 20 * 24, 60 * 24],
@@ -476,8 +486,8 @@ mod tests {
     }
 
     #[test]
-    fn the_log_needs_a_base_to_stand_on() {
-        let log = Policy { log: Some(2 * DAY), ..Policy::default() };
+    fn pitr_window_retains_its_base() {
+        let log = RetentionPolicy { pitr_window: Some(2 * DAY), ..RetentionPolicy::default() };
         // The second backup is the newest of its day, so tomorrow's log may continue from it.
         check(&log, &[1, 14, 30, 49, 60], "Newest; Log; Unkept; Log; Unkept");
         // The oldest backup is kept even if no backup is older than the window.
@@ -490,20 +500,21 @@ mod tests {
         let revision = |number| Revision::new(number).unwrap();
         let dated =
             ages.map(|(hours, timeline)| (Moment(-hours * HOUR), timeline, revision(100 - hours)));
-        let standing = Standing::from([(one, revision(96))]);
-        let reasons = of_one_cluster(&dated, &log, &standing, Moment(0));
-        let [newest, unkept, stands] = [Reason::Newest, Reason::Unkept, Reason::Log];
+        let standing = LogAnchors::from([(one, revision(96))]);
+        let reasons = retain_cluster(&dated, &log, &standing, Moment(0));
+        let [newest, unkept, stands] =
+            [RetentionReason::Newest, RetentionReason::NotRetained, RetentionReason::PitrWindow];
         assert_eq!(reasons, [newest, stands.clone(), stands, unkept.clone(), unkept]);
     }
 
     #[test]
-    fn limits_take_away() {
-        let ttl = Policy { ttl: Some(DAY), last: 3, ..Policy::default() };
+    fn limits_override_rules() {
+        let ttl = RetentionPolicy { max_age: Some(DAY), last: 3, ..RetentionPolicy::default() };
         check(&ttl, &[20, 24, 25], "Newest; Last; TooOld");
         check(&ttl, &[100, 200], "Newest; TooOld");
-        let max = Policy { max_bases: Some(2), ..Policy::default() };
+        let max = RetentionPolicy { max_bases: Some(2), ..RetentionPolicy::default() };
         check(&max, &[1, 2, 3], "Newest; NoRule; TooMany");
-        let none = Policy { max_bases: Some(0), ..Policy::default() };
+        let none = RetentionPolicy { max_bases: Some(0), ..RetentionPolicy::default() };
         check(&none, &[1, 2], "Newest; TooMany");
     }
 }

@@ -5,22 +5,22 @@ use rekindle_etcd::{RecordKey, Revision};
 
 /// A part is rewritten if more than this share of it is dead, so that a restore reads at most about
 /// twice the live data.
-const DEAD_SHARE_MAX: f64 = 0.5;
+const MAX_DEAD_RATIO: f64 = 0.5;
 /// A part with fewer live bytes than this counts as small.
-const SMALL: u64 = 1 << 20;
+const SMALL_PART_BYTES: u64 = 1 << 20;
 /// The number of adjacent small parts at which they are combined, because each costs a request
 /// during a restore.
-const SMALL_MAX: usize = 16;
+const MAX_ADJACENT_SMALL_PARTS: usize = 16;
 /// One base backup rewrites at most the live bytes divided by this number.
-const REWRITTEN_SHARE: u64 = 10;
+const REWRITE_BUDGET_DIVISOR: u64 = 10;
 /// The minimum budget for rewriting, in bytes.
-const REWRITTEN_MIN: u64 = 4 << 20;
+const MIN_REWRITE_BUDGET_BYTES: u64 = 4 << 20;
 
 /// The destination of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum To {
+pub(crate) enum RouteTarget {
     /// Not written, because the archive already has the records.
-    Known,
+    Existing,
     /// Written to packs.
     Pack,
     /// Written to segments. Requires all records of their revisions.
@@ -32,12 +32,12 @@ pub(crate) enum To {
 pub(crate) struct Route {
     /// The last record of the route, or `None` for all remaining records.
     pub last: Option<RecordKey>,
-    pub to: To,
+    pub target: RouteTarget,
 }
 
 /// The properties of an older base backup that are needed to plan the next one.
 #[derive(Clone, Debug)]
-pub(crate) struct Older {
+pub(crate) struct PreviousBase {
     pub parts: Vec<Part>,
     /// The older base backup's revision.
     pub revision: Revision,
@@ -45,57 +45,67 @@ pub(crate) struct Older {
 
 /// Plans the destinations of a base backup's records. `compact` is the snapshot's compact revision.
 /// Records after the older base backup go to `rest`.
-pub(crate) fn routes(older: Option<&Older>, compact: Option<Revision>, rest: To) -> Vec<Route> {
-    let Some(older) = older else { return vec![Route { last: None, to: To::Pack }] };
+pub(crate) fn routes(
+    older: Option<&PreviousBase>,
+    compact: Option<Revision>,
+    rest: RouteTarget,
+) -> Vec<Route> {
+    let Some(older) = older else { return vec![Route { last: None, target: RouteTarget::Pack }] };
     let mut routes = Vec::new();
-    for (part, rewritten) in older.parts.iter().zip(rewritten(&older.parts)) {
-        push(&mut routes, part.last, if rewritten { To::Pack } else { To::Known });
+    for (part, rewritten) in older.parts.iter().zip(select_rewrites(&older.parts)) {
+        push(
+            &mut routes,
+            part.last,
+            if rewritten { RouteTarget::Pack } else { RouteTarget::Existing },
+        );
     }
-    let head = last_of(older.revision);
-    push(&mut routes, head, To::Known);
+    let head = max_key_of(older.revision);
+    push(&mut routes, head, RouteTarget::Existing);
     // Revisions compacted since the older backup are incomplete, so they cannot become part of the
     // log.
     if let Some(compact) = compact.filter(|compact| *compact > older.revision) {
-        push(&mut routes, last_of(compact), To::Pack);
+        push(&mut routes, max_key_of(compact), RouteTarget::Pack);
     }
     match routes.last_mut() {
-        Some(route) if route.to == rest => route.last = None,
-        _ => routes.push(Route { last: None, to: rest }),
+        Some(route) if route.target == rest => route.last = None,
+        _ => routes.push(Route { last: None, target: rest }),
     }
     routes
 }
 
-fn push(routes: &mut Vec<Route>, last: RecordKey, to: To) {
+fn push(routes: &mut Vec<Route>, last: RecordKey, to: RouteTarget) {
     match routes.last_mut() {
-        Some(route) if route.to == to => route.last = Some(last),
-        _ => routes.push(Route { last: Some(last), to }),
+        Some(route) if route.target == to => route.last = Some(last),
+        _ => routes.push(Route { last: Some(last), target: to }),
     }
 }
 
 /// A record key that sorts after every record of `revision`.
-fn last_of(revision: Revision) -> RecordKey {
+fn max_key_of(revision: Revision) -> RecordKey {
     RecordKey { revision, sub: i64::MAX, tombstone: true }
 }
 
 /// Returns for each part whether it is rewritten.
-pub(crate) fn rewritten(parts: &[Part]) -> Vec<bool> {
-    let all: u64 = parts.iter().map(living_bytes).sum();
-    let mut budget = (all / REWRITTEN_SHARE).max(REWRITTEN_MIN);
+pub(crate) fn select_rewrites(parts: &[Part]) -> Vec<bool> {
+    let all: u64 = parts.iter().map(live_bytes).sum();
+    let mut budget = (all / REWRITE_BUDGET_DIVISOR).max(MIN_REWRITE_BUDGET_BYTES);
     let mut rewritten = vec![false; parts.len()];
     let mut choose = |number: usize| {
         let (Some(part), Some(chosen)) = (parts.get(number), rewritten.get_mut(number)) else {
             return;
         };
-        if let Some(left) = budget.checked_sub(living_bytes(part)).filter(|_| !*chosen) {
+        if let Some(left) = budget.checked_sub(live_bytes(part)).filter(|_| !*chosen) {
             (budget, *chosen) = (left, true);
         }
     };
     let mut dead: Vec<_> = (0..parts.len()).collect();
-    dead.retain(|number| parts.get(*number).is_some_and(|part| dead_share(part) > DEAD_SHARE_MAX));
-    let share = |number: &usize| parts.get(*number).map_or(0.0, dead_share);
+    dead.retain(|number| parts.get(*number).is_some_and(|part| dead_ratio(part) > MAX_DEAD_RATIO));
+    let share = |number: &usize| parts.get(*number).map_or(0.0, dead_ratio);
     dead.sort_by(|one, other| share(other).total_cmp(&share(one)));
     dead.into_iter().for_each(&mut choose);
-    for neighbours in small_neighbours(parts).filter(|found| found.len() >= SMALL_MAX) {
+    for neighbours in
+        small_neighbours(parts).filter(|found| found.len() >= MAX_ADJACENT_SMALL_PARTS)
+    {
         neighbours.for_each(&mut choose);
     }
     rewritten
@@ -103,7 +113,7 @@ pub(crate) fn rewritten(parts: &[Part]) -> Vec<bool> {
 
 /// The index ranges of adjacent small parts.
 fn small_neighbours(parts: &[Part]) -> impl Iterator<Item = std::ops::Range<usize>> {
-    let is_small = |part: &Part| living_bytes(part) < SMALL;
+    let is_small = |part: &Part| live_bytes(part) < SMALL_PART_BYTES;
     let mut start = 0;
     let runs = parts.chunk_by(move |one, next| is_small(one) == is_small(next));
     runs.filter_map(move |run| {
@@ -113,13 +123,13 @@ fn small_neighbours(parts: &[Part]) -> impl Iterator<Item = std::ops::Range<usiz
     })
 }
 
-fn dead_share(part: &Part) -> f64 {
+fn dead_ratio(part: &Part) -> f64 {
     part.dead.len() as f64 / part.records.max(1) as f64
 }
 
 /// The approximate stored size of a part's live records, in bytes.
-fn living_bytes(part: &Part) -> u64 {
-    let product = u128::from(part.bytes) * u128::from(part.living());
+fn live_bytes(part: &Part) -> u64 {
+    let product = u128::from(part.bytes) * u128::from(part.live_records());
     u64::try_from(product / u128::from(part.records.max(1))).unwrap_or(u64::MAX)
 }
 
@@ -132,7 +142,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// A part with 100 revisions of one record each, of which `dead` are dead.
-    fn a_part(number: i64, bytes: u64, dead: u32) -> Part {
+    fn sample_part(number: i64, bytes: u64, dead: u32) -> Part {
         let at = |revision| RecordKey::first_of(Revision::new(revision).unwrap());
         let what =
             PartKind::Pack { id: ObjectId([0; 16]), body_digest: [0; 32], index_digest: [0; 32] };
@@ -143,22 +153,22 @@ mod tests {
             records: 100,
             bytes,
             dead: (0..dead).collect(),
-            what,
+            kind: what,
         }
     }
 
     fn parts(of: &[(u64, u32)]) -> Vec<Part> {
-        of.iter().zip(0..).map(|((bytes, dead), n)| a_part(n, *bytes, *dead)).collect()
+        of.iter().zip(0..).map(|((bytes, dead), n)| sample_part(n, *bytes, *dead)).collect()
     }
 
     fn check_rewritten(of: &[(u64, u32)], want: &[usize]) {
-        let rewritten = rewritten(&parts(of));
+        let rewritten = select_rewrites(&parts(of));
         let got: Vec<_> = (0..of.len()).filter(|number| rewritten[*number]).collect();
         assert_eq!(got, want);
     }
 
     #[test]
-    fn what_is_mostly_dead_is_written_anew() {
+    fn mostly_dead_parts_are_rewritten() {
         check_rewritten(&[], &[]);
         check_rewritten(&[(16 * MIB, 0), (16 * MIB, 50), (16 * MIB, 51)], &[]);
         // 7.8 of 170 MiB.
@@ -175,31 +185,31 @@ mod tests {
     }
 
     #[test]
-    fn many_small_neighbours_become_one() {
+    fn adjacent_small_parts_are_combined() {
         let mut small = vec![(16 * MIB, 0)];
-        small.extend([(MIB / 10, 0); SMALL_MAX - 1]);
+        small.extend([(MIB / 10, 0); MAX_ADJACENT_SMALL_PARTS - 1]);
         check_rewritten(&small, &[]);
         small.push((MIB / 10, 10));
-        check_rewritten(&small, &(1..=SMALL_MAX).collect::<Vec<_>>());
+        check_rewritten(&small, &(1..=MAX_ADJACENT_SMALL_PARTS).collect::<Vec<_>>());
         small[5].0 = 2 * MIB;
         check_rewritten(&small, &[]);
     }
 
     fn check_routes(older: &[(u64, u32)], revision: i64, compact: i64, want: &str) {
         let revision = Revision::new(revision).unwrap();
-        let older = Older { parts: parts(older), revision };
+        let older = PreviousBase { parts: parts(older), revision };
         let shown = |route: Route| match route.last {
-            Some(last) => format!("{:?} to {}", route.to, last.revision),
-            None => format!("{:?}", route.to),
+            Some(last) => format!("{:?} to {}", route.target, last.revision),
+            None => format!("{:?}", route.target),
         };
-        let routes = routes(Some(&older), Revision::new(compact), To::Log);
+        let routes = routes(Some(&older), Revision::new(compact), RouteTarget::Log);
         assert_eq!(routes.into_iter().map(shown).collect::<Vec<_>>().join(", "), want);
     }
 
     #[test]
-    fn records_go_where_they_belong() {
-        let first = [Route { last: None, to: To::Pack }];
-        assert_eq!(routes(None, Revision::new(7), To::Log), first);
+    fn routes_records_to_targets() {
+        let first = [Route { last: None, target: RouteTarget::Pack }];
+        assert_eq!(routes(None, Revision::new(7), RouteTarget::Log), first);
         let parts = [(9 * MIB, 0), (9 * MIB, 0)];
         check_routes(&parts, 200, -1, "Known to 200, Log");
         check_routes(&parts, 205, 150, "Known to 205, Log");

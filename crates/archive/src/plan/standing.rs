@@ -1,6 +1,8 @@
 //! Determines which base backups and segments are needed to restore revisions of the change log.
 
-use super::cover::{SegmentEntry, cover, merged, only_in, ranges_of, reach};
+use super::cover::{
+    SegmentEntry, contiguous_ranges, cover, cover_from, merge_ranges, subtract_ranges,
+};
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 
@@ -9,7 +11,7 @@ pub(crate) type Range = (Revision, Revision);
 
 /// The objects that the retained part of a timeline's log depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct LogDependencies {
     /// The revisions of the required base backups.
     pub bases: BTreeSet<Revision>,
     /// The names of the older segments between those base backups and the retained log.
@@ -19,13 +21,13 @@ pub(crate) struct Standing {
 /// For each retained range, selects the newest earlier base backup and the segments that connect it
 /// to the range. If there is a gap between them, selects the first base backup within the range
 /// instead.
-pub(crate) fn standing(
+pub(crate) fn log_dependencies(
     log: &[SegmentEntry],
     kept: &[SegmentEntry],
     bases: &BTreeSet<Revision>,
-) -> Standing {
-    let mut standing = Standing::default();
-    for (first, last) in ranges_of(kept) {
+) -> LogDependencies {
+    let mut standing = LogDependencies::default();
+    for (first, last) in contiguous_ranges(kept) {
         let before = bases.range(..first).next_back().copied();
         let leads = |base: Revision| {
             let from = base.later(1)?;
@@ -56,7 +58,7 @@ pub(crate) fn standing(
 /// The segments of `other`, a copy of the same log, with revisions that `log` has lost. Older
 /// revisions may have been pruned on purpose. The log must be complete only after the newest base
 /// backup, and from the first segment that is retained for its own sake (`only_kept`).
-pub(crate) fn lost<'a>(
+pub(crate) fn lost_segments<'a>(
     log: &[SegmentEntry],
     only_kept: impl Fn(&SegmentEntry) -> bool,
     newest_base: Revision,
@@ -64,33 +66,33 @@ pub(crate) fn lost<'a>(
 ) -> Vec<&'a SegmentEntry> {
     let kept = log.iter().filter(|segment| !segment.is_empty() && only_kept(segment));
     let kept = kept.map(|segment| segment.first).min();
-    let behind = newest_base.later(1).unwrap_or(Revision::MAX);
-    let start = kept.map_or(behind, |kept| kept.min(behind));
-    let [ours, theirs] = [log, other].map(|log| ranges_of(log).collect::<Vec<_>>());
-    let lost = only_in(&theirs, &ours).into_iter().filter(|(_, last)| *last >= start);
+    let after = newest_base.later(1).unwrap_or(Revision::MAX);
+    let start = kept.map_or(after, |kept| kept.min(after));
+    let [ours, theirs] = [log, other].map(|log| contiguous_ranges(log).collect::<Vec<_>>());
+    let lost = subtract_ranges(&theirs, &ours).into_iter().filter(|(_, last)| *last >= start);
     let having = lost.filter_map(|(first, last)| cover(other, first.max(start), last).ok());
     having.flatten().map(|piece| piece.segment).collect()
 }
 
 /// All revisions restorable from these base backups, each given as compact revision and revision.
 /// Includes the log after each backup and the uncompacted history within it.
-pub(crate) fn brought_back(
+pub(crate) fn restorable_revisions(
     log: &[SegmentEntry],
     bases: &[(Option<Revision>, Revision)],
 ) -> Vec<Range> {
-    let mut ranges = restorable(log, &bases.iter().map(|(_, last)| *last).collect());
+    let mut ranges = restorable_log(log, &bases.iter().map(|(_, last)| *last).collect());
     // Revision 1 has no record.
     let first = |compact: Option<Revision>| compact.or(Revision::FIRST.later(1));
     ranges.extend(bases.iter().filter_map(|(compact, last)| Some((first(*compact)?, *last))));
-    merged(ranges)
+    merge_ranges(ranges)
 }
 
 /// The revisions in the log that are restorable from base backups with these revisions.
-pub(crate) fn restorable(log: &[SegmentEntry], bases: &BTreeSet<Revision>) -> Vec<Range> {
+pub(crate) fn restorable_log(log: &[SegmentEntry], bases: &BTreeSet<Revision>) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for base in bases {
         let next = base.later(1);
-        let pieces = next.map(|next| reach(log, next)).unwrap_or_default();
+        let pieces = next.map(|next| cover_from(log, next)).unwrap_or_default();
         let last = pieces.last().map_or(*base, |piece| piece.to);
         match ranges.last_mut() {
             Some((_, end)) if end.later(1).is_none_or(|next| *base <= next) => {
@@ -99,8 +101,8 @@ pub(crate) fn restorable(log: &[SegmentEntry], bases: &BTreeSet<Revision>) -> Ve
             _ => ranges.push((*base, last)),
         }
     }
-    let logged: Vec<_> = ranges_of(log).collect();
-    only_in(&ranges, &only_in(&ranges, &logged))
+    let logged: Vec<_> = contiguous_ranges(log).collect();
+    subtract_ranges(&ranges, &subtract_ranges(&ranges, &logged))
 }
 
 #[cfg(test)]
@@ -130,13 +132,13 @@ mod tests {
 
     #[track_caller]
     fn check(log: &[(i64, i64)], kept: &[(i64, i64)], bases: &[i64], want: (&[i64], &[&str])) {
-        let found = standing(&segments(log), &segments(kept), &revisions(bases));
+        let found = log_dependencies(&segments(log), &segments(kept), &revisions(bases));
         let names: Vec<_> = found.segments.iter().map(String::as_str).collect();
         assert_eq!((found.bases, &*names), (revisions(want.0), want.1));
     }
 
     #[test]
-    fn kept_log_stands_on_the_base_before_it_and_what_leads_there() {
+    fn retained_log_needs_previous_base_and_connecting_segments() {
         let log = [(11, 20), (21, 30), (31, 40), (41, 50)];
         check(&log, &[(31, 40), (41, 50)], &[10, 20], (&[20], &["21-30"]));
         check(&log, &[(31, 40), (41, 50)], &[10, 30, 45], (&[30], &[]));
@@ -150,7 +152,7 @@ mod tests {
 
     /// The base backup after a gap must be kept, or the log after it cannot be restored.
     #[test]
-    fn behind_a_gap_it_stands_on_the_first_base_there() {
+    fn log_after_gap_needs_first_base_after_gap() {
         let log = [(22, 26), (47, 56)];
         check(&log, &log, &[21, 46, 56], (&[21, 46], &[]));
         check(&log, &log, &[21, 50, 56], (&[21, 50], &[]));
@@ -159,10 +161,10 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_brought_back() {
+    fn computes_restorable_revisions() {
         let told = |log: &[(i64, i64)], bases: &[i64]| {
             let shown = |(first, last): &(Revision, Revision)| format!("{first}-{last}");
-            let ranges = restorable(&segments(log), &revisions(bases));
+            let ranges = restorable_log(&segments(log), &revisions(bases));
             ranges.iter().map(shown).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(told(&[(22, 26), (47, 56)], &[21, 46]), "22-26 47-56");

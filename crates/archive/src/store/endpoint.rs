@@ -3,9 +3,9 @@
 //! Every variable that names an endpoint is resolved here and hidden from `object_store`, which would combine it with
 //! the bucket name by other rules.
 
-use super::fault::fault;
+use super::fault::classify_error;
 use super::place::Provider;
-use super::{Objects, StoreFault, StoreFaultKind, StoreOptions};
+use super::{StoreError, StoreErrorKind, StoreInner, StoreOptions};
 use futures_util::StreamExt;
 use reqwest::Url;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ const GCS_CREDENTIALS: [&str; 5] = [
     "GOOGLE_BEARER_TOKEN",
 ];
 
-const NO_SCHEME: &str = "the storage endpoint must start with https:// or http://, for example --endpoint-url \
+const MISSING_SCHEME_MESSAGE: &str = "the storage endpoint must start with https:// or http://, for example --endpoint-url \
      https://HOST:PORT";
 
 impl Provider {
@@ -90,7 +90,9 @@ impl Endpoint {
         // The only case of plain HTTP without `http://`: nothing leaves the host, and no token is sent.
         let is_local_emulator = variable == Some(GCS_EMULATOR) && is_loopback(value);
         let url = if is_local_emulator { format!("http://{value}") } else { value.to_owned() };
-        let Some(("http" | "https", rest)) = url.split_once("://") else { return Err(NO_SCHEME) };
+        let Some(("http" | "https", rest)) = url.split_once("://") else {
+            return Err(MISSING_SCHEME_MESSAGE);
+        };
         if rest.contains(['@', '?', '#']) {
             return Err("the storage endpoint must not contain a user name, a password or query \
                  parameters. Set credentials in environment variables");
@@ -140,37 +142,39 @@ fn is_loopback(address: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-impl Objects {
+impl StoreInner {
     /// Fails if a custom endpoint already selects a bucket, by its host name or its path. The server would take the
     /// named bucket for the start of a key, and store the object in that other bucket.
     ///
     /// Such a server answers a listing of the bucket with `NoSuchKey`. Any other failure is ignored, because an
     /// upload does not require the permission to list.
-    pub(super) async fn check_bucket(&self, name: &str) -> Result<(), StoreFault> {
+    pub(super) async fn check_bucket(&self, name: &str) -> Result<(), StoreError> {
         let Some(bucket) = &self.bucket_at_endpoint else { return Ok(()) };
         let Some(Err(error)) = bucket.list(None).next().await else { return Ok(()) };
-        let fault = fault("uploading", self.full_name(name), &error);
+        let fault = classify_error("uploading", self.full_name(name), &error);
         match fault.kind {
-            StoreFaultKind::NotFound => Err(wrong_bucket(fault)),
+            StoreErrorKind::NotFound => Err(wrong_bucket_error(fault)),
             _ => Ok(()),
         }
     }
 
     /// Converts the error of a failed listing, and detects an endpoint that already selects a
     /// bucket.
-    pub(super) fn listing_fault(&self, folder: &str, error: &object_store::Error) -> StoreFault {
-        let fault = self.fault("listing", folder, error);
+    pub(super) fn listing_error(&self, folder: &str, error: &object_store::Error) -> StoreError {
+        let fault = self.error("listing", folder, error);
         match fault.kind {
-            StoreFaultKind::NotFound if self.bucket_at_endpoint.is_some() => wrong_bucket(fault),
+            StoreErrorKind::NotFound if self.bucket_at_endpoint.is_some() => {
+                wrong_bucket_error(fault)
+            }
             _ => fault,
         }
     }
 }
 
-fn wrong_bucket(fault: StoreFault) -> StoreFault {
+fn wrong_bucket_error(error: StoreError) -> StoreError {
     let cause = "the endpoint already selects a bucket, so the server treats the bucket name in the URL \
          as part of the object name. Remove the bucket from the endpoint's host name or path";
-    StoreFault { kind: StoreFaultKind::Place, cause: cause.to_owned(), ..fault }
+    StoreError { kind: StoreErrorKind::InvalidLocation, cause: cause.to_owned(), ..error }
 }
 
 #[cfg(test)]

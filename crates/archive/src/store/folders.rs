@@ -3,7 +3,7 @@
 //!
 //! Invariant: neither a non-empty folder nor the store's root directory is ever removed.
 
-use super::{Store, StoreFault};
+use super::{Store, StoreError};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -17,19 +17,19 @@ impl Store {
     pub fn remove_empty_folders(
         &self,
         folder: &str,
-        such: impl Fn(&str) -> bool,
-    ) -> Result<(), StoreFault> {
-        let Some(root) = &self.objects.root else { return Ok(()) };
-        self.objects.check_root("removing empty directories in", folder)?;
+        predicate: impl Fn(&str) -> bool,
+    ) -> Result<(), StoreError> {
+        let Some(root) = &self.inner.root else { return Ok(()) };
+        self.inner.check_root("removing empty directories in", folder)?;
         let path = root.path().join(folder);
         let removed = folders_in(&path).map(|found| {
-            let name = |it: &fs::DirEntry| it.file_name().to_str().is_some_and(&such);
+            let name = |it: &fs::DirEntry| it.file_name().to_str().is_some_and(&predicate);
             found.iter().filter(|it| name(it)).for_each(|it| remove_empty(&it.path()));
         });
         match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(|error| {
-                super::staged::fault("removing empty directories in", &path, &error)
+                super::staged::io_error("removing empty directories in", &path, &error)
             }),
         }
     }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_empty_stays_and_so_does_the_directory() {
+    fn keeps_root_and_non_empty_folders() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let store = Store::directory(directory.path()).unwrap();
@@ -63,7 +63,7 @@ mod tests {
         fs::write(path("a/1/y/file"), "").unwrap();
         std::os::unix::fs::symlink(path("b"), path("a/3")).unwrap();
         store.remove_empty_folders("a", |name| name.len() == 1).unwrap();
-        let is_there = |name: &str| path(name).symlink_metadata().is_ok();
+        let exists = |name: &str| path(name).symlink_metadata().is_ok();
         for (name, want) in [
             ("a/1/x", false),
             ("a/1/y/file", true),
@@ -72,10 +72,10 @@ mod tests {
             ("a/other", true),
             ("b/1", true),
         ] {
-            assert_eq!(is_there(name), want, "{name}");
+            assert_eq!(exists(name), want, "{name}");
         }
         store.remove_empty_folders("b", |_| true).unwrap();
-        assert!(is_there("b") && !is_there("b/1"));
+        assert!(exists("b") && !exists("b/1"));
         store.remove_empty_folders("nothing", |_| true).unwrap();
         Store::memory().unwrap().remove_empty_folders("a", |_| true).unwrap();
     }

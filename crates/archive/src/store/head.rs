@@ -5,19 +5,19 @@
 //! wrong region or a missing permission. The same request as a GET returns the documented error code.
 
 use super::fault::lacks_error_code;
-use super::{Objects, StoreFault};
+use super::{StoreError, StoreInner};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
-impl Objects {
+impl StoreInner {
     /// The size and modification time of an object. An error without a code is resolved by a GET.
-    pub(super) async fn head(&self, name: &str) -> Result<ObjectMeta, StoreFault> {
+    pub(super) async fn head(&self, name: &str) -> Result<ObjectMeta, StoreError> {
         let path = Path::from(name);
         let found = match self.store.head(&path).await {
             // The body of a successful GET is dropped unread.
             Err(error) if lacks_error_code(&error) => self.store.get(&path).await.map(|it| it.meta),
             found => found,
         };
-        found.map_err(|error| self.fault("reading the metadata of", name, &error))
+        found.map_err(|error| self.error("reading the metadata of", name, &error))
     }
 }

@@ -2,14 +2,14 @@
 //! limit.
 //!
 //! A request has no deadline as long as data is transferred. Each error response becomes an
-//! [`Answer`] with the store's error code, and each failure becomes an [`HttpFault`]. Objects never
+//! [`ErrorResponse`] with the store's error code, and each failure becomes an [`RequestError`]. Objects never
 //! change, so requests are safe to repeat, and transient failures are marked as retryable. The
 //! exception is a server that has never responded: its address is probably wrong, so the user
 //! should see the error without delay.
 
-use super::pace::Pace;
+use super::pace::RateLimiter;
 use super::traffic;
-use super::unverified::Unverified;
+use super::unverified::InsecureVerifier;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -31,26 +31,26 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Timeout for establishing a connection.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request fails if no data is transferred for this long. A server may be slow to respond, for
 /// example while it assembles a large object.
-const STALL: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shorter stall timeout for a server that has never responded. The first requests are small,
 /// and a user may be waiting.
-const FIRST_STALL: Duration = Duration::from_secs(20);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size in bytes of each write to the network. The bandwidth limit is enforced at this granularity.
-const FRAME: usize = 64 << 10;
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of bytes to read from the body of an error response.
-const ANSWER_MAX: usize = 64 << 10;
+const MAX_ERROR_BODY_BYTES: usize = 64 << 10;
 /// Maximum number of characters to show from a server's error message.
-const MESSAGE_MAX: usize = 300;
+const MAX_MESSAGE_CHARS: usize = 300;
 
 /// The reason why an HTTP request to the storage server failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum HttpFault {
+pub(super) enum RequestError {
     /// The server returned an error response.
     #[error(transparent)]
-    Answer(Answer),
+    Response(ErrorResponse),
     #[error("TLS certificate verification failed for {host}: {cause}")]
     Certificate { host: String, cause: String },
     #[error("TLS handshake with {host} failed: {cause}")]
@@ -60,26 +60,26 @@ pub(super) enum HttpFault {
     #[error("request to {host} timed out: no data was sent or received for {} s", .time.as_secs())]
     Stalled { host: String, time: Duration },
     #[error("connection to {host} was lost: {cause}")]
-    Cut { host: String, cause: String },
+    ConnectionLost { host: String, cause: String },
 }
 
-impl HttpFault {
+impl RequestError {
     /// The host that the request was sent to.
     pub(super) fn host(&self) -> &str {
         match self {
-            Self::Answer(answer) => &answer.host,
+            Self::Response(answer) => &answer.host,
             Self::Certificate { host, .. }
             | Self::Tls { host, .. }
             | Self::Unreachable { host, .. }
             | Self::Stalled { host, .. }
-            | Self::Cut { host, .. } => host,
+            | Self::ConnectionLost { host, .. } => host,
         }
     }
 }
 
 /// An HTTP error response from the storage server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ErrorResponse {
     pub host: String,
     pub status: u16,
     /// The store's error code, or empty if the response has none.
@@ -93,7 +93,7 @@ pub(super) struct Answer {
     pub date: Option<String>,
 }
 
-impl std::fmt::Display for Answer {
+impl std::fmt::Display for ErrorResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} returned HTTP {}", self.host, self.status)?;
         if !self.code.is_empty() {
@@ -112,13 +112,14 @@ impl std::fmt::Display for Answer {
     }
 }
 
-impl StdError for Answer {}
+impl StdError for ErrorResponse {}
 
-impl Answer {
+impl ErrorResponse {
     fn new(host: &str, status: u16, headers: &HeaderMap, body: &[u8]) -> Self {
         let header = |name: &str| Some(headers.get(name)?.to_str().ok()?.to_owned());
         let text = String::from_utf8_lossy(body);
-        let (code, message) = xml(&text).or_else(|| json(&text)).unwrap_or_default();
+        let (code, message) =
+            parse_xml_error(&text).or_else(|| parse_json_error(&text)).unwrap_or_default();
         let code = match code.is_empty() {
             // Azure documents this header. S3 and Google Cloud Storage give the code in the body only.
             true => header("x-ms-error-code"),
@@ -131,13 +132,13 @@ impl Answer {
             host: host.to_owned(),
             status,
             code: code.unwrap_or_default(),
-            message: message.take(MESSAGE_MAX).collect::<String>().trim().to_owned(),
+            message: message.take(MAX_MESSAGE_CHARS).collect::<String>().trim().to_owned(),
             region: header("x-amz-bucket-region"),
             date: header(DATE.as_str()),
         }
     }
 
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         let conflict = ["ConditionalRequestConflict", "OperationAborted"];
         match self.status {
             400 => self.code == "RequestTimeout",
@@ -149,7 +150,7 @@ impl Answer {
 }
 
 /// Extracts the error code and message from an XML response of S3, Azure or Google Cloud Storage.
-fn xml(text: &str) -> Option<(String, String)> {
+fn parse_xml_error(text: &str) -> Option<(String, String)> {
     let element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         let (content, _) = rest.split_once(&format!("</{name}>"))?;
@@ -160,7 +161,7 @@ fn xml(text: &str) -> Option<(String, String)> {
 
 /// Extracts the error code and message from a JSON response of Google Cloud Storage or a token
 /// service.
-fn json(text: &str) -> Option<(String, String)> {
+fn parse_json_error(text: &str) -> Option<(String, String)> {
     let value: serde_json::Value = serde_json::from_str(text).ok()?;
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
     let error = value.get("error")?;
@@ -171,29 +172,29 @@ fn json(text: &str) -> Option<(String, String)> {
 
 /// The policy for verifying the storage server's certificate.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Trust<'a> {
+pub(super) enum TrustPolicy<'a> {
     /// Trust the system's certificate authorities, and optionally the CA certificates in this PEM
     /// data.
     Authorities(Option<&'a [u8]>),
     /// Accept any certificate.
-    Anybody,
+    AnyCertificate,
 }
 
 /// Plugs this module's HTTP client into `object_store`.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     client: reqwest::Client,
-    pace: Option<Arc<Pace>>,
+    limiter: Option<Arc<RateLimiter>>,
     /// Whether any request has received a response. Until then, connection failures are not
     /// retried.
-    answered: Arc<AtomicBool>,
+    has_responded: Arc<AtomicBool>,
 }
 
 impl Connector {
-    pub(super) fn new(trust: Trust<'_>, pace: Option<Pace>) -> Result<Self, String> {
+    pub(super) fn new(trust: TrustPolicy<'_>, pace: Option<RateLimiter>) -> Result<Self, String> {
         let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls(trust)?)
-            .connect_timeout(CONNECT)
+            .tls_backend_preconfigured(tls_config(trust)?)
+            .connect_timeout(CONNECT_TIMEOUT)
             // HTTP/2 puts all requests on one connection, which is slower here.
             .http1_only()
             // The user specifies the bucket's location. A redirect is reported as an error, not
@@ -201,31 +202,31 @@ impl Connector {
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("rekindle/", env!("CARGO_PKG_VERSION")))
             .build();
-        let client = client.map_err(|error| innermost(&error))?;
-        Ok(Self { client, pace: pace.map(Arc::new), answered: Arc::default() })
+        let client = client.map_err(|error| root_cause(&error))?;
+        Ok(Self { client, limiter: pace.map(Arc::new), has_responded: Arc::default() })
     }
 
-    fn failed(&self, host: &str, error: &reqwest::Error) -> HttpError {
-        let (host, cause) = (host.to_owned(), innermost(error));
+    fn convert_error(&self, host: &str, error: &reqwest::Error) -> HttpError {
+        let (host, cause) = (host.to_owned(), root_cause(error));
         let tls = tls_error(error);
-        let (fault, may_pass) = match tls {
+        let (fault, is_retryable) = match tls {
             Some(rustls::Error::InvalidCertificate(why)) => {
-                (HttpFault::Certificate { host, cause: certificate_fault(why) }, false)
+                (RequestError::Certificate { host, cause: describe_certificate_error(why) }, false)
             }
-            Some(error) => (HttpFault::Tls { host, cause: error.to_string() }, false),
+            Some(error) => (RequestError::Tls { host, cause: error.to_string() }, false),
             None if error.is_connect() || error.is_timeout() => {
-                let answered = self.answered.load(Ordering::Relaxed);
-                (HttpFault::Unreachable { host, cause }, answered)
+                let answered = self.has_responded.load(Ordering::Relaxed);
+                (RequestError::Unreachable { host, cause }, answered)
             }
-            None => (HttpFault::Cut { host, cause }, true),
+            None => (RequestError::ConnectionLost { host, cause }, true),
         };
-        http_error(fault, may_pass)
+        http_error(fault, is_retryable)
     }
 
     fn to_reqwest(
         &self,
         request: HttpRequest,
-        progress: &Arc<Progress>,
+        progress: &Arc<StallTimer>,
     ) -> Result<reqwest::Request, HttpError> {
         let (parts, body) = request.into_parts();
         let url = parts.uri.to_string().parse();
@@ -235,7 +236,7 @@ impl Connector {
         let len = body.content_length();
         if len > 0 {
             request.headers_mut().insert(CONTENT_LENGTH, len.into());
-            let sent = sent(body, self.pace.clone(), Arc::clone(progress));
+            let sent = request_stream(body, self.limiter.clone(), Arc::clone(progress));
             *request.body_mut() = Some(reqwest::Body::wrap_stream(sent));
         }
         Ok(request)
@@ -274,7 +275,7 @@ fn outcome(result: &Result<HttpResponse, HttpError>) -> String {
         Err(error) => error,
     };
     let cause = match error.source().and_then(|source| source.downcast_ref()) {
-        Some(HttpFault::Answer(answer)) => format!("{} {}", answer.status, answer.code),
+        Some(RequestError::Response(answer)) => format!("{} {}", answer.status, answer.code),
         Some(fault) => fault.to_string(),
         None => "invalid request".to_owned(),
     };
@@ -289,50 +290,50 @@ impl Connector {
             Some(port) => format!("{host}:{port}"),
             None => host.to_owned(),
         };
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(StallTimer::default());
         let request = self.to_reqwest(request, &progress)?;
-        let answered = self.answered.load(Ordering::Relaxed);
-        let time = if answered { STALL } else { FIRST_STALL };
+        let answered = self.has_responded.load(Ordering::Relaxed);
+        let time = if answered { STALL_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT };
         let answer = tokio::select! {
             answer = self.client.execute(request) => answer,
             () = progress.stalled(time) => {
-                return Err(http_error(HttpFault::Stalled { host, time }, answered));
+                return Err(http_error(RequestError::Stalled { host, time }, answered));
             }
         };
-        let answer = answer.map_err(|error| self.failed(&host, &error))?;
-        self.answered.store(true, Ordering::Relaxed);
+        let answer = answer.map_err(|error| self.convert_error(&host, &error))?;
+        self.has_responded.store(true, Ordering::Relaxed);
         let (parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
-        let body = received(body, self.pace.clone(), host.clone());
+        let body = response_stream(body, self.limiter.clone(), host.clone());
         if parts.status.is_success() {
             let body = HttpResponseBody::new(StreamBody::new(body));
             return Ok(HttpResponse::from_parts(parts, body));
         }
-        let body = start_of(body).await;
-        let answer = Answer::new(&host, parts.status.as_u16(), &parts.headers, &body);
-        let may_pass = answer.may_pass();
-        Err(http_error(HttpFault::Answer(answer), may_pass))
+        let body = read_error_body(body).await;
+        let answer = ErrorResponse::new(&host, parts.status.as_u16(), &parts.headers, &body);
+        let is_retryable = answer.is_retryable();
+        Err(http_error(RequestError::Response(answer), is_retryable))
     }
 }
 
 /// Wraps a fault for `object_store`, which retries errors of kind `Request` because it assumes they
 /// were never sent.
-fn http_error(fault: HttpFault, may_pass: bool) -> HttpError {
-    let kind = if may_pass { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
-    HttpError::new(kind, fault)
+fn http_error(error: RequestError, is_retryable: bool) -> HttpError {
+    let kind = if is_retryable { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
+    HttpError::new(kind, error)
 }
 
 /// The time at which a request last transferred data.
 #[derive(Debug)]
-struct Progress(Mutex<Instant>);
+struct StallTimer(Mutex<Instant>);
 
-impl Default for Progress {
+impl Default for StallTimer {
     fn default() -> Self {
         Self(Mutex::new(Instant::now()))
     }
 }
 
-impl Progress {
-    fn note(&self) {
+impl StallTimer {
+    fn reset(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
@@ -350,17 +351,17 @@ impl Progress {
 }
 
 /// Streams a request body, applying the bandwidth limit and recording progress.
-fn sent(
+fn request_stream(
     body: HttpRequestBody,
-    pace: Option<Arc<Pace>>,
-    progress: Arc<Progress>,
+    pace: Option<Arc<RateLimiter>>,
+    progress: Arc<StallTimer>,
 ) -> impl Stream<Item = Result<Bytes, io::Error>> + Send + 'static {
     let body = body.into_data_stream().flat_map(|bytes| {
         // Reading an in-memory body cannot fail.
         let mut bytes = bytes.unwrap_or_default();
         let mut frames = Vec::new();
         while !bytes.is_empty() {
-            frames.push(bytes.split_to(bytes.len().min(FRAME)));
+            frames.push(bytes.split_to(bytes.len().min(WRITE_CHUNK_BYTES)));
         }
         stream::iter(frames)
     });
@@ -368,9 +369,9 @@ fn sent(
         let (pace, progress) = (pace.clone(), Arc::clone(&progress));
         async move {
             if let Some(pace) = pace {
-                pace.pass(frame.len()).await;
+                pace.acquire(frame.len()).await;
             }
-            progress.note();
+            progress.reset();
             traffic::count_upload(frame.len());
             Ok(frame)
         }
@@ -378,24 +379,26 @@ fn sent(
 }
 
 /// Streams a response body, applying the bandwidth limit and the stall timeout.
-fn received(
+fn response_stream(
     body: reqwest::Body,
-    pace: Option<Arc<Pace>>,
+    pace: Option<Arc<RateLimiter>>,
     host: String,
 ) -> impl Stream<Item = Result<Frame<Bytes>, HttpError>> + Send + Sync + 'static {
     stream::unfold(Some((body, pace, host)), |state| async move {
         let (mut body, pace, host) = state?;
-        let fault = match tokio::time::timeout(STALL, body.frame()).await {
+        let fault = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Ok(None) => return None,
             Ok(Some(Ok(frame))) => {
                 if let (Some(pace), Some(data)) = (&pace, frame.data_ref()) {
-                    pace.pass(data.len()).await;
+                    pace.acquire(data.len()).await;
                 }
                 traffic::count_download(frame.data_ref().map_or(0, Bytes::len));
                 return Some((Ok(frame), Some((body, pace, host))));
             }
-            Ok(Some(Err(error))) => HttpFault::Cut { host, cause: innermost(&error) },
-            Err(_) => HttpFault::Stalled { host, time: STALL },
+            Ok(Some(Err(error))) => {
+                RequestError::ConnectionLost { host, cause: root_cause(&error) }
+            }
+            Err(_) => RequestError::Stalled { host, time: STALL_TIMEOUT },
         };
         // After an `Interrupted` error, `object_store` requests the rest of the body.
         let error = HttpError::new(HttpErrorKind::Interrupted, fault);
@@ -403,24 +406,24 @@ fn received(
     })
 }
 
-/// Reads at most [`ANSWER_MAX`] bytes of an error response.
-async fn start_of(body: impl Stream<Item = Result<Frame<Bytes>, HttpError>>) -> Vec<u8> {
+/// Reads at most [`MAX_ERROR_BODY_BYTES`] bytes of an error response.
+async fn read_error_body(body: impl Stream<Item = Result<Frame<Bytes>, HttpError>>) -> Vec<u8> {
     let (mut start, mut body) = (Vec::new(), Box::pin(body));
-    while start.len() < ANSWER_MAX {
+    while start.len() < MAX_ERROR_BODY_BYTES {
         let Some(Ok(frame)) = body.next().await else { break };
         start.extend_from_slice(frame.data_ref().map(Bytes::as_ref).unwrap_or_default());
     }
-    start.truncate(ANSWER_MAX);
+    start.truncate(MAX_ERROR_BODY_BYTES);
     start
 }
 
-fn tls(trust: Trust<'_>) -> Result<rustls::ClientConfig, String> {
+fn tls_config(trust: TrustPolicy<'_>) -> Result<rustls::ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let Trust::Authorities(ca) = trust else {
-        let verifier = Arc::new(Unverified(provider));
+    let TrustPolicy::Authorities(ca) = trust else {
+        let verifier = Arc::new(InsecureVerifier(provider));
         let config = config.dangerous().with_custom_certificate_verifier(verifier);
         return Ok(config.with_no_client_auth());
     };
@@ -458,7 +461,7 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
     None
 }
 
-fn certificate_fault(why: &rustls::CertificateError) -> String {
+fn describe_certificate_error(why: &rustls::CertificateError) -> String {
     use rustls::CertificateError as C;
     match why {
         C::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
@@ -474,7 +477,7 @@ fn certificate_fault(why: &rustls::CertificateError) -> String {
 }
 
 /// The message of the innermost cause. The outer errors repeat the URL, which may contain secrets.
-fn innermost(error: &(dyn StdError + 'static)) -> String {
+fn root_cause(error: &(dyn StdError + 'static)) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;
@@ -486,13 +489,13 @@ fn innermost(error: &(dyn StdError + 'static)) -> String {
 mod tests {
     use super::*;
 
-    fn an_answer(body: &str) -> Answer {
-        Answer::new("h", 404, &HeaderMap::new(), body.as_bytes())
+    fn error_response(body: &str) -> ErrorResponse {
+        ErrorResponse::new("h", 404, &HeaderMap::new(), body.as_bytes())
     }
 
     #[test]
-    fn answers_say_what_the_store_calls_them() {
-        let check = |body: &str, want: &str| assert_eq!(an_answer(body).to_string(), want);
+    fn parses_error_code_and_message() {
+        let check = |body: &str, want: &str| assert_eq!(error_response(body).to_string(), want);
         check(
             "<?xml?><Error><Code>NoSuchKey</Code><Message>It&apos;s\nnot there</Message></Error>",
             "h returned HTTP 404 NoSuchKey: It's not there",
@@ -508,14 +511,14 @@ mod tests {
         check("plain\u{1b}[31m", "h returned HTTP 404: plain [31m");
         check("<html>Not Found</html>", "h returned HTTP 404");
         check("", "h returned HTTP 404");
-        assert!(an_answer(&"long ".repeat(1000)).message.len() <= MESSAGE_MAX);
+        assert!(error_response(&"long ".repeat(1000)).message.len() <= MAX_MESSAGE_CHARS);
     }
 
     #[test]
-    fn only_what_may_pass_is_asked_again() {
+    fn retries_only_transient_errors() {
         let check = |status, code: &str, want| {
-            let answer = Answer { status, code: code.to_owned(), ..an_answer("") };
-            assert_eq!(answer.may_pass(), want, "{status} {code}");
+            let answer = ErrorResponse { status, code: code.to_owned(), ..error_response("") };
+            assert_eq!(answer.is_retryable(), want, "{status} {code}");
         };
         for status in [408, 429, 500, 502, 503, 504] {
             check(status, "", true);

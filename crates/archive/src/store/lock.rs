@@ -5,7 +5,7 @@
 //! separate request extends their locks.
 
 use super::http::Connector;
-use super::{Store, StoreFault, probe};
+use super::{Store, StoreError, probe};
 use crate::names;
 use async_trait::async_trait;
 use base64::Engine;
@@ -57,7 +57,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(20 * 60);
 
 impl Retention {
     /// The retention of the object at this path or URL.
-    fn of_object(self, path: &str) -> Self {
+    fn for_object(self, path: &str) -> Self {
         match path.ends_with(probe::LOCKED_SUFFIX) {
             true => Self { period: self.period.min(PROBE_PERIOD), ..self },
             false => self,
@@ -65,24 +65,24 @@ impl Retention {
     }
 
     /// The expiry time of a lock that starts now, in S3's timestamp format.
-    fn until(&self) -> String {
+    fn retain_until(&self) -> String {
         let period = SignedDuration::try_from(self.period).unwrap_or(SignedDuration::MAX);
         let until = Timestamp::now().checked_add(period).unwrap_or(Timestamp::MAX);
         until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
 }
 
-/// Backoff for retrying a lock extension. The delay starts at `WAIT` and doubles; retries stop when
-/// it reaches `WAIT_MAX`.
-const WAIT: Duration = Duration::from_millis(200);
-const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Backoff for retrying a lock extension. The delay starts at `INITIAL_BACKOFF` and doubles; retries stop when
+/// it reaches `MAX_BACKOFF`.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Folders whose objects are temporary, and therefore not locked.
-const UNLOCKED: [&str; 2] = [names::PRUNE, probe::FOLDER];
+const UNLOCKED_FOLDERS: [&str; 2] = [names::PRUNE, probe::FOLDER];
 
 /// An HTTP client that adds Object Lock headers to every request that creates a long-lived object.
 #[derive(Clone, Debug)]
-pub(super) struct Locking {
+pub(super) struct LockingClient {
     pub connector: Connector,
     pub retention: Retention,
     pub region: String,
@@ -92,7 +92,7 @@ pub(super) struct Locking {
     pub credentials: Arc<OnceLock<AwsCredentialProvider>>,
 }
 
-impl Locking {
+impl LockingClient {
     async fn sign(
         &self,
         request: &mut HttpRequest,
@@ -105,8 +105,8 @@ impl Locking {
         authorizer.try_authorize(request, digest).map_err(unsigned)
     }
 
-    async fn lock(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
-        let until = self.retention.of_object(request.uri().path()).until();
+    async fn add_lock_headers(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let until = self.retention.for_object(request.uri().path()).retain_until();
         let headers = request.headers_mut();
         for (name, value) in [
             ("x-amz-object-lock-mode", self.retention.mode.to_string()),
@@ -126,7 +126,7 @@ impl Locking {
     /// Extends the lock of the object at `url` to a full retention period from now.
     async fn extend(&self, url: &str) -> Result<(), HttpError> {
         let Retention { mode, .. } = self.retention;
-        let until = self.retention.of_object(url).until();
+        let until = self.retention.for_object(url).retain_until();
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
              <RetainUntilDate>{until}</RetainUntilDate></Retention>"
@@ -146,7 +146,7 @@ impl Locking {
 
 /// Whether the request creates an object that must be locked. `prefix` is the archive's prefix in
 /// the bucket.
-fn creates(request: &HttpRequest, prefix: &str) -> bool {
+fn creates_locked_object(request: &HttpRequest, prefix: &str) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let creates = match *request.method() {
         Method::PUT => query.is_empty(),
@@ -154,7 +154,7 @@ fn creates(request: &HttpRequest, prefix: &str) -> bool {
         _ => false,
     };
     let folder = request.uri().path().rsplit_once('/').map_or("", |(folder, _)| folder);
-    let comes_and_goes = UNLOCKED.iter().any(|unlocked| {
+    let comes_and_goes = UNLOCKED_FOLDERS.iter().any(|unlocked| {
         let above = folder.strip_suffix(unlocked).and_then(|above| above.strip_suffix('/'));
         above.is_some_and(|above| match prefix {
             // Without a prefix, only the bucket name can precede the folder.
@@ -165,17 +165,17 @@ fn creates(request: &HttpRequest, prefix: &str) -> bool {
     creates && (!comes_and_goes || request.uri().path().ends_with(probe::LOCKED_SUFFIX))
 }
 
-impl HttpConnector for Locking {
+impl HttpConnector for LockingClient {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait]
-impl HttpService for Locking {
+impl HttpService for LockingClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if creates(&request, &self.prefix) {
-            self.lock(&mut request).await?;
+        if creates_locked_object(&request, &self.prefix) {
+            self.add_lock_headers(&mut request).await?;
         }
         self.connector.call(request).await
     }
@@ -183,21 +183,21 @@ impl HttpService for Locking {
 
 /// Extends the locks of existing objects.
 #[derive(Clone, Debug)]
-pub(super) struct Lock {
+pub(super) struct LockExtender {
     pub s3: Arc<AmazonS3>,
-    pub http: Locking,
+    pub http: LockingClient,
 }
 
-impl Lock {
+impl LockExtender {
     async fn extend(&self, name: &str) -> object_store::Result<()> {
         let path = Path::from(format!("{}/{name}", self.http.prefix));
         let mut url = self.s3.signed_url(Method::PUT, &path, Duration::from_secs(60)).await?;
         url.set_query(None);
-        let mut wait = WAIT;
+        let mut wait = INITIAL_BACKOFF;
         loop {
             match self.http.extend(url.as_str()).await {
                 Ok(()) => return Ok(()),
-                Err(error) if error.kind() == HttpErrorKind::Request && wait < WAIT_MAX => {
+                Err(error) if error.kind() == HttpErrorKind::Request && wait < MAX_BACKOFF => {
                     tokio::time::sleep(wait).await;
                     wait *= 2;
                 }
@@ -212,22 +212,23 @@ impl Lock {
 
 impl Store {
     /// Whether new objects are protected with Object Lock.
-    pub(crate) fn locks(&self) -> bool {
-        self.objects.lock.is_some()
+    pub(crate) fn has_object_lock(&self) -> bool {
+        self.inner.lock.is_some()
     }
 
     /// Extends the locks of existing objects to match those of new objects. Does nothing if Object
     /// Lock is not enabled.
-    pub(crate) fn lock_for_longer(&self, names: &[String]) -> Result<(), StoreFault> {
-        let Some(lock) = &self.objects.lock else { return Ok(()) };
+    pub(crate) fn extend_locks(&self, names: &[String]) -> Result<(), StoreError> {
+        let Some(lock) = &self.inner.lock else { return Ok(()) };
         let extend = |name: &String| {
-            let (name, objects) = (name.clone(), &self.objects);
+            let (name, objects) = (name.clone(), &self.inner);
             async move {
                 let extended = lock.extend(&name).await;
-                extended.map_err(|error| objects.fault("locking", &name, &error))
+                extended.map_err(|error| objects.error("locking", &name, &error))
             }
         };
-        let all = stream::iter(names.iter().map(extend)).buffer_unordered(super::PARALLEL);
+        let all =
+            stream::iter(names.iter().map(extend)).buffer_unordered(super::MAX_CONCURRENT_REQUESTS);
         self.runtime.block_on(all.try_collect())
     }
 }
@@ -238,12 +239,12 @@ mod tests {
     use object_store::client::HttpRequestBody;
 
     #[test]
-    fn what_comes_and_goes_is_not_locked() {
+    fn temporary_objects_are_not_locked() {
         let check = |method: &str, path: &str, prefix: &str, want: bool| {
             let uri = format!("http://host{path}");
             let request = Request::builder().method(method).uri(uri);
             let request = request.body(HttpRequestBody::empty()).unwrap();
-            assert_eq!(creates(&request, prefix), want, "{method} {path} {prefix}");
+            assert_eq!(creates_locked_object(&request, prefix), want, "{method} {path} {prefix}");
         };
         check("PUT", "/b/x/archive.json", "x", true);
         check("PUT", "/b/x/prune/1.json", "x", false);

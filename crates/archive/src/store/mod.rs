@@ -25,20 +25,20 @@ mod unverified;
 mod upload;
 mod variables;
 
-pub use fault::{StoreFault, StoreFaultKind};
+pub use fault::{StoreError, StoreErrorKind};
 pub use lock::{Retention, RetentionMode};
 pub use open::StoreOptions;
-pub use place::{Place, Provider};
-pub use probe::{Finding, Probe, Wanted};
+pub use place::{Location, Provider};
+pub use probe::{Probe, ProbeFinding, StoreCapability};
 pub use ranged::RangedObject;
-pub use reader::Reader;
+pub use reader::ObjectReader;
 pub use traffic::Traffic;
 pub use upload::Upload;
 
 use crate::format::header::Moment;
-use crate::spare::Spare;
+use crate::spare::BufferPool;
 use bytes::Bytes;
-use fault::fault;
+use fault::classify_error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -55,18 +55,18 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::runtime::Runtime;
 
 /// Maximum number of concurrent requests in a batch.
-const PARALLEL: usize = 16;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// Number of runtime threads that run requests, in addition to the callers' threads.
-const WORKERS: usize = 2;
+const WORKER_THREADS: usize = 2;
 /// Maximum number of threads for file I/O. One thread per request would waste memory, because the
 /// allocator retains each thread's peak usage.
-const BLOCKING: usize = 4;
+const MAX_BLOCKING_THREADS: usize = 4;
 
 /// A storage location that holds named objects. Its methods block, and must not be called from a
 /// thread of an async runtime.
 #[derive(Clone)]
 pub struct Store {
-    objects: Objects,
+    inner: StoreInner,
     runtime: Arc<Runtime>,
 }
 
@@ -79,7 +79,7 @@ fn shared_runtime() -> io::Result<Arc<Runtime>> {
         return Ok(runtime);
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(WORKERS).max_blocking_threads(BLOCKING).enable_all();
+    builder.worker_threads(WORKER_THREADS).max_blocking_threads(MAX_BLOCKING_THREADS).enable_all();
     let runtime = Arc::new(builder.build()?);
     *shared = Arc::downgrade(&runtime);
     Ok(runtime)
@@ -88,30 +88,30 @@ fn shared_runtime() -> io::Result<Arc<Runtime>> {
 /// The store state that an async request needs. It must not own the runtime, or a request could
 /// drop the runtime that it runs on.
 #[derive(Clone)]
-struct Objects {
+struct StoreInner {
     store: Arc<dyn ObjectStore>,
-    place: Arc<str>,
+    location: Arc<str>,
     /// Secret values that are redacted from error messages.
     secrets: Arc<[String]>,
     /// The Object Lock client, if new objects are locked.
-    lock: Option<lock::Lock>,
+    lock: Option<lock::LockExtender>,
     /// The whole bucket, without the prefix, if it is reached through a custom endpoint.
     bucket_at_endpoint: Option<Arc<dyn ObjectStore>>,
     /// The root directory, if the store is a local directory.
-    root: Option<root::Root>,
+    root: Option<root::RootDir>,
     /// A pool of reusable buffers from earlier reads.
-    spare: Spare,
+    buffers: BufferPool,
 }
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Store").field(&self.place()).finish()
+        f.debug_tuple("Store").field(&self.location()).finish()
     }
 }
 
 /// An entry in an object listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedObject {
     /// The object's name, relative to the store.
     pub name: String,
     /// The object's size, in bytes.
@@ -123,8 +123,8 @@ impl Store {
     /// succeeds.
     ///
     /// # Errors
-    /// [`StoreFaultKind::NotFound`] if the directory does not exist.
-    pub fn directory(path: &std::path::Path) -> Result<Self, StoreFault> {
+    /// [`StoreErrorKind::NotFound`] if the directory does not exist.
+    pub fn directory(path: &std::path::Path) -> Result<Self, StoreError> {
         Self::in_directory(path, true)
     }
 
@@ -132,21 +132,23 @@ impl Store {
     ///
     /// # Errors
     /// See [`Self::directory`].
-    pub fn scratch(path: &std::path::Path) -> Result<Self, StoreFault> {
+    pub fn scratch(path: &std::path::Path) -> Result<Self, StoreError> {
         Self::in_directory(path, false)
     }
 
-    fn in_directory(path: &std::path::Path, lasts: bool) -> Result<Self, StoreFault> {
-        let place = path.display().to_string();
+    fn in_directory(path: &std::path::Path, is_durable: bool) -> Result<Self, StoreError> {
+        let location = path.display().to_string();
         if path.metadata().is_ok_and(|found| !found.is_dir()) {
             let (kind, cause) =
-                (StoreFaultKind::Place, "the path is a file, not a directory".to_owned());
-            return Err(StoreFault { doing: "opening", object: place, kind, cause });
+                (StoreErrorKind::InvalidLocation, "the path is a file, not a directory".to_owned());
+            return Err(StoreError { doing: "opening", object: location, kind, cause });
         }
         let objects = LocalFileSystem::new_with_prefix(path);
-        let objects = objects.map_err(|error| fault("opening", place.clone(), &error))?;
-        let mut store = Self::new(Arc::new(objects.with_fsync(lasts)), place, Vec::new(), None)?;
-        store.objects.root = Some(root::Root::new(path));
+        let objects =
+            objects.map_err(|error| classify_error("opening", location.clone(), &error))?;
+        let mut store =
+            Self::new(Arc::new(objects.with_fsync(is_durable)), location, Vec::new(), None)?;
+        store.inner.root = Some(root::RootDir::new(path));
         Ok(store)
     }
 
@@ -154,8 +156,8 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the runtime's threads cannot be started.
-    pub fn memory() -> Result<Self, StoreFault> {
-        Self::from_objects(Arc::new(InMemory::new()), "memory")
+    pub fn memory() -> Result<Self, StoreError> {
+        Self::from_backend(Arc::new(InMemory::new()), "memory")
     }
 
     /// Wraps any `object_store` backend, such as one that injects faults. `place` is the location
@@ -163,112 +165,116 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the runtime's threads cannot be started.
-    pub fn from_objects(objects: Arc<dyn ObjectStore>, place: &str) -> Result<Self, StoreFault> {
-        Self::new(objects, place.to_owned(), Vec::new(), None)
+    pub fn from_backend(objects: Arc<dyn ObjectStore>, location: &str) -> Result<Self, StoreError> {
+        Self::new(objects, location.to_owned(), Vec::new(), None)
     }
 
     fn new(
         objects: Arc<dyn ObjectStore>,
-        place: String,
+        location: String,
         secrets: Vec<String>,
-        lock: Option<lock::Lock>,
-    ) -> Result<Self, StoreFault> {
-        let runtime = shared_runtime().map_err(|error| StoreFault {
+        lock: Option<lock::LockExtender>,
+    ) -> Result<Self, StoreError> {
+        let runtime = shared_runtime().map_err(|error| StoreError {
             doing: "starting the I/O threads for",
-            object: place.clone(),
-            kind: StoreFaultKind::Failed,
+            object: location.clone(),
+            kind: StoreErrorKind::Other,
             cause: error.to_string(),
         })?;
-        let (store, place, secrets) = (objects, place.into(), secrets.into());
-        let objects = Objects {
+        let (store, location, secrets) = (objects, location.into(), secrets.into());
+        let objects = StoreInner {
             store,
-            place,
+            location,
             secrets,
             lock,
             bucket_at_endpoint: None,
             root: None,
-            spare: Spare::default(),
+            buffers: BufferPool::default(),
         };
-        Ok(Self { objects, runtime })
+        Ok(Self { inner: objects, runtime })
     }
 
     /// The store's location (a path or a URL), for display.
     #[must_use]
-    pub fn place(&self) -> &str {
-        &self.objects.place
+    pub fn location(&self) -> &str {
+        &self.inner.location
     }
 
     /// The object's name prefixed with the store's location, for display.
     #[must_use]
     pub fn full_name(&self, name: &str) -> String {
-        self.objects.full_name(name)
+        self.inner.full_name(name)
     }
 
     /// Creates an object. Succeeds if an identical object already exists, because the response to
     /// an earlier attempt may have been lost.
     ///
     /// # Errors
-    /// [`StoreFaultKind::Exists`] if a different object has this name.
-    pub fn create(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreFault> {
-        self.create_later(name, bytes).wait()
+    /// [`StoreErrorKind::Exists`] if a different object has this name.
+    pub fn create(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+        self.spawn_create(name, bytes).wait()
     }
 
     /// Starts creating an object in the background; see [`Self::create`].
     #[must_use]
-    pub fn create_later(&self, name: &str, bytes: Vec<u8>) -> Pending<()> {
-        let (objects, name) = (self.objects.clone(), name.to_owned());
+    pub fn spawn_create(&self, name: &str, bytes: Vec<u8>) -> PendingRequest<()> {
+        let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
-        self.later(object, async move {
+        self.spawn_request(object, async move {
             let bytes = Bytes::from(bytes);
             let created = objects.create(&name, bytes.clone()).await;
-            objects.take_back(bytes);
+            objects.recycle(bytes);
             created
         })
     }
 
     /// Returns an empty buffer with capacity for `bytes` bytes, for use with
-    /// [`Self::create_later`].
-    pub(crate) fn room_for(&self, bytes: usize) -> Vec<u8> {
-        self.objects.spare.take(bytes)
+    /// [`Self::spawn_create`].
+    pub(crate) fn take_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.inner.buffers.take(bytes)
     }
 
     /// Reads an entire object of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// [`StoreFault`] if the read fails or the object is too large.
-    pub fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, StoreFault> {
-        self.read_later(name, bytes_max).wait()
+    /// [`StoreError`] if the read fails or the object is too large.
+    pub fn read(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
+        self.spawn_read(name, max_bytes).wait()
     }
 
     /// Starts reading an entire object in the background; see [`Self::read`].
     #[must_use]
-    pub fn read_later(&self, name: &str, bytes_max: u64) -> Pending<Bytes> {
-        let (objects, name) = (self.objects.clone(), name.to_owned());
+    pub fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
+        let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
-        self.later(object, async move { objects.get(&name, bytes_max).await })
+        self.spawn_request(object, async move { objects.get(&name, max_bytes).await })
     }
 
     /// Returns the buffer of a finished read to the pool, unless other references to it exist.
-    pub(crate) fn take_back(&self, bytes: Bytes) {
-        self.objects.take_back(bytes);
+    pub(crate) fn recycle(&self, bytes: Bytes) {
+        self.inner.recycle(bytes);
     }
 
     /// Deletes an object. Succeeds if the object does not exist.
     ///
     /// # Errors
-    /// [`StoreFault`] if the request fails.
-    pub fn remove(&self, name: &str) -> Result<(), StoreFault> {
+    /// [`StoreError`] if the request fails.
+    pub fn remove(&self, name: &str) -> Result<(), StoreError> {
         let path = Path::from(name);
-        let removed = self.runtime.block_on(self.objects.store.delete(&path));
-        match removed.map_err(|error| self.objects.fault("removing", name, &error)) {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(()),
+        let removed = self.runtime.block_on(self.inner.store.delete(&path));
+        match removed.map_err(|error| self.inner.error("removing", name, &error)) {
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => Ok(()),
             removed => removed,
         }
     }
 
     /// Reads at most the first `len` bytes of each object. The results are in the order of `names`.
     #[must_use]
-    pub fn read_starts(&self, names: Vec<Listed>, len: u64) -> Vec<Result<Bytes, StoreFault>> {
+    pub fn read_starts(
+        &self,
+        names: Vec<ListedObject>,
+        len: u64,
+    ) -> Vec<Result<Bytes, StoreError>> {
         self.read_ranges(names.into_iter().map(|it| (it.name, 0..len.min(it.bytes))).collect())
     }
 
@@ -276,45 +282,50 @@ impl Store {
     pub(crate) fn read_ranges(
         &self,
         ranges: Vec<(String, Range<u64>)>,
-    ) -> Vec<Result<Bytes, StoreFault>> {
+    ) -> Vec<Result<Bytes, StoreError>> {
         let read = |(name, range): (String, Range<u64>)| async move {
             if range.is_empty() {
                 // An empty range cannot be requested.
                 return Ok(Bytes::new());
             }
             let (path, len) = (Path::from(name.as_str()), range.end - range.start);
-            let read = self.objects.store.get_range(&path, range).await;
-            let read = read.map_err(|error| self.objects.fault("reading", &name, &error))?;
-            self.objects.whole(&name, read, len)
+            let read = self.inner.store.get_range(&path, range).await;
+            let read = read.map_err(|error| self.inner.error("reading", &name, &error))?;
+            self.inner.check_length(&name, read, len)
         };
-        self.runtime.block_on(stream::iter(ranges).map(read).buffered(PARALLEL).collect())
+        self.runtime
+            .block_on(stream::iter(ranges).map(read).buffered(MAX_CONCURRENT_REQUESTS).collect())
     }
 
     /// The objects whose names begin with `folder/`, sorted by name.
     ///
     /// # Errors
-    /// [`StoreFault`].
-    pub fn list(&self, folder: &str) -> Result<Vec<Listed>, StoreFault> {
+    /// [`StoreError`].
+    pub fn list(&self, folder: &str) -> Result<Vec<ListedObject>, StoreError> {
         self.list_in(folder, None)
     }
 
     /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside
     /// `folder`. Many stores can skip the earlier names on the server.
-    pub(crate) fn list_behind(&self, folder: &str, after: &str) -> Result<Vec<Listed>, StoreFault> {
+    pub(crate) fn list_after(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<ListedObject>, StoreError> {
         self.list_in(folder, Some(&Path::from(after)))
     }
 
-    fn list_in(&self, folder: &str, after: Option<&Path>) -> Result<Vec<Listed>, StoreFault> {
-        let (prefix, store) = (Path::from(folder), &self.objects.store);
-        self.objects.check_root("listing", folder)?;
+    fn list_in(&self, folder: &str, after: Option<&Path>) -> Result<Vec<ListedObject>, StoreError> {
+        let (prefix, store) = (Path::from(folder), &self.inner.store);
+        self.inner.check_root("listing", folder)?;
         let listed = match after {
             None => store.list(Some(&prefix)),
             Some(after) => store.list_with_offset(Some(&prefix), after),
         };
-        let listed =
-            listed.map_ok(|found| Listed { name: found.location.to_string(), bytes: found.size });
+        let listed = listed
+            .map_ok(|found| ListedObject { name: found.location.to_string(), bytes: found.size });
         let listed: Result<Vec<_>, _> = self.runtime.block_on(listed.try_collect());
-        let mut listed = listed.map_err(|error| self.objects.listing_fault(folder, &error))?;
+        let mut listed = listed.map_err(|error| self.inner.listing_error(folder, &error))?;
         listed.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(listed)
     }
@@ -322,75 +333,83 @@ impl Store {
     /// The time at which an object was created, by the store's clock.
     ///
     /// # Errors
-    /// [`StoreFault`] if the request fails.
-    pub fn modified(&self, name: &str) -> Result<Moment, StoreFault> {
-        let head = self.runtime.block_on(self.objects.head(name))?;
+    /// [`StoreError`] if the request fails.
+    pub fn modified(&self, name: &str) -> Result<Moment, StoreError> {
+        let head = self.runtime.block_on(self.inner.head(name))?;
         Ok(Moment(head.last_modified.timestamp_millis()))
     }
 
     /// Whether the store contains no objects.
     ///
     /// # Errors
-    /// [`StoreFault`] if the listing fails.
-    pub fn is_empty(&self) -> Result<bool, StoreFault> {
-        self.has_only(|_| false)
+    /// [`StoreError`] if the listing fails.
+    pub fn is_empty(&self) -> Result<bool, StoreError> {
+        self.all_names_match(|_| false)
     }
 
     /// Whether the name of every object in the store matches `such`.
-    pub(crate) fn has_only(&self, such: impl Fn(&str) -> bool) -> Result<bool, StoreFault> {
-        self.objects.check_root("listing", "")?;
+    pub(crate) fn all_names_match(
+        &self,
+        predicate: impl Fn(&str) -> bool,
+    ) -> Result<bool, StoreError> {
+        self.inner.check_root("listing", "")?;
         let other = |found: &object_store::Result<ObjectMeta>| {
-            std::future::ready(!found.as_ref().is_ok_and(|it| such(it.location.as_ref())))
+            std::future::ready(!found.as_ref().is_ok_and(|it| predicate(it.location.as_ref())))
         };
-        let mut others = self.objects.store.list(None).filter(other);
+        let mut others = self.inner.store.list(None).filter(other);
         match self.runtime.block_on(others.next()) {
             None => Ok(true),
             Some(Ok(_)) => Ok(false),
-            Some(Err(error)) => Err(self.objects.listing_fault("", &error)),
+            Some(Err(error)) => Err(self.inner.listing_error("", &error)),
         }
     }
 
-    fn later<T: Send + 'static>(
+    fn spawn_request<T: Send + 'static>(
         &self,
         object: String,
-        work: impl Future<Output = Result<T, StoreFault>> + Send + 'static,
-    ) -> Pending<T> {
+        work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> PendingRequest<T> {
         let (send, answer) = sync_channel(1);
         self.runtime.spawn(async move {
             // The caller may have dropped the receiver.
             let _ = send.send(work.await);
         });
-        Pending { answer, object }
+        PendingRequest { result: answer, object }
     }
 }
 
-impl Objects {
+impl StoreInner {
     fn full_name(&self, name: &str) -> String {
-        format!("{}/{name}", self.place.trim_end_matches('/'))
+        format!("{}/{name}", self.location.trim_end_matches('/'))
     }
 
-    fn fault(&self, doing: &'static str, name: &str, error: &object_store::Error) -> StoreFault {
-        let fault = fault(doing, self.full_name(name), error);
-        StoreFault { cause: without(&self.secrets, &fault.cause), ..fault }
+    fn error(
+        &self,
+        operation: &'static str,
+        name: &str,
+        error: &object_store::Error,
+    ) -> StoreError {
+        let fault = classify_error(operation, self.full_name(name), error);
+        StoreError { cause: redact(&self.secrets, &fault.cause), ..fault }
     }
 
-    fn take_back(&self, mut bytes: Bytes) {
+    fn recycle(&self, mut bytes: Bytes) {
         if self.root.is_some() && bytes.is_unique() {
             // Truncate first, so that the conversion to a Vec copies nothing.
             bytes.truncate(0);
-            self.spare.give(bytes.into());
+            self.buffers.recycle(bytes.into());
         }
     }
 
-    async fn create(&self, name: &str, bytes: Bytes) -> Result<(), StoreFault> {
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         let (path, len) = (Path::from(name), bytes.len() as u64);
         self.check_root("creating", name)?;
-        let put = self.store.put_opts(&path, in_pieces(&bytes), PutMode::Create.into());
-        match put.await.map_err(|error| self.fault("creating", name, &error)) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => match self.get(name, len).await {
-                Ok(there) if there == bytes => Ok(()),
+        let put = self.store.put_opts(&path, chunked_payload(&bytes), PutMode::Create.into());
+        match put.await.map_err(|error| self.error("creating", name, &error)) {
+            Err(fault) if fault.kind == StoreErrorKind::Exists => match self.get(name, len).await {
+                Ok(existing) if existing == bytes => Ok(()),
                 Ok(_) => Err(fault),
-                Err(unread) if unread.kind == StoreFaultKind::TooLarge => Err(fault),
+                Err(unread) if unread.kind == StoreErrorKind::TooLarge => Err(fault),
                 // The existing object may be ours: the client may have retried after a lost
                 // response.
                 Err(unread) => {
@@ -398,47 +417,47 @@ impl Objects {
                         "an object with this name already exists and cannot be read: {}",
                         unread.cause
                     );
-                    Err(StoreFault { kind: StoreFaultKind::Failed, cause, ..fault })
+                    Err(StoreError { kind: StoreErrorKind::Other, cause, ..fault })
                 }
             },
             put => put.map(drop),
         }
     }
 
-    async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, StoreFault> {
-        let failed = |error| self.fault("reading", name, &error);
+    async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
+        let failed = |error| self.error("reading", name, &error);
         let found = self.store.get(&Path::from(name)).await.map_err(failed)?;
         let (size, range) = (found.meta.size, found.range.clone());
-        if size > bytes_max {
-            return Err(StoreFault {
+        if size > max_bytes {
+            return Err(StoreError {
                 doing: "reading",
                 object: self.full_name(name),
-                kind: StoreFaultKind::TooLarge,
-                cause: format!("the object is too large: {size} bytes (maximum: {bytes_max})"),
+                kind: StoreErrorKind::TooLarge,
+                cause: format!("the object is too large: {size} bytes (maximum: {max_bytes})"),
             });
         }
         let bytes = match found.payload {
             // Read the file directly, because `object_store` would first fill the buffer with
             // zeros.
             GetResultPayload::File(file, _) if range == (0..size) => {
-                let memory = self.spare.take(usize::try_from(size).unwrap_or_default());
+                let memory = self.buffers.take(usize::try_from(size).unwrap_or_default());
                 read_file(file, size, memory).await.map_err(failed)?
             }
             payload => GetResult { payload, ..found }.bytes().await.map_err(failed)?,
         };
-        self.whole(name, bytes, size)
+        self.check_length(name, bytes, size)
     }
 
     /// Checks the length of a read, because a store can return truncated data without an error.
-    fn whole(&self, name: &str, bytes: Bytes, want: u64) -> Result<Bytes, StoreFault> {
+    fn check_length(&self, name: &str, bytes: Bytes, want: u64) -> Result<Bytes, StoreError> {
         let got = bytes.len() as u64;
         if got == want {
             return Ok(bytes);
         }
-        Err(StoreFault {
+        Err(StoreError {
             doing: "reading",
             object: self.full_name(name),
-            kind: StoreFaultKind::Failed,
+            kind: StoreErrorKind::Other,
             cause: format!("incomplete read: received {got} bytes, expected {want}"),
         })
     }
@@ -447,11 +466,11 @@ impl Objects {
 /// Size in bytes of each write to a local store. Larger writes use 2 MiB page cache allocations. In
 /// a virtual machine, the hypervisor may have reclaimed those while they were free, which makes
 /// them several times slower.
-const WRITE: usize = 64 << 10;
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
 
-fn in_pieces(bytes: &Bytes) -> PutPayload {
-    let starts = (0..bytes.len()).step_by(WRITE);
-    starts.map(|start| bytes.slice(start..bytes.len().min(start + WRITE))).collect()
+fn chunked_payload(bytes: &Bytes) -> PutPayload {
+    let starts = (0..bytes.len()).step_by(WRITE_CHUNK_BYTES);
+    starts.map(|start| bytes.slice(start..bytes.len().min(start + WRITE_CHUNK_BYTES))).collect()
 }
 
 /// Reads `size` bytes of a file into `bytes`, which must already have enough capacity.
@@ -468,22 +487,22 @@ async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_stor
 
 /// The future result of a storage request that runs in the background.
 #[derive(Debug)]
-pub struct Pending<T> {
-    answer: Receiver<Result<T, StoreFault>>,
+pub struct PendingRequest<T> {
+    result: Receiver<Result<T, StoreError>>,
     object: String,
 }
 
-impl<T> Pending<T> {
+impl<T> PendingRequest<T> {
     /// Blocks until the request has finished.
     ///
     /// # Errors
-    /// [`StoreFault`] if the request failed.
-    pub fn wait(self) -> Result<T, StoreFault> {
-        self.answer.recv().unwrap_or_else(|_| {
-            Err(StoreFault {
+    /// [`StoreError`] if the request failed.
+    pub fn wait(self) -> Result<T, StoreError> {
+        self.result.recv().unwrap_or_else(|_| {
+            Err(StoreError {
                 doing: "waiting for",
                 object: self.object,
-                kind: StoreFaultKind::Failed,
+                kind: StoreErrorKind::Other,
                 cause: "internal error: the storage request was dropped before it finished. This \
                         is a bug in Rekindle"
                     .to_owned(),
@@ -493,7 +512,7 @@ impl<T> Pending<T> {
 }
 
 /// Replaces each of `secrets` in `text` with `***`.
-fn without(secrets: &[String], text: &str) -> String {
+fn redact(secrets: &[String], text: &str) -> String {
     secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
 }
 
@@ -502,24 +521,24 @@ mod tests {
     use super::*;
     use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 
-    pub(super) fn faulty() -> (Arc<FaultStore>, Store) {
+    pub(super) fn faulty_store() -> (Arc<FaultStore>, Store) {
         let objects = FaultStore::new(Arc::new(InMemory::new()));
-        let store = Store::from_objects(objects.clone(), "faulty").unwrap();
+        let store = Store::from_backend(objects.clone(), "faulty").unwrap();
         (objects, store)
     }
 
     /// A missing fsync would only show after a power loss, so the setting is checked directly.
     #[test]
     fn a_directory_is_synced() {
-        let place = tempfile::tempdir().unwrap();
-        let syncs = |store: Store| format!("{:?}", store.objects.store).contains("fsync: true");
-        assert!(syncs(Store::directory(place.path()).unwrap()));
-        assert!(!syncs(Store::scratch(place.path()).unwrap()));
+        let location = tempfile::tempdir().unwrap();
+        let syncs = |store: Store| format!("{:?}", store.inner.store).contains("fsync: true");
+        assert!(syncs(Store::directory(location.path()).unwrap()));
+        assert!(!syncs(Store::scratch(location.path()).unwrap()));
     }
 
     #[test]
-    fn what_is_cut_short_is_no_object() {
-        let (objects, store) = faulty();
+    fn rejects_truncated_read() {
+        let (objects, store) = faulty_store();
         store.create("a/1", b"object".to_vec()).unwrap();
         objects.fail(Fault::Truncated, When::From(2));
         let cut = store.read("a/1", 100).unwrap_err();
@@ -527,7 +546,7 @@ mod tests {
             cut.to_string(),
             "reading faulty/a/1: incomplete read: received 3 bytes, expected 6"
         );
-        let starts = store.read_starts(vec![Listed { name: "a/1".to_owned(), bytes: 6 }], 4);
+        let starts = store.read_starts(vec![ListedObject { name: "a/1".to_owned(), bytes: 6 }], 4);
         let cut = starts.into_iter().next().unwrap().unwrap_err();
         assert_eq!(
             cut.to_string(),
@@ -536,42 +555,42 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_apart() {
-        let check = |fault: Fault, want: StoreFaultKind| {
-            let (objects, store) = faulty();
-            objects.fail(fault, When::From(1));
-            assert_eq!(store.read("a", 100).unwrap_err().kind, want, "{fault:?}");
+    fn classifies_store_errors() {
+        let check = |error: Fault, want: StoreErrorKind| {
+            let (objects, store) = faulty_store();
+            objects.fail(error, When::From(1));
+            assert_eq!(store.read("a", 100).unwrap_err().kind, want, "{error:?}");
         };
-        check(Fault::Denied, StoreFaultKind::Denied);
-        check(Fault::NotFound, StoreFaultKind::NotFound);
-        check(Fault::Unauthenticated, StoreFaultKind::Credentials);
-        check(Fault::Throttled, StoreFaultKind::Throttled);
-        check(Fault::Timeout, StoreFaultKind::Unavailable);
-        check(Fault::Error, StoreFaultKind::Failed);
+        check(Fault::Denied, StoreErrorKind::Denied);
+        check(Fault::NotFound, StoreErrorKind::NotFound);
+        check(Fault::Unauthenticated, StoreErrorKind::InvalidCredentials);
+        check(Fault::Throttled, StoreErrorKind::Throttled);
+        check(Fault::Timeout, StoreErrorKind::Unavailable);
+        check(Fault::Error, StoreErrorKind::Other);
     }
 
     #[test]
-    fn an_answer_that_was_lost_is_no_other_object() {
-        let (objects, store) = faulty();
+    fn create_succeeds_after_lost_response() {
+        let (objects, store) = faulty_store();
         objects.fail(Fault::LostAnswer, When::Once(1));
         store.create("a", b"object".to_vec()).unwrap_err();
         store.create("a", b"object".to_vec()).expect("it is the same");
         objects.fail(Fault::Exists, When::Once(4));
         let unknown = store.create("b", b"object".to_vec()).unwrap_err();
-        assert!(unknown.may_be_done(), "what is there was not seen: {unknown:?}");
+        assert!(unknown.may_have_succeeded(), "what is there was not seen: {unknown:?}");
         let exists = store.create("a", b"another".to_vec()).unwrap_err();
-        assert!(exists.kind == StoreFaultKind::Exists && !exists.may_be_done());
+        assert!(exists.kind == StoreErrorKind::Exists && !exists.may_have_succeeded());
     }
 
     /// Mistaking our own object for a conflicting one would make the writer delete the packs of a
     /// stored base backup.
     #[test]
-    fn what_is_there_and_cannot_be_read_may_be_ours() {
-        let (objects, store) = faulty();
+    fn unreadable_existing_object_is_not_a_conflict() {
+        let (objects, store) = faulty_store();
         objects.fail(Fault::Retried, When::Once(1));
         store.create("a", b"object".to_vec()).expect("it is the same");
         objects.fail(Fault::Retried, When::From(3));
         let unknown = store.create("b", b"object".to_vec()).unwrap_err();
-        assert!(unknown.may_be_done(), "{unknown:?}");
+        assert!(unknown.may_have_succeeded(), "{unknown:?}");
     }
 }

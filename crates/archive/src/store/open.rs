@@ -1,12 +1,12 @@
 //! Opens a store from its location and connection options.
 
 use super::endpoint::Endpoint;
-use super::fault::fault;
-use super::http::{Connector, Trust};
-use super::lock::{Lock, Locking};
-use super::pace::Pace;
-use super::place::{Place, Provider, no_place};
-use super::{Retention, Store, StoreFault};
+use super::fault::classify_error;
+use super::http::{Connector, TrustPolicy};
+use super::lock::{LockExtender, LockingClient};
+use super::pace::RateLimiter;
+use super::place::{Location, Provider, invalid_location};
+use super::{Retention, Store, StoreError};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -19,17 +19,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of retries of a failed request.
-const TRIES: usize = 10;
+const MAX_RETRIES: usize = 10;
 /// Maximum total time for retrying a request.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The initial and the maximum delay between retries. Each delay is chosen at random within these
 /// bounds.
-const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(15));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(15));
 /// The S3 region to use if none is configured.
-const REGION: &str = "us-east-1";
+const DEFAULT_REGION: &str = "us-east-1";
 /// Minimum length of a secret that is redacted from messages. Shorter values would match too much
 /// ordinary text.
-const SECRET_MIN: usize = 6;
+const MIN_SECRET_LEN: usize = 6;
 
 /// Connection options for a store. Unset options come from the environment variables that the
 /// providers' own tools use.
@@ -80,7 +80,7 @@ impl StoreOptions {
             // The parts of a shared access signature can appear separately in a URL.
             .flat_map(|(_, value)| value.split(['&', '?', ',']).chain([value.as_str()]))
             .flat_map(|part| [part, part.split_once('=').map_or("", |(_, value)| value)])
-            .filter(|secret| secret.len() >= SECRET_MIN)
+            .filter(|secret| secret.len() >= MIN_SECRET_LEN)
             .map(str::to_owned)
             .collect()
     }
@@ -90,24 +90,24 @@ impl Store {
     /// Opens the store at `place`. No request is sent yet, but a local directory must exist.
     ///
     /// # Errors
-    /// [`StoreFaultKind::NotFound`](super::StoreFaultKind::NotFound) if the directory does not
-    /// exist; [`StoreFaultKind::Place`](super::StoreFaultKind::Place) if the options are invalid.
-    pub fn open(place: &Place, options: &StoreOptions) -> Result<Self, StoreFault> {
-        let (provider, bucket, prefix) = match place {
-            Place::Directory(_) if options.retention.is_some() => {
+    /// [`StoreErrorKind::NotFound`](super::StoreFaultKind::NotFound) if the directory does not
+    /// exist; [`StoreErrorKind::InvalidLocation`](super::StoreFaultKind::Place) if the options are invalid.
+    pub fn open(location: &Location, options: &StoreOptions) -> Result<Self, StoreError> {
+        let (provider, bucket, prefix) = match location {
+            Location::Directory(_) if options.retention.is_some() => {
                 let cause = "object lock is supported only for S3 buckets";
-                return Err(no_place(&place.to_string(), cause));
+                return Err(invalid_location(&location.to_string(), cause));
             }
-            Place::Directory(path) => return Self::directory(path),
-            Place::Bucket { provider, bucket, prefix } => (*provider, bucket, prefix),
+            Location::Directory(path) => return Self::directory(path),
+            Location::Bucket { provider, bucket, prefix } => (*provider, bucket, prefix),
         };
-        let shown = place.to_string();
-        let settings = |cause: &str| no_place(&shown, cause);
+        let shown = location.to_string();
+        let settings = |cause: &str| invalid_location(&shown, cause);
         let trust = match options.skip_tls_verify {
-            true => Trust::Anybody,
-            false => Trust::Authorities(options.ca.as_deref()),
+            true => TrustPolicy::AnyCertificate,
+            false => TrustPolicy::Authorities(options.ca.as_deref()),
         };
-        let connector = Connector::new(trust, options.bandwidth.map(Pace::new));
+        let connector = Connector::new(trust, options.bandwidth.map(RateLimiter::new));
         let connector = connector.map_err(|cause| {
             settings(&format!("cannot load the CA certificates for the storage server: {cause}"))
         })?;
@@ -117,7 +117,7 @@ impl Store {
         if options.retention.is_some() && provider != Provider::S3 {
             return Err(settings("object lock is supported only for S3 buckets"));
         }
-        let builder = Opening { bucket, prefix, endpoint, options, connector };
+        let builder = BackendBuilder { bucket, prefix, endpoint, options, connector };
         let built = match provider {
             Provider::S3 => builder.s3(),
             Provider::Gcs => builder.gcs().map(|store| (store, None)),
@@ -125,8 +125,8 @@ impl Store {
         };
         let secrets = options.secrets();
         let (objects, lock) = built.map_err(|error| {
-            let cause = fault("", String::new(), &error).cause;
-            settings(&super::without(&secrets, &cause))
+            let cause = classify_error("", String::new(), &error).cause;
+            settings(&super::redact(&secrets, &cause))
         })?;
         let bucket_at_endpoint = has_endpoint.then(|| Arc::clone(&objects));
         let objects: Arc<dyn ObjectStore> = match prefix.as_str() {
@@ -134,13 +134,13 @@ impl Store {
             prefix => Arc::new(PrefixStore::new(objects, prefix)),
         };
         let mut store = Self::new(objects, shown, secrets, lock)?;
-        store.objects.bucket_at_endpoint = bucket_at_endpoint;
+        store.inner.bucket_at_endpoint = bucket_at_endpoint;
         Ok(store)
     }
 }
 
 /// The settings for building the `object_store` client of a bucket.
-struct Opening<'a> {
+struct BackendBuilder<'a> {
     bucket: &'a str,
     prefix: &'a str,
     endpoint: Option<Endpoint>,
@@ -148,10 +148,10 @@ struct Opening<'a> {
     connector: Connector,
 }
 
-type Built = object_store::Result<Arc<dyn ObjectStore>>;
+type BackendResult = object_store::Result<Arc<dyn ObjectStore>>;
 
-impl Opening<'_> {
-    fn s3(self) -> object_store::Result<(Arc<dyn ObjectStore>, Option<Lock>)> {
+impl BackendBuilder<'_> {
+    fn s3(self) -> object_store::Result<(Arc<dyn ObjectStore>, Option<LockExtender>)> {
         let mut builder = AmazonS3Builder::new();
         for (name, value) in self.variables("AWS_") {
             match name.parse() {
@@ -184,25 +184,25 @@ impl Opening<'_> {
             // Not every S3-compatible server supports bulk deletion.
             .with_disable_bulk_delete(true)
             .with_allow_http(true)
-            .with_retry(retry());
+            .with_retry(retry_config());
         let Some(retention) = self.options.retention else {
             return Ok((Arc::new(builder.with_http_connector(self.connector).build()?), None));
         };
-        let http = Locking {
+        let http = LockingClient {
             connector: self.connector,
             retention,
-            region: region.unwrap_or_else(|| REGION.to_owned()),
+            region: region.unwrap_or_else(|| DEFAULT_REGION.to_owned()),
             prefix: self.prefix.to_owned(),
             credentials: Arc::default(),
         };
         let s3 = Arc::new(builder.with_http_connector(http.clone()).build()?);
         // Cannot fail: this is the only place that sets the credentials.
         let _ = http.credentials.set(Arc::clone(s3.credentials()));
-        let lock = Lock { s3: Arc::clone(&s3), http };
+        let lock = LockExtender { s3: Arc::clone(&s3), http };
         Ok((s3, Some(lock)))
     }
 
-    fn gcs(self) -> Built {
+    fn gcs(self) -> BackendResult {
         let mut builder = GoogleCloudStorageBuilder::new();
         for (name, value) in self.variables("GOOGLE_") {
             match name.parse() {
@@ -219,13 +219,13 @@ impl Opening<'_> {
         }
         let store = builder
             .with_bucket_name(self.bucket)
-            .with_retry(retry())
+            .with_retry(retry_config())
             .with_http_connector(self.connector)
             .build()?;
         Ok(Arc::new(store))
     }
 
-    fn azure(self) -> Built {
+    fn azure(self) -> BackendResult {
         let mut builder = MicrosoftAzureBuilder::new();
         for (name, value) in self.variables("AZURE_") {
             // The variable names of the Azure CLI.
@@ -247,7 +247,7 @@ impl Opening<'_> {
         let store = builder
             .with_container_name(self.bucket)
             .with_allow_http(true)
-            .with_retry(retry())
+            .with_retry(retry_config())
             .with_http_connector(self.connector)
             .build()?;
         Ok(Arc::new(store))
@@ -263,18 +263,18 @@ impl Opening<'_> {
     }
 }
 
-fn retry() -> RetryConfig {
-    let (init_backoff, max_backoff) = WAITS;
+fn retry_config() -> RetryConfig {
+    let (init_backoff, max_backoff) = BACKOFF_RANGE;
     RetryConfig {
         backoff: BackoffConfig { init_backoff, max_backoff, base: 2. },
-        max_retries: TRIES,
-        retry_timeout: PATIENCE,
+        max_retries: MAX_RETRIES,
+        retry_timeout: RETRY_TIMEOUT,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::StoreFaultKind;
+    use super::super::StoreErrorKind;
     use super::*;
 
     fn options(variables: &[(&str, &str)]) -> StoreOptions {
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_known_by_their_variables() {
+    fn detects_secrets_by_variable_name() {
         let options = options(&[
             ("AWS_SECRET_ACCESS_KEY", "canary-1"),
             ("AZURE_STORAGE_SAS_TOKEN", "?sv=2020-01-01&sig=canary-2"),
@@ -299,15 +299,15 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_make_no_sense_are_told() {
-        let place = Place::parse("s3://bucket/x").unwrap();
-        let fault = Store::open(&place, &options(&[("AWS_ACCESS_KEY_ID", "canary-id")]));
-        let fault = fault.unwrap_err();
-        assert_eq!(fault.kind, StoreFaultKind::Place);
-        assert!(fault.to_string().contains("SecretAccessKey"), "{fault}");
-        assert!(!fault.to_string().contains("canary"), "{fault}");
+    fn rejects_invalid_settings() {
+        let location = Location::parse("s3://bucket/x").unwrap();
+        let error = Store::open(&location, &options(&[("AWS_ACCESS_KEY_ID", "canary-id")]));
+        let error = error.unwrap_err();
+        assert_eq!(error.kind, StoreErrorKind::InvalidLocation);
+        assert!(error.to_string().contains("SecretAccessKey"), "{error}");
+        assert!(!error.to_string().contains("canary"), "{error}");
         let bad = StoreOptions { ca: Some(b"none".to_vec()), ..options(&[]) };
-        let fault = Store::open(&place, &bad).unwrap_err();
-        assert!(fault.to_string().contains("no PEM certificate"), "{fault}");
+        let error = Store::open(&location, &bad).unwrap_err();
+        assert!(error.to_string().contains("no PEM certificate"), "{error}");
     }
 }

@@ -7,25 +7,25 @@ use tokio::time::{Instant, sleep_until};
 
 /// A rate limiter in bytes per second, shared by all concurrent uploads and downloads.
 #[derive(Debug)]
-pub(super) struct Pace {
-    per_second: NonZeroU64,
+pub(super) struct RateLimiter {
+    bytes_per_second: NonZeroU64,
     /// The earliest time at which the next transfer may start.
     free_at: Mutex<Instant>,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(super) fn new(per_second: NonZeroU64) -> Self {
-        Self { per_second, free_at: Mutex::new(Instant::now()) }
+        Self { bytes_per_second: per_second, free_at: Mutex::new(Instant::now()) }
     }
 
     /// Waits until the rate limit allows transferring `bytes` bytes.
-    pub(super) async fn pass(&self, bytes: usize) {
+    pub(super) async fn acquire(&self, bytes: usize) {
         let begins = self.reserve(bytes, Instant::now());
         sleep_until(begins).await;
     }
 
     fn reserve(&self, bytes: usize, now: Instant) -> Instant {
-        let takes = Duration::from_secs_f64(bytes as f64 / self.per_second.get() as f64);
+        let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.get() as f64);
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         let begins = (*free_at).max(now);
         *free_at = begins + takes;
@@ -38,8 +38,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_pass_at_the_rate_and_idle_time_is_lost() {
-        let pace = Pace::new(NonZeroU64::new(1000).unwrap());
+    fn limits_rate_without_crediting_idle_time() {
+        let pace = RateLimiter::new(NonZeroU64::new(1000).unwrap());
         let start = Instant::now();
         let after = |millis| start + Duration::from_millis(millis);
         assert_eq!(pace.reserve(500, after(10)), after(10));

@@ -1,14 +1,14 @@
 //! Parses and displays storage locations, which are paths or URLs.
 
 use super::typo::mistyped_url;
-use super::{StoreFault, StoreFaultKind};
+use super::{StoreError, StoreErrorKind};
 use object_store::path::Path as ObjectPath;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// The location of a store: a directory, or a prefix in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// A local or mounted directory, given as a path or as `file://PATH`.
     Directory(PathBuf),
     /// A prefix in a bucket: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
@@ -48,28 +48,31 @@ impl Provider {
     }
 }
 
-impl Place {
+impl Location {
     /// Parses a path or a URL.
     ///
     /// # Errors
-    /// [`StoreFaultKind::Place`] if the location is invalid. The error omits any part that may
+    /// [`StoreErrorKind::Location`] if the location is invalid. The error omits any part that may
     /// contain a secret.
-    pub fn parse(text: &str) -> Result<Self, StoreFault> {
+    pub fn parse(text: &str) -> Result<Self, StoreError> {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let Some((scheme, rest)) = path.split_once("://") else {
             Self::check_not_mistyped(path)?;
             return match path.is_empty() {
-                true => Err(no_place("\"\"", "the location is an empty string")),
+                true => Err(invalid_location("\"\"", "the location is an empty string")),
                 false => Ok(Self::Directory(Path::new(path).to_owned())),
             };
         };
         if path.len() < text.len() {
-            return Err(no_place("file://…", "invalid URL: a second scheme follows file://"));
+            return Err(invalid_location(
+                "file://…",
+                "invalid URL: a second scheme follows file://",
+            ));
         }
         let Some(provider) = Provider::ALL.into_iter().find(|known| known.scheme() == scheme)
         else {
             let shown = format!("{scheme}://…");
-            return Err(no_place(
+            return Err(invalid_location(
                 &shown,
                 "unsupported URL scheme: use s3://, gs://, az:// or file://",
             ));
@@ -78,19 +81,19 @@ impl Place {
             let shown = format!("{scheme}://…");
             let why = "a storage URL must not contain a user name, a password or query parameters. Set \
                  credentials in environment variables";
-            return Err(no_place(&shown, why));
+            return Err(invalid_location(&shown, why));
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let prefix = prefix.trim_end_matches('/');
         let is_name = |c: char| c.is_ascii_alphanumeric() || "-._$".contains(c);
         if bucket.is_empty() || !bucket.chars().all(is_name) {
-            return Err(no_place(
+            return Err(invalid_location(
                 &format!("{scheme}://…"),
                 "invalid URL: the bucket name is missing or contains invalid characters",
             ));
         }
         ObjectPath::parse(prefix).map_err(|_| {
-            no_place(
+            invalid_location(
                 text,
                 "invalid URL: a path segment is empty, is \".\" or \"..\", or contains control \
                  characters",
@@ -102,11 +105,11 @@ impl Place {
     /// Refuses a path that looks like a mistyped URL, such as `s3:/bucket/x`.
     ///
     /// # Errors
-    /// [`StoreFaultKind::Place`].
-    pub fn check_not_mistyped(path: &str) -> Result<(), StoreFault> {
+    /// [`StoreErrorKind::Location`].
+    pub fn check_not_mistyped(path: &str) -> Result<(), StoreError> {
         let Some(cause) = mistyped_url(path) else { return Ok(()) };
         let start = path.split([':', '/', '\\']).next().unwrap_or_default();
-        Err(no_place(&format!("{start}…"), &cause))
+        Err(invalid_location(&format!("{start}…"), &cause))
     }
 
     /// Splits the URL of an object into its parent location and its name. Returns `None` for a
@@ -121,7 +124,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => write!(f, "{}", path.display()),
@@ -135,11 +138,11 @@ impl fmt::Display for Place {
     }
 }
 
-pub(super) fn no_place(object: &str, cause: &str) -> StoreFault {
-    StoreFault {
+pub(super) fn invalid_location(object: &str, cause: &str) -> StoreError {
+    StoreError {
         doing: "opening storage location",
         object: object.to_owned(),
-        kind: StoreFaultKind::Place,
+        kind: StoreErrorKind::InvalidLocation,
         cause: cause.to_owned(),
     }
 }
@@ -149,9 +152,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_and_shown() {
+    fn parses_and_displays_locations() {
         let check = |text: &str, want: &str| {
-            assert_eq!(Place::parse(text).unwrap().to_string(), want);
+            assert_eq!(Location::parse(text).unwrap().to_string(), want);
         };
         check("/backup/etcd", "/backup/etcd");
         check("file:///backup/etcd", "/backup/etcd");
@@ -162,12 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused_without_repeating_secrets() {
+    fn rejects_invalid_location_without_leaking_secrets() {
         let check = |text: &str, want: &str| {
-            let fault = Place::parse(text).unwrap_err();
-            assert_eq!(fault.kind, StoreFaultKind::Place);
-            assert!(fault.to_string().contains(want), "{fault}");
-            assert!(!fault.to_string().contains("secret"), "{fault}");
+            let error = Location::parse(text).unwrap_err();
+            assert_eq!(error.kind, StoreErrorKind::InvalidLocation);
+            assert!(error.to_string().contains(want), "{error}");
+            assert!(!error.to_string().contains("secret"), "{error}");
         };
         check("", "the location is an empty string");
         check("ftp://secret@host/x", "unsupported URL scheme");
@@ -183,9 +186,9 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_the_last_of_its_names() {
+    fn splits_object_name_from_location() {
         let check = |text: &str, want: Option<(&str, &str)>| {
-            let split = Place::parse(text).unwrap().split_object();
+            let split = Location::parse(text).unwrap().split_object();
             let split = split.map(|(place, name)| (place.to_string(), name));
             assert_eq!(split, want.map(|(place, name)| (place.to_owned(), name.to_owned())));
         };

@@ -1,6 +1,6 @@
 //! Listing by name prefix, at a bounded cost in a bucket that holds many other objects.
 
-use super::{Listed, Store, StoreFault};
+use super::{ListedObject, Store, StoreError};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 
@@ -10,22 +10,22 @@ impl Store {
     /// The listing stops at the first other name, so it may be incomplete in a store that does not list in order.
     ///
     /// # Errors
-    /// [`StoreFault`].
+    /// [`StoreError`].
     pub fn list_prefix(
         &self,
         prefix: &str,
         limit: usize,
-    ) -> Result<Option<Vec<Listed>>, StoreFault> {
+    ) -> Result<Option<Vec<ListedObject>>, StoreError> {
         let listed = match prefix {
-            "" => self.objects.store.list(None),
-            prefix => self.objects.store.list_with_offset(None, &Path::from(prefix)),
+            "" => self.inner.store.list(None),
+            prefix => self.inner.store.list_with_offset(None, &Path::from(prefix)),
         };
         let listed = listed
-            .map_ok(|found| Listed { name: found.location.to_string(), bytes: found.size })
+            .map_ok(|found| ListedObject { name: found.location.to_string(), bytes: found.size })
             .try_take_while(|found| std::future::ready(Ok(found.name.starts_with(prefix))))
             .take(limit.saturating_add(1));
         let listed: Result<Vec<_>, _> = self.runtime.block_on(listed.try_collect());
-        let listed = listed.map_err(|error| self.objects.fault("listing", prefix, &error))?;
+        let listed = listed.map_err(|error| self.inner.error("listing", prefix, &error))?;
         Ok((listed.len() <= limit).then_some(listed))
     }
 }

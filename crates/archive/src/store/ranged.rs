@@ -1,6 +1,6 @@
 //! Random access to an object, for reading a few pages of a large snapshot without downloading it.
 
-use super::{Store, StoreFault, StoreFaultKind};
+use super::{Store, StoreError, StoreErrorKind};
 use crate::format::header::Moment;
 use bytes::Bytes;
 use object_store::GetOptions;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// Bytes per request.
-const BLOCK: u64 = 64 << 10;
+const BLOCK_BYTES: u64 = 64 << 10;
 
 /// An object that is read in blocks on demand. Every block that was read stays in memory.
 #[derive(Debug)]
@@ -21,29 +21,29 @@ pub struct RangedObject {
     size: u64,
     modified: Moment,
     blocks: RefCell<BTreeMap<u64, Bytes>>,
-    fault: RefCell<Option<StoreFault>>,
+    error: RefCell<Option<StoreError>>,
 }
 
 impl Store {
     /// Opens an object for random access. Returns `None` if it does not exist or is empty.
     ///
     /// # Errors
-    /// [`StoreFault`].
-    pub fn open_ranged(&self, name: &str) -> Result<Option<RangedObject>, StoreFault> {
+    /// [`StoreError`].
+    pub fn open_ranged(&self, name: &str) -> Result<Option<RangedObject>, StoreError> {
         let options = GetOptions { range: Some((0..1).into()), ..GetOptions::default() };
-        let found = self.runtime.block_on(self.objects.store.get_opts(&Path::from(name), options));
-        match found.map_err(|error| self.objects.fault("reading", name, &error)) {
+        let found = self.runtime.block_on(self.inner.store.get_opts(&Path::from(name), options));
+        match found.map_err(|error| self.inner.error("reading", name, &error)) {
             Ok(found) => Ok(Some(RangedObject {
                 store: self.clone(),
                 name: name.to_owned(),
                 size: found.meta.size,
                 modified: Moment(found.meta.last_modified.timestamp_millis()),
                 blocks: RefCell::default(),
-                fault: RefCell::default(),
+                error: RefCell::default(),
             })),
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => Ok(None),
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => Ok(None),
             // No range of an empty object is valid.
-            Err(fault) if fault.kind == StoreFaultKind::Failed && self.read(name, 0).is_ok() => {
+            Err(fault) if fault.kind == StoreErrorKind::Other && self.read(name, 0).is_ok() => {
                 Ok(None)
             }
             Err(fault) => Err(fault),
@@ -59,8 +59,8 @@ impl RangedObject {
     }
 
     /// Why a read failed, which [`ReadAt`] cannot report in detail.
-    pub fn take_fault(&self) -> Option<StoreFault> {
-        self.fault.take()
+    pub fn take_error(&self) -> Option<StoreError> {
+        self.error.take()
     }
 
     /// Fetches the missing blocks of these pieces in parallel.
@@ -70,19 +70,19 @@ impl RangedObject {
         for piece in pieces {
             let end = piece.offset.checked_add(piece.len as u64).filter(|end| *end <= self.size);
             let end = end.ok_or(io::ErrorKind::UnexpectedEof)?;
-            let numbers = piece.offset / BLOCK..end.div_ceil(BLOCK);
+            let numbers = piece.offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
             missing.extend(numbers.filter(|number| !blocks.contains_key(number)));
         }
         let range = |number: &u64| {
-            let start = number * BLOCK;
-            (self.name.clone(), start..start.saturating_add(BLOCK).min(self.size))
+            let start = number * BLOCK_BYTES;
+            (self.name.clone(), start..start.saturating_add(BLOCK_BYTES).min(self.size))
         };
         let results = self.store.read_ranges(missing.iter().map(range).collect());
         for (number, result) in missing.into_iter().zip(results) {
             match result {
                 Ok(bytes) => blocks.insert(number, bytes),
-                Err(fault) => {
-                    self.fault.replace(Some(fault));
+                Err(error) => {
+                    self.error.replace(Some(error));
                     return Err(io::ErrorKind::Other.into());
                 }
             };
@@ -100,8 +100,8 @@ impl ReadAt for RangedObject {
         self.fetch(&[Piece { offset, len: buf.len() }])?;
         let blocks = self.blocks.borrow();
         while !buf.is_empty() {
-            let within = usize::try_from(offset % BLOCK).unwrap_or_default();
-            let rest = blocks.get(&(offset / BLOCK)).and_then(|block| block.get(within..));
+            let within = usize::try_from(offset % BLOCK_BYTES).unwrap_or_default();
+            let rest = blocks.get(&(offset / BLOCK_BYTES)).and_then(|block| block.get(within..));
             let rest = rest.filter(|rest| !rest.is_empty()).ok_or(io::ErrorKind::UnexpectedEof)?;
             offset += io::Write::write(&mut buf, rest)? as u64;
         }
@@ -116,24 +116,24 @@ impl ReadAt for RangedObject {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::faulty;
+    use super::super::tests::faulty_store;
     use super::*;
     use rekindle_testkit::fault_store::{Fault, When};
 
     #[test]
     fn reads_span_blocks_and_report_store_faults() {
-        let (objects, store) = faulty();
-        let bytes: Vec<u8> = (0..4 * BLOCK + 5).map(|at| (at % 251) as u8).collect();
+        let (objects, store) = faulty_store();
+        let bytes: Vec<u8> = (0..4 * BLOCK_BYTES + 5).map(|at| (at % 251) as u8).collect();
         store.create("object", bytes.clone()).unwrap();
         assert!(store.open_ranged("missing").unwrap().is_none());
         let object = store.open_ranged("object").unwrap().unwrap();
-        let mut read = vec![0; 2 * BLOCK as usize + 9];
-        object.read_exact_at(&mut read, 2 * BLOCK - 4).unwrap();
+        let mut read = vec![0; 2 * BLOCK_BYTES as usize + 9];
+        object.read_exact_at(&mut read, 2 * BLOCK_BYTES - 4).unwrap();
         assert!(bytes.ends_with(&read));
-        let beyond = object.read_exact_at(&mut read, 2 * BLOCK).unwrap_err();
+        let beyond = object.read_exact_at(&mut read, 2 * BLOCK_BYTES).unwrap_err();
         assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
         objects.fail(Fault::Denied, When::From(1));
         object.read_exact_at(&mut read, 0).unwrap_err();
-        assert_eq!(object.take_fault().unwrap().kind, StoreFaultKind::Denied);
+        assert_eq!(object.take_error().unwrap().kind, StoreErrorKind::Denied);
     }
 }

@@ -1,21 +1,21 @@
 //! Detects that a store's directory was removed, replaced or unmounted. Unmounting leaves an empty
 //! directory on the parent disk, and backups must not be written there.
 
-use super::{Objects, StoreFault, StoreFaultKind};
+use super::{StoreError, StoreErrorKind, StoreInner};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A store's root directory, with the identity that it had when the store was opened.
 #[derive(Clone, Debug)]
-pub(super) struct Root(Arc<(PathBuf, Option<Identity>)>);
+pub(super) struct RootDir(Arc<(PathBuf, Option<DirIdentity>)>);
 
 /// The device and inode numbers of a directory, as reported by stat(2).
-type Identity = (u64, u64);
+type DirIdentity = (u64, u64);
 
-impl Root {
+impl RootDir {
     pub(super) fn new(path: &Path) -> Self {
-        Self(Arc::new((path.to_owned(), identity(path))))
+        Self(Arc::new((path.to_owned(), dir_identity(path))))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -23,17 +23,17 @@ impl Root {
     }
 }
 
-fn identity(path: &Path) -> Option<Identity> {
+fn dir_identity(path: &Path) -> Option<DirIdentity> {
     path.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
-impl Objects {
+impl StoreInner {
     /// Fails if the root directory is no longer the one that was opened. Otherwise a write would
     /// recreate it, and a listing would show unrelated content.
-    pub(super) fn check_root(&self, doing: &'static str, name: &str) -> Result<(), StoreFault> {
-        let Some(Root(root)) = &self.root else { return Ok(()) };
+    pub(super) fn check_root(&self, operation: &'static str, name: &str) -> Result<(), StoreError> {
+        let Some(RootDir(root)) = &self.root else { return Ok(()) };
         let (path, known) = &**root;
-        let found = identity(path);
+        let found = dir_identity(path);
         if found.is_some() && found == *known {
             return Ok(());
         }
@@ -42,10 +42,10 @@ impl Objects {
         } else {
             "was unmounted or replaced after it was opened"
         };
-        Err(StoreFault {
-            doing,
+        Err(StoreError {
+            doing: operation,
             object: self.full_name(name),
-            kind: StoreFaultKind::Unmounted,
+            kind: StoreErrorKind::Unmounted,
             cause: format!("{} {is}", path.display()),
         })
     }
@@ -53,11 +53,11 @@ impl Objects {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Store, StoreFaultKind};
+    use super::super::{Store, StoreErrorKind};
     use std::fs;
 
     #[test]
-    fn nothing_is_made_below_a_directory_that_has_gone() {
+    fn creates_nothing_after_root_is_removed() {
         let directory = tempfile::tempdir().unwrap();
         let (here, away) = (directory.path().join("here"), directory.path().join("away"));
         fs::create_dir(&here).unwrap();
@@ -70,9 +70,9 @@ mod tests {
                 store.list("a").unwrap_err(),
                 store.is_empty().unwrap_err(),
             ];
-            for fault in faults {
-                assert_eq!(fault.kind, StoreFaultKind::Unmounted, "{fault}");
-                assert!(fault.cause.ends_with(want), "{fault}");
+            for error in faults {
+                assert_eq!(error.kind, StoreErrorKind::Unmounted, "{error}");
+                assert!(error.cause.ends_with(want), "{error}");
             }
         };
         // Simulate unmounting the file system, then mounting a different one.

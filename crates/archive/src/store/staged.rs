@@ -3,7 +3,7 @@
 //! `object_store` writes each object to `NAME#NUMBER` and then gives the file its final name. Its
 //! listings never include these temporary files.
 
-use super::{Store, StoreFault, StoreFaultKind};
+use super::{Store, StoreError, StoreErrorKind};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,15 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub(crate) fn staged(&self, before: SystemTime) -> Result<Vec<PathBuf>, StoreFault> {
-        let Some(root) = &self.objects.root else { return Ok(Vec::new()) };
+    pub(crate) fn list_staged(&self, before: SystemTime) -> Result<Vec<PathBuf>, StoreError> {
+        let Some(root) = &self.inner.root else { return Ok(Vec::new()) };
         let (mut found, mut folders) = (Vec::new(), vec![root.path().to_owned()]);
         while let Some(folder) = folders.pop() {
-            let looked = look(&folder, before, &mut folders, &mut found);
+            let looked = scan_folder(&folder, before, &mut folders, &mut found);
             // Another process may remove a folder concurrently.
             match looked {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(fault("listing", &folder, &error));
+                    return Err(io_error("listing", &folder, &error));
                 }
                 _ => {}
             }
@@ -31,21 +31,21 @@ impl Store {
         Ok(found)
     }
 
-    /// Removes a file that [`Self::staged`] returned. Succeeds if the file no longer exists.
+    /// Removes a file that [`Self::list_staged`] returned. Succeeds if the file no longer exists.
     ///
     /// # Errors
-    /// [`StoreFault`] if the file cannot be removed.
-    pub(crate) fn remove_staged(&self, path: &Path) -> Result<(), StoreFault> {
+    /// [`StoreError`] if the file cannot be removed.
+    pub(crate) fn remove_staged(&self, path: &Path) -> Result<(), StoreError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(fault("removing", path, &error))
+                Err(io_error("removing", path, &error))
             }
             _ => Ok(()),
         }
     }
 }
 
-fn look(
+fn scan_folder(
     folder: &Path,
     before: SystemTime,
     folders: &mut Vec<PathBuf>,
@@ -76,13 +76,13 @@ fn is_staged(name: &str) -> bool {
     })
 }
 
-pub(super) fn fault(doing: &'static str, path: &Path, error: &io::Error) -> StoreFault {
+pub(super) fn io_error(operation: &'static str, path: &Path, error: &io::Error) -> StoreError {
     let kind = match error.kind() {
-        io::ErrorKind::PermissionDenied => StoreFaultKind::Denied,
-        _ => StoreFaultKind::Failed,
+        io::ErrorKind::PermissionDenied => StoreErrorKind::Denied,
+        _ => StoreErrorKind::Other,
     };
     let (object, cause) = (path.display().to_string(), error.to_string());
-    StoreFault { doing, object, kind, cause }
+    StoreError { doing: operation, object, kind, cause }
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_of_ours_were_begun() {
+    fn lists_only_staged_archive_objects() {
         for name in ["a.pack#1", "0-1-2.seg#12", "archive.json#3"] {
             assert!(is_staged(name), "{name}");
         }

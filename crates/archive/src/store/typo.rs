@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_paths_are_not() {
+    fn ordinary_paths_are_accepted() {
         for text in
             ["s3", "s3/x", "s3.db", "./s3:/b", "/s3:/b", "10:30.db", "a@7e6c:10m", "%H:%M/x", "é"]
         {

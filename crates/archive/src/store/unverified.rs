@@ -10,9 +10,9 @@ use std::sync::Arc;
 /// Checks only that the server holds the private key of the certificate that it presents. The
 /// certificate's issuer, names and validity are not checked.
 #[derive(Debug)]
-pub(super) struct Unverified(pub Arc<CryptoProvider>);
+pub(super) struct InsecureVerifier(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

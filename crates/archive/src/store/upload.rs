@@ -1,7 +1,7 @@
 //! Streaming uploads. An object is sent in parts while it is produced, and becomes visible only
 //! when it is complete.
 
-use super::{Objects, Store, StoreFault, StoreFaultKind};
+use super::{Store, StoreError, StoreErrorKind, StoreInner};
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
@@ -13,21 +13,21 @@ use tokio::task::JoinHandle;
 
 /// Size of an upload part, in bytes. Stores allow a few thousand parts of at least 5 MiB each. Some
 /// require all parts except the last to have the same size.
-const PART: usize = 16 << 20;
+const PART_BYTES: usize = 16 << 20;
 /// Maximum number of parts that are uploaded concurrently.
-const SENDING: usize = 2;
+const MAX_CONCURRENT_PARTS: usize = 2;
 
 /// An upload in progress, which will replace any object with the same name. The object is invisible
 /// until the upload completes. Dropping an incomplete upload aborts it.
 pub struct Upload {
-    objects: Objects,
+    objects: StoreInner,
     runtime: Arc<Runtime>,
     name: String,
-    waiting: VecDeque<Bytes>,
-    waiting_bytes: usize,
+    buffered: VecDeque<Bytes>,
+    buffered_bytes: usize,
     bytes: u64,
     parts: Option<Box<dyn MultipartUpload>>,
-    sending: VecDeque<JoinHandle<object_store::Result<()>>>,
+    in_flight: VecDeque<JoinHandle<object_store::Result<()>>>,
 }
 
 impl fmt::Debug for Upload {
@@ -42,14 +42,14 @@ impl Store {
     #[must_use]
     pub fn upload(&self, name: &str) -> Upload {
         Upload {
-            objects: self.objects.clone(),
+            objects: self.inner.clone(),
             runtime: Arc::clone(&self.runtime),
             name: name.to_owned(),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
+            buffered: VecDeque::new(),
+            buffered_bytes: 0,
             bytes: 0,
             parts: None,
-            sending: VecDeque::new(),
+            in_flight: VecDeque::new(),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Store {
 impl Store {
     /// Atomically replaces an object. The old object remains readable until the new one is
     /// complete.
-    pub(crate) fn replace(&self, name: &str, bytes: Bytes) -> Result<(), StoreFault> {
+    pub(crate) fn replace(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         let mut upload = self.upload(name);
         upload.write(bytes)?;
         upload.complete()
@@ -68,13 +68,13 @@ impl Upload {
     /// Appends bytes to the upload.
     ///
     /// # Errors
-    /// [`StoreFault`] if sending this part or an earlier part failed.
-    pub fn write(&mut self, bytes: Bytes) -> Result<(), StoreFault> {
-        self.waiting_bytes += bytes.len();
+    /// [`StoreError`] if sending this part or an earlier part failed.
+    pub fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
+        self.buffered_bytes += bytes.len();
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
-        self.waiting.push_back(bytes);
-        while self.waiting_bytes >= PART {
-            let part = self.take(PART);
+        self.buffered.push_back(bytes);
+        while self.buffered_bytes >= PART_BYTES {
+            let part = self.take_part(PART_BYTES);
             self.send(part)?;
         }
         Ok(())
@@ -83,89 +83,89 @@ impl Upload {
     /// Completes the upload, which makes the object visible.
     ///
     /// # Errors
-    /// [`StoreFault`] if the upload failed. The object was not created in that case, unless
-    /// [`StoreFault::may_be_done`] is true.
-    pub fn complete(mut self) -> Result<(), StoreFault> {
-        let rest = self.take(self.waiting_bytes);
+    /// [`StoreError`] if the upload failed. The object was not created in that case, unless
+    /// [`StoreError::may_have_succeeded`] is true.
+    pub fn complete(mut self) -> Result<(), StoreError> {
+        let rest = self.take_part(self.buffered_bytes);
         if self.parts.is_none() {
             let path = Path::from(self.name.as_str());
             self.check_destination()?;
             let put = self.runtime.block_on(self.objects.store.put(&path, rest));
-            put.map_err(|error| self.fault(&error))?;
-            return self.compare();
+            put.map_err(|error| self.error(&error))?;
+            return self.check_size();
         }
         if rest.content_length() > 0 {
             self.send(rest)?;
         }
-        while !self.sending.is_empty() {
-            self.finish_one()?;
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest_part()?;
         }
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
         if let Err(error) = self.runtime.block_on(parts.complete()) {
-            let fault = self.fault(&error);
+            let fault = self.error(&error);
             // Do not abort an upload that the store may have completed.
-            if !fault.may_be_done() {
+            if !fault.may_have_succeeded() {
                 self.parts = Some(parts);
             }
             return Err(fault);
         }
-        self.compare()
+        self.check_size()
     }
 
     /// Checks, before the first byte is sent, that the object would be stored at the named location.
-    fn check_destination(&self) -> Result<(), StoreFault> {
+    fn check_destination(&self) -> Result<(), StoreError> {
         self.objects.check_root("writing", &self.name)?;
         self.runtime.block_on(self.objects.check_bucket(&self.name))
     }
 
     /// Removes the first `len` buffered bytes and returns them as a part.
-    fn take(&mut self, len: usize) -> PutPayload {
+    fn take_part(&mut self, len: usize) -> PutPayload {
         let (mut left, mut part) = (len, Vec::new());
         while left > 0 {
-            let Some(mut bytes) = self.waiting.pop_front() else { break };
+            let Some(mut bytes) = self.buffered.pop_front() else { break };
             if bytes.len() > left {
-                self.waiting.push_front(bytes.split_off(left));
+                self.buffered.push_front(bytes.split_off(left));
             }
             left -= bytes.len();
             part.push(bytes);
         }
-        self.waiting_bytes -= len - left;
+        self.buffered_bytes -= len - left;
         part.into_iter().collect()
     }
 
-    fn send(&mut self, part: PutPayload) -> Result<(), StoreFault> {
-        while self.sending.len() >= SENDING {
-            self.finish_one()?;
+    fn send(&mut self, part: PutPayload) -> Result<(), StoreError> {
+        while self.in_flight.len() >= MAX_CONCURRENT_PARTS {
+            self.wait_for_oldest_part()?;
         }
         if self.parts.is_none() {
             let path = Path::from(self.name.as_str());
             self.check_destination()?;
             let begun = self.runtime.block_on(self.objects.store.put_multipart(&path));
-            self.parts = Some(begun.map_err(|error| self.fault(&error))?);
+            self.parts = Some(begun.map_err(|error| self.error(&error))?);
         }
         if let Some(parts) = &mut self.parts {
-            self.sending.push_back(self.runtime.spawn(parts.put_part(part)));
+            self.in_flight.push_back(self.runtime.spawn(parts.put_part(part)));
         }
         Ok(())
     }
 
-    fn finish_one(&mut self) -> Result<(), StoreFault> {
-        let Some(part) = self.sending.pop_front() else { return Ok(()) };
+    fn wait_for_oldest_part(&mut self) -> Result<(), StoreError> {
+        let Some(part) = self.in_flight.pop_front() else { return Ok(()) };
         match self.runtime.block_on(part) {
-            Ok(sent) => sent.map_err(|error| self.fault(&error)),
-            Err(error) => Err(self.fault(&error.into())),
+            Ok(sent) => sent.map_err(|error| self.error(&error)),
+            Err(error) => Err(self.error(&error.into())),
         }
     }
 
     /// Checks that the stored object's size equals the number of uploaded bytes.
-    fn compare(&self) -> Result<(), StoreFault> {
+    fn check_size(&self) -> Result<(), StoreError> {
         let got = self.runtime.block_on(self.objects.head(&self.name))?.size;
         match got == self.bytes {
             true => Ok(()),
-            false => Err(StoreFault {
+            false => Err(StoreError {
                 doing: "uploading",
                 object: self.objects.full_name(&self.name),
-                kind: StoreFaultKind::Failed,
+                kind: StoreErrorKind::Other,
                 cause: format!(
                     "size mismatch after the upload: the stored object has {got} bytes, expected \
                      {}",
@@ -175,14 +175,14 @@ impl Upload {
         }
     }
 
-    fn fault(&self, error: &object_store::Error) -> StoreFault {
-        self.objects.fault("uploading", &self.name, error)
+    fn error(&self, error: &object_store::Error) -> StoreError {
+        self.objects.error("uploading", &self.name, error)
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        for part in self.sending.drain(..) {
+        for part in self.in_flight.drain(..) {
             part.abort();
         }
         if let Some(mut parts) = self.parts.take() {
@@ -195,7 +195,7 @@ impl Drop for Upload {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::faulty;
+    use super::super::tests::faulty_store;
     use super::*;
     use rekindle_testkit::fault_store::{Fault, Op, When};
 
@@ -203,7 +203,7 @@ mod tests {
         (0..len).map(|n| (n / 251) as u8).collect::<Vec<_>>().into()
     }
 
-    fn given(store: &Store, pieces: &[usize]) -> Result<(), StoreFault> {
+    fn upload_chunks(store: &Store, pieces: &[usize]) -> Result<(), StoreError> {
         let whole = bytes(pieces.iter().sum());
         let mut upload = store.upload("object");
         let mut at = 0;
@@ -215,34 +215,34 @@ mod tests {
     }
 
     #[test]
-    fn what_is_large_goes_in_parts() {
+    fn large_object_is_uploaded_in_parts() {
         let check = |pieces: &[usize], parts: usize| {
-            let (objects, store) = faulty();
-            given(&store, pieces).unwrap();
+            let (objects, store) = faulty_store();
+            upload_chunks(&store, pieces).unwrap();
             let sent = objects.log().iter().filter(|(op, _)| *op == Op::Part).count();
             assert_eq!(sent, parts, "{pieces:?}");
-            let there = store.read("object", u64::MAX).unwrap();
-            assert!(there == bytes(pieces.iter().sum()), "{pieces:?}");
+            let existing = store.read("object", u64::MAX).unwrap();
+            assert!(existing == bytes(pieces.iter().sum()), "{pieces:?}");
         };
         check(&[], 0);
         check(&[10], 0);
-        check(&[PART - 1], 0);
-        check(&[PART], 1);
-        check(&[PART - 1, 2], 2);
-        check(&[1, 2 * PART, PART], 4);
+        check(&[PART_BYTES - 1], 0);
+        check(&[PART_BYTES], 1);
+        check(&[PART_BYTES - 1, 2], 2);
+        check(&[1, 2 * PART_BYTES, PART_BYTES], 4);
     }
 
     /// After a failure at any step, the object does not exist and no parts remain.
     #[test]
     fn an_upload_that_fails_leaves_nothing() {
         for number in 1..=5 {
-            let (objects, store) = faulty();
+            let (objects, store) = faulty_store();
             objects.fail(Fault::Error, When::Once(number));
-            given(&store, &[PART, PART, 1]).unwrap_err();
+            upload_chunks(&store, &[PART_BYTES, PART_BYTES, 1]).unwrap_err();
             let ended = objects.log();
             objects.heal();
             let missing = store.read("object", u64::MAX).unwrap_err();
-            assert_eq!(missing.kind, StoreFaultKind::NotFound, "{number}");
+            assert_eq!(missing.kind, StoreErrorKind::NotFound, "{number}");
             let begun = number > 1;
             // The upload is not aborted if the store may have completed it despite the error.
             let given_up = ended.iter().any(|(op, _)| *op == Op::Abort);
@@ -251,10 +251,10 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_that_is_dropped_is_given_up() {
-        let (objects, store) = faulty();
+    fn dropped_upload_is_aborted() {
+        let (objects, store) = faulty_store();
         let mut upload = store.upload("object");
-        upload.write(bytes(PART)).unwrap();
+        upload.write(bytes(PART_BYTES)).unwrap();
         drop(upload);
         assert_eq!(objects.log().last().unwrap().0, Op::Abort);
     }

@@ -2,9 +2,9 @@
 
 use super::VerifyProgress;
 use crate::archive::{Archive, BaseEntry};
-use crate::conflict::{Consistency, NotCompared, Timeline};
+use crate::conflict::{ConsistencyReport, SkippedComparison, TimelineChecker};
 use crate::error::Error;
-use crate::plan::verdict::{Finding, Verdict, Word};
+use crate::plan::verdict::{Finding, FindingKind, Verdict};
 use std::collections::BTreeSet;
 
 /// Compares every intact base backup of the verdict with the log below it and with the base backup before it.
@@ -16,9 +16,9 @@ pub(super) fn compare(
 ) -> Result<(), Error> {
     let intact = || verdict.points.iter().filter(|point| point.level.is_some()).map(|it| &it.entry);
     let timelines: BTreeSet<_> = intact().map(|base| base.header.facts.timeline).collect();
-    let (go_on, mut found) = (|| progress.go_on(), Consistency::default());
+    let (go_on, mut found) = (|| progress.check_stop(), ConsistencyReport::default());
     for id in timelines {
-        let timeline = Timeline::open(archive, bases, id, &go_on)?;
+        let timeline = TimelineChecker::open(archive, bases, id, &go_on)?;
         for base in intact().filter(|base| base.header.facts.timeline == id) {
             timeline.check_base(base, &mut found)?;
         }
@@ -29,21 +29,26 @@ pub(super) fn compare(
 
 impl Verdict {
     /// Adds the results of comparing base backups with the rest of their timelines.
-    pub fn add_consistency(&mut self, found: Consistency) {
+    pub fn add_consistency(&mut self, found: ConsistencyReport) {
         let finding = |word, object, reason, revisions| Finding {
-            word,
+            kind: word,
             object,
             reason,
             revisions,
-            takes: Vec::new(),
+            affected_bases: Vec::new(),
             is_gap: false,
         };
         for conflict in found.conflicts {
             let (reason, revisions) =
                 (conflict.to_string(), (conflict.revision, conflict.revision));
-            self.findings.push(finding(Word::Forked, conflict.base.name, reason, Some(revisions)));
+            self.findings.push(finding(
+                FindingKind::Forked,
+                conflict.base.name,
+                reason,
+                Some(revisions),
+            ));
         }
-        for NotCompared { base, error } in found.not_compared {
+        for SkippedComparison { base, error } in found.not_compared {
             let reason = match &error {
                 Some(error) => error.to_string(),
                 None => {
@@ -53,9 +58,14 @@ impl Verdict {
                 }
             };
             let is_transient =
-                |error: Error| matches!(error, Error::Store(_)) && !error.is_damage();
-            if error.is_some_and(is_transient) && !self.has(Word::Delayed) {
-                self.findings.push(finding(Word::Delayed, base.clone(), reason.clone(), None));
+                |error: Error| matches!(error, Error::Store(_)) && !error.is_corrupt_or_missing();
+            if error.is_some_and(is_transient) && !self.has(FindingKind::Unavailable) {
+                self.findings.push(finding(
+                    FindingKind::Unavailable,
+                    base.clone(),
+                    reason.clone(),
+                    None,
+                ));
             }
             self.not_compared.insert(base, reason);
         }

@@ -8,26 +8,26 @@ pub(crate) mod proof;
 pub(crate) mod reading;
 mod testimony;
 
-pub use crate::plan::verdict::{Finding, Level, Point, Verdict, Word};
+pub use crate::plan::verdict::{Finding, FindingKind, PointResult, Verdict, VerificationLevel};
 
-use crate::archive::{Archive, BaseEntry, shown};
+use crate::archive::{Archive, BaseEntry, format_time};
 use crate::error::Error;
 use crate::forks;
 use crate::format::base::{Base, Part, PartKind};
-use crate::format::header::{HEADER_MAX, Moment};
-use crate::format::{FormatFault, Kind, TimelineId};
+use crate::format::header::{MAX_HEADER_LEN, Moment};
+use crate::format::{FormatError, ObjectKind, TimelineId};
 use crate::names::{self, KeyName, SegmentName};
 use crate::object;
-use crate::plan::cover::{Piece, SegmentEntry, ranges_of};
-use crate::plan::verdict::{Observed, Seen, Sight, Trouble, judge};
+use crate::plan::cover::{SegmentEntry, SegmentSlice, contiguous_ranges};
+use crate::plan::verdict::{ObjectState, Observations, PointProblem, PointState, derive_verdict};
 use crate::prune;
 use crate::read::read_base;
-use crate::stand_in::{Whose, others};
-use crate::stock::Stock;
-use crate::store::{Listed, StoreFaultKind};
-use crate::tail::TailPiece;
-use proof::Proven;
-use reading::{Reading, What};
+use crate::stand_in::{EpochScope, find_substitutes};
+use crate::stock::Inventory;
+use crate::store::{ListedObject, StoreErrorKind};
+use crate::tail::TailSlice;
+use proof::RecordCheckResult;
+use reading::{ExpectedKind, ObjectCheck};
 use rekindle_etcd::Revision;
 use roaring::RoaringBitmap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,13 +36,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The age, in milliseconds, at which an unreferenced object is an orphan. A save may take at most
 /// half of this time.
-const GRACE: i64 = 24 * 60 * 60 * 1000;
+const ORPHAN_AGE_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// The parameters of a verification.
 #[derive(Clone, Debug)]
 pub struct VerifyRequest {
     /// The depth of the verification.
-    pub level: Level,
+    pub level: VerificationLevel,
     /// The names of the base backups and later segments to verify. `None` verifies everything and
     /// also reports unreferenced objects.
     pub only: Option<Vec<String>>,
@@ -53,7 +53,7 @@ pub struct VerifyRequest {
 /// The progress counter and stop flag of a verification.
 #[derive(Clone, Copy, Debug)]
 pub struct VerifyProgress<'a> {
-    /// The number of bytes read. At [`Level::Proven`], the bytes of the records.
+    /// The number of bytes read. At [`VerificationLevel::RecordCheckResult`], the bytes of the records.
     pub done: &'a AtomicU64,
     /// Set to true to interrupt the operation.
     pub stop: &'a AtomicBool,
@@ -64,10 +64,10 @@ impl VerifyProgress<'_> {
         self.done.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Fails with [`Error::Stopped`] if the stop flag is set.
-    pub(crate) fn go_on(&self) -> Result<(), Error> {
+    /// Fails with [`Error::Interrupted`] if the stop flag is set.
+    pub(crate) fn check_stop(&self) -> Result<(), Error> {
         match self.stop.load(Ordering::Relaxed) {
-            true => Err(Error::Stopped),
+            true => Err(Error::Interrupted),
             false => Ok(()),
         }
     }
@@ -77,23 +77,23 @@ impl VerifyProgress<'_> {
 /// backups are known.
 pub struct Verification<'a> {
     pub(crate) archive: &'a Archive,
-    level: Level,
-    pub(crate) observed: Observed,
+    level: VerificationLevel,
+    pub(crate) observed: Observations,
     /// The objects to read, by name. Excludes base backups, which were already read.
-    pub(crate) readings: BTreeMap<Arc<str>, Reading>,
+    pub(crate) checks: BTreeMap<Arc<str>, ObjectCheck>,
     /// The size of every listed object in bytes, by name.
     listed: BTreeMap<String, u64>,
     /// The listed packs and segments.
-    pub(crate) stock: Stock,
+    pub(crate) inventory: Inventory,
     /// The pieces of the log that restore points need, each with the index of its restore point.
-    pieces: Vec<(usize, TailPiece)>,
+    slices: Vec<(usize, TailSlice)>,
     /// The log ranges still to verify, by restore point index. Their digests must be checked,
     /// because a substitute segment from another epoch may hold different records.
     log: BTreeMap<usize, Vec<Part>>,
     /// The indices of the restore points whose HashKV was verified.
-    proven: BTreeSet<usize>,
+    hash_verified: BTreeSet<usize>,
     /// Whether only selected restore points are verified.
-    is_part: bool,
+    is_partial: bool,
     /// All base backups, including those that are not verified.
     bases: Vec<BaseEntry>,
 }
@@ -110,60 +110,65 @@ impl<'a> Verification<'a> {
             listed.extend(archive.store().list(names::HOSTS)?);
         }
         let listed: BTreeMap<_, _> = listed.into_iter().map(|it| (it.name, it.bytes)).collect();
-        let (level, observed, readings) = (request.level, Observed::default(), BTreeMap::new());
+        let (level, observed, readings) = (request.level, Observations::default(), BTreeMap::new());
         let listing = archive.list()?;
-        let stock = archive.stock(listing.bases.iter().map(|base| base.header.facts.timeline))?;
+        let inventory =
+            archive.inventory(listing.bases.iter().map(|base| base.header.facts.timeline))?;
         let mut this = Self {
             archive,
             level,
             observed,
-            readings,
+            checks: readings,
             listed,
-            stock,
-            pieces: Vec::new(),
+            inventory,
+            slices: Vec::new(),
             log: BTreeMap::new(),
-            proven: BTreeSet::new(),
-            is_part: request.only.is_some(),
+            hash_verified: BTreeSet::new(),
+            is_partial: request.only.is_some(),
             bases: listing.bases.clone(),
         };
         let wanted = |name: &str| {
             request.only.as_ref().is_none_or(|only| only.iter().any(|wanted| wanted == name))
         };
         for error in listing.unreadable {
-            this.add_headless(error, &wanted)?;
+            this.add_unreadable_base(error, &wanted)?;
         }
         for entry in listing.bases.into_iter().filter(|entry| wanted(&entry.name)) {
             match read_base(archive, &entry) {
                 Ok(base) => this.add_base(entry, &base),
-                Err(error) => this.add_bad_base(entry, error)?,
+                Err(error) => this.add_corrupt_base(entry, error)?,
             }
         }
         // Segments with erased records are no longer part of the log.
-        let erased = this.readable(prune::erased_objects(archive))?;
-        this.observed.marked = this.readable(prune::marked_objects(archive))?;
-        this.need_keys();
+        let erased = this.unwrap_marks(prune::erased_objects(archive))?;
+        this.observed.marked = this.unwrap_marks(prune::marked_objects(archive))?;
+        this.require_keys();
         match &request.only {
-            None => this.need_all(&erased),
-            Some(only) => this.need_log(|segment| only.contains(&segment.name)),
+            None => this.require_all(&erased),
+            Some(only) => this.require_log(|segment| only.contains(&segment.name)),
         }
-        this.look_at_needed()?;
-        while this.stand_in() {
-            this.look_at_needed()?;
+        this.check_required()?;
+        while this.apply_substitutes() {
+            this.check_required()?;
         }
         if request.only.is_none() {
-            this.look_at_the_rest(&erased, request.now)?;
+            this.classify_unreferenced(&erased, request.now)?;
         }
         Ok(this)
     }
 
     /// Unwraps the names read from deletion marks. An unreadable mark becomes a finding and yields
     /// no names, because the erased objects are then unknown.
-    fn readable(
+    fn unwrap_marks(
         &mut self,
         marked: Result<BTreeSet<String>, Error>,
     ) -> Result<BTreeSet<String>, Error> {
         match marked {
-            Err(error @ (Error::Json { .. } | Error::TooNew { .. } | Error::Requires { .. })) => {
+            Err(
+                error @ (Error::Json { .. }
+                | Error::UnsupportedVersion { .. }
+                | Error::UnsupportedFeature { .. }),
+            ) => {
                 let object = error.object().unwrap_or_default();
                 let at = object.rfind(names::PRUNE).unwrap_or_default();
                 let reason = format!(
@@ -173,7 +178,7 @@ impl<'a> Verification<'a> {
                      delete the file"
                 );
                 let name = object.get(at..).unwrap_or_default().into();
-                self.observed.objects.insert(name, Sight::Bad(reason));
+                self.observed.objects.insert(name, ObjectState::Lost(reason));
                 Ok(BTreeSet::new())
             }
             marked => marked,
@@ -182,13 +187,13 @@ impl<'a> Verification<'a> {
 
     /// Reports gaps in the log after the last base backup, which make the later revisions
     /// unrestorable.
-    fn look_behind_bases(&mut self) {
-        for timeline in self.stock.timelines() {
+    fn report_tail_gaps(&mut self) {
+        for timeline in self.inventory.timelines() {
             let bases = self.observed.points.iter().map(|point| &point.entry.header.facts);
             let own = bases.filter(|facts| facts.timeline == timeline);
             let Some(mut last) = own.map(|facts| facts.last).max() else { continue };
             let going = &self.observed.marked;
-            let living = self.stock.log(timeline).iter().filter(|it| !going.contains(&it.name));
+            let living = self.inventory.log(timeline).iter().filter(|it| !going.contains(&it.name));
             let living: Vec<_> = living.cloned().collect();
             // A heartbeat shows how far the log had reached.
             let beat = living.iter().filter(|it| it.is_empty()).map(|it| (it.first, it.last)).max();
@@ -196,14 +201,16 @@ impl<'a> Verification<'a> {
             // segments that the earlier listing also had.
             let settled = living.iter().filter(|it| self.listed.contains_key(&it.name));
             let settled = settled.map(|it| it.first).max();
-            for (first, end) in ranges_of(&living).chain(beat).filter(|it| Some(it.0) <= settled) {
+            for (first, end) in
+                contiguous_ranges(&living).chain(beat).filter(|it| Some(it.0) <= settled)
+            {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();
                     let reason = "no segment contains these revisions, so later revisions cannot be \
                          restored until the next base backup";
                     self.observed.revisions.insert(Arc::clone(&name), gap);
-                    self.observed.objects.insert(name, Sight::Bad(reason.to_owned()));
+                    self.observed.objects.insert(name, ObjectState::Lost(reason.to_owned()));
                 }
                 last = last.max(end);
             }
@@ -212,66 +219,68 @@ impl<'a> Verification<'a> {
 
     /// Requires every key file, even if others hold the same secret key, because a recipient may be
     /// able to decrypt only one of them.
-    fn need_keys(&mut self) {
-        let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Object(..)));
+    fn require_keys(&mut self) {
+        let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Secret(..)));
         let keys = self.listed.iter().filter(|(name, _)| is_key(name));
         let keys: Vec<_> = keys.map(|(name, bytes)| (name.clone(), *bytes)).collect();
         for (name, bytes) in keys {
-            self.need(name, || Reading::new(What::Key, bytes));
+            self.require(name, || ObjectCheck::new(ExpectedKind::Key, bytes));
         }
     }
 
     /// Requires the objects that no base backup refers to: the log, member hashes and host files.
-    fn need_all(&mut self, erased: &BTreeSet<String>) {
+    fn require_all(&mut self, erased: &BTreeSet<String>) {
         // Skip heartbeats: only the last one matters, and the others may be deleted at any time.
-        self.need_log(|segment| !segment.is_empty() && !erased.contains(&segment.name));
+        self.require_log(|segment| !segment.is_empty() && !erased.contains(&segment.name));
         let what = |name: &str| match names::parse_witness(name) {
-            Some(_) => Some(What::Witness),
-            None => names::parse_files(name).map(|_| What::Files),
+            Some(_) => Some(ExpectedKind::Witness),
+            None => names::parse_files(name).map(|_| ExpectedKind::Files),
         };
         let rest = self.listed.iter().filter_map(|(name, bytes)| Some((name, *bytes, what(name)?)));
         let rest: Vec<_> = rest.map(|(name, bytes, what)| (name.clone(), bytes, what)).collect();
         for (name, bytes, what) in rest {
-            self.need(name, || Reading::new(what, bytes));
+            self.require(name, || ObjectCheck::new(what, bytes));
         }
     }
 
-    fn need_log(&mut self, such: impl Fn(&SegmentEntry) -> bool) {
-        let log: Vec<_> = self.stock.segments().filter(|segment| such(segment)).cloned().collect();
-        log.iter().for_each(|segment| _ = self.need_segment(segment));
+    fn require_log(&mut self, predicate: impl Fn(&SegmentEntry) -> bool) {
+        let log: Vec<_> =
+            self.inventory.segments().filter(|segment| predicate(segment)).cloned().collect();
+        log.iter().for_each(|segment| _ = self.require_segment(segment));
     }
 
     /// Makes restore points depend on substitutes for corrupt segments. Returns whether any
     /// substitute was found.
-    fn stand_in(&mut self) -> bool {
-        let is_bad = |name: &str| matches!(self.observed.objects.get(name), Some(Sight::Bad(_)));
+    fn apply_substitutes(&mut self) -> bool {
+        let is_bad =
+            |name: &str| matches!(self.observed.objects.get(name), Some(ObjectState::Lost(_)));
         let (mut pieces, mut instead) = (Vec::new(), Vec::new());
-        for (point, piece) in std::mem::take(&mut self.pieces) {
+        for (point, piece) in std::mem::take(&mut self.slices) {
             let timeline = names::timeline_of(&piece.name).filter(|_| is_bad(&piece.name));
-            let log = timeline.map(|timeline| self.stock.log(timeline)).unwrap_or_default();
-            let others = others(
+            let log = timeline.map(|timeline| self.inventory.log(timeline)).unwrap_or_default();
+            let others = find_substitutes(
                 log.iter().filter(|it| !is_bad(&it.name)),
                 &piece.name,
                 (piece.from, piece.to),
-                Whose::Anybody,
+                EpochScope::AnyEpoch,
             );
             match others {
                 Some(others) => instead.extend(
-                    others.iter().map(|it| (point, it.segment.clone(), TailPiece::from(it))),
+                    others.iter().map(|it| (point, it.segment.clone(), TailSlice::from(it))),
                 ),
                 None => pieces.push((point, piece)),
             }
         }
-        self.pieces = pieces;
+        self.slices = pieces;
         let changed: BTreeSet<_> = instead.iter().map(|(point, ..)| *point).collect();
         for (point, segment, piece) in instead {
-            self.need_segment(&segment);
-            self.pieces.push((point, piece));
+            self.require_segment(&segment);
+            self.slices.push((point, piece));
         }
         for place in &changed {
-            let of_it = self.pieces.iter().filter(|(point, _)| point == place);
+            let matching = self.slices.iter().filter(|(point, _)| point == place);
             let log: BTreeSet<Arc<str>> =
-                of_it.map(|(_, piece)| piece.name.as_str().into()).collect();
+                matching.map(|(_, piece)| piece.name.as_str().into()).collect();
             if let Some(point) = self.observed.points.get_mut(*place) {
                 point.needs.retain(|name| names::parse_segment(name).is_none());
                 point.needs.extend(log);
@@ -284,60 +293,62 @@ impl<'a> Verification<'a> {
     /// hashes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let logical = |point: &Seen| point.entry.header.facts.logical_bytes;
+        let logical = |point: &PointState| point.entry.header.facts.logical_bytes;
         match self.level {
-            Level::Listed => 0,
-            Level::Read => self.readings.values().map(|reading| reading.bytes).sum(),
-            Level::Proven => self.observed.points.iter().map(logical).sum(),
+            VerificationLevel::Listed => 0,
+            VerificationLevel::Read => self.checks.values().map(|reading| reading.bytes).sum(),
+            VerificationLevel::HashVerified => self.observed.points.iter().map(logical).sum(),
         }
     }
 
     /// Reads the objects that the level requires, and returns the verdict.
     ///
     /// # Errors
-    /// [`Error::Stopped`]; a local failure, such as a missing key. Also fails on formats of a later
+    /// [`Error::Interrupted`]; a local failure, such as a missing key. Also fails on formats of a later
     /// release.
     pub fn run(mut self, progress: VerifyProgress<'_>) -> Result<Verdict, Error> {
-        while self.level >= Level::Read {
+        while self.level >= VerificationLevel::Read {
             match self.level {
-                Level::Proven => self.prove(progress)?,
+                VerificationLevel::HashVerified => self.verify_hashes(progress)?,
                 _ => self.compare_log(progress)?,
             }
             self.read(progress, |_| true)?;
             // Substitutes for corrupt segments are verified in another round.
-            if !self.stand_in() {
+            if !self.apply_substitutes() {
                 break;
             }
-            self.look_at_needed()?;
+            self.check_required()?;
         }
         let forks = match self.level {
-            Level::Listed => Vec::new(),
-            Level::Read | Level::Proven => self.forks(progress)?,
+            VerificationLevel::Listed => Vec::new(),
+            VerificationLevel::Read | VerificationLevel::HashVerified => {
+                self.find_forks(progress)?
+            }
         };
-        self.leave_out_pruned()?;
-        if !self.is_part {
-            self.look_behind_bases();
+        self.ignore_pruned()?;
+        if !self.is_partial {
+            self.report_tail_gaps();
         }
-        let mut verdict = judge(self.level, &self.observed);
+        let mut verdict = derive_verdict(self.level, &self.observed);
         verdict.findings.extend(forks);
-        let missed = if self.is_part { Vec::new() } else { self.archive.missed()? };
+        let missed = if self.is_partial { Vec::new() } else { self.archive.find_lost_bases()? };
         verdict.findings.extend(missed.into_iter().map(|(object, at)| Finding {
-            word: Word::Lost,
+            kind: FindingKind::Lost,
             reason: format!(
                 "this base backup existed at {} and is now missing, although it was not pruned; \
                  to accept the loss, delete the archive's verified/ directory",
-                shown(at)
+                format_time(at)
             ),
             revisions: None,
-            takes: vec![object.clone()],
+            affected_bases: vec![object.clone()],
             object,
             is_gap: false,
         }));
         verdict.sort();
-        if self.level >= Level::Read {
+        if self.level >= VerificationLevel::Read {
             consistency::compare(self.archive, &self.bases, &mut verdict, progress)?;
         }
-        if self.level == Level::Proven {
+        if self.level == VerificationLevel::HashVerified {
             testimony::compare(self.archive, &mut verdict, progress)?;
         }
         Ok(verdict)
@@ -345,23 +356,23 @@ impl<'a> Verification<'a> {
 
     /// Ignores objects that were pruned during the verification: restore points that are no longer
     /// listed, and objects that no remaining point needs.
-    fn leave_out_pruned(&mut self) -> Result<(), Error> {
-        let is_bad = |sight: &Sight| matches!(sight, Sight::Bad(_));
-        let Observed { points, objects, headless, .. } = &mut self.observed;
-        let has_trouble = points.iter().any(|point| point.trouble.is_some());
-        if self.is_part || !has_trouble && !objects.values().any(is_bad) {
+    fn ignore_pruned(&mut self) -> Result<(), Error> {
+        let is_bad = |state: &ObjectState| matches!(state, ObjectState::Lost(_));
+        let Observations { points, objects, unreadable_bases: headless, .. } = &mut self.observed;
+        let has_trouble = points.iter().any(|point| point.problem.is_some());
+        if self.is_partial || !has_trouble && !objects.values().any(is_bad) {
             return Ok(());
         }
-        let mut there = self.archive.store().list(names::TIMELINES)?;
-        there.extend(self.archive.store().list(names::HOSTS)?);
-        there.extend(self.archive.store().list(names::PRUNE)?);
-        let there: BTreeSet<_> = there.into_iter().map(|found| found.name).collect();
-        if !points.iter().any(|point| there.contains(&point.entry.name)) {
+        let mut existing = self.archive.store().list(names::TIMELINES)?;
+        existing.extend(self.archive.store().list(names::HOSTS)?);
+        existing.extend(self.archive.store().list(names::PRUNE)?);
+        let existing: BTreeSet<_> = existing.into_iter().map(|found| found.name).collect();
+        if !points.iter().any(|point| existing.contains(&point.entry.name)) {
             // A prune always keeps the newest backup, so this is not the result of one.
             return Ok(());
         }
-        points.retain(|point| there.contains(&point.entry.name));
-        headless.retain(|name| there.contains(&**name));
+        points.retain(|point| existing.contains(&point.entry.name));
+        headless.retain(|name| existing.contains(&**name));
         let needed: BTreeSet<_> = points.iter().flat_map(|point| &point.needs).collect();
         // A prune never deletes keys or timeline files.
         let stays = |name: &str| {
@@ -369,19 +380,19 @@ impl<'a> Verification<'a> {
                 || names::timeline_of(name)
                     .is_some_and(|timeline| name == names::timeline(timeline))
         };
-        objects.retain(|name, sight| {
-            !is_bad(sight) || there.contains(&**name) || needed.contains(name) || stays(name)
+        objects.retain(|name, state| {
+            !is_bad(state) || existing.contains(&**name) || needed.contains(name) || stays(name)
         });
         Ok(())
     }
 
     /// Finds intact segments that have different records for the same revisions.
-    fn forks(&self, progress: VerifyProgress<'_>) -> Result<Vec<Finding>, Error> {
+    fn find_forks(&self, progress: VerifyProgress<'_>) -> Result<Vec<Finding>, Error> {
         let mut logs: BTreeMap<TimelineId, Vec<SegmentEntry>> = BTreeMap::new();
-        for (name, reading) in &self.readings {
-            let is_good = self.observed.objects.get(name) == Some(&Sight::Good);
+        for (name, reading) in &self.checks {
+            let is_good = self.observed.objects.get(name) == Some(&ObjectState::Intact);
             if let Some(timeline) = names::timeline_of(name)
-                && let Some(segment) = SegmentEntry::named(name, reading.bytes)
+                && let Some(segment) = SegmentEntry::from_name(name, reading.bytes)
                 && is_good
             {
                 logs.entry(timeline).or_default().push(segment);
@@ -389,15 +400,15 @@ impl<'a> Verification<'a> {
         }
         let mut findings = Vec::new();
         for log in logs.values() {
-            let forks = forks::find(self.archive, log.iter().collect(), || progress.go_on())?;
+            let forks = forks::find(self.archive, log.iter().collect(), || progress.check_stop())?;
             findings.extend(forks.into_iter().map(|fork| {
                 let [object, other] = fork.objects;
                 Finding {
-                    word: Word::Forked,
+                    kind: FindingKind::Forked,
                     object,
                     reason: format!("{other} has different data for the same revisions"),
                     revisions: Some((fork.revision, fork.revision)),
-                    takes: Vec::new(),
+                    affected_bases: Vec::new(),
                     is_gap: false,
                 }
             }));
@@ -410,7 +421,7 @@ impl<'a> Verification<'a> {
     ///
     /// # Errors
     /// As [`Self::run`].
-    pub fn run_around(
+    pub fn run_for_base(
         mut self,
         base: &BaseEntry,
         progress: VerifyProgress<'_>,
@@ -419,10 +430,10 @@ impl<'a> Verification<'a> {
             let of_base = self.observed.points.iter().find(|point| point.entry == *base);
             let needs: BTreeSet<_> = of_base.into_iter().flat_map(|it| it.needs.clone()).collect();
             self.read(progress, |name| needs.contains(name))?;
-            if !self.stand_in() {
-                return Ok(judge(Level::Listed, &self.observed));
+            if !self.apply_substitutes() {
+                return Ok(derive_verdict(VerificationLevel::Listed, &self.observed));
             }
-            self.look_at_needed()?;
+            self.check_required()?;
         }
     }
 
@@ -432,29 +443,31 @@ impl<'a> Verification<'a> {
         progress: VerifyProgress<'_>,
         wanted: impl Fn(&Arc<str>) -> bool,
     ) -> Result<(), Error> {
-        let unread = self.readings.iter().filter(|(name, reading)| {
-            let sight = self.observed.objects.get(*name);
-            !reading.is_compared && sight == Some(&Sight::Good) && wanted(name)
+        let unread = self.checks.iter().filter(|(name, reading)| {
+            let state = self.observed.objects.get(*name);
+            !reading.is_verified && state == Some(&ObjectState::Intact) && wanted(name)
         });
         let unread: Vec<_> = unread.collect();
         let outcomes = reading::read_all(self.archive, &unread, progress, &|_, _| Ok(()))?;
         for (name, outcome) in outcomes {
-            self.readings.entry(Arc::clone(&name)).and_modify(|reading| reading.is_compared = true);
-            self.observed.objects.insert(name, sight_of(outcome)?);
+            self.checks.entry(Arc::clone(&name)).and_modify(|reading| reading.is_verified = true);
+            self.observed.objects.insert(name, object_state(outcome)?);
         }
         Ok(())
     }
 
     /// Verifies the HashKV of each restore point that has no known problem, once per point.
-    fn prove(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
+    fn verify_hashes(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
         for place in 0..self.observed.points.len() {
-            if self.is_good(place) && !self.proven.contains(&place) {
+            if self.is_intact(place) && !self.hash_verified.contains(&place) {
                 let entry = &self.observed.points[place].entry;
-                let proven = proof::prove(self.archive, entry, progress)?;
-                if self.is_shown(place, proven) {
-                    self.proven.insert(place);
+                let proven = proof::verify_hash(self.archive, entry, progress)?;
+                if self.record_result(place, proven) {
+                    self.hash_verified.insert(place);
                     for name in &self.observed.points[place].needs {
-                        self.readings.entry(Arc::clone(name)).and_modify(Reading::compared);
+                        self.checks
+                            .entry(Arc::clone(name))
+                            .and_modify(ObjectCheck::mark_records_read);
                     }
                 }
             }
@@ -466,21 +479,21 @@ impl<'a> Verification<'a> {
     /// several points share are verified once.
     fn compare_log(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
         for place in 0..self.observed.points.len() {
-            if !self.is_good(place) {
+            if !self.is_intact(place) {
                 continue;
             }
             let Some(log) = self.log.get(&place).filter(|log| !log.is_empty()) else { continue };
             let entry = &self.observed.points[place].entry;
             let proven = proof::compare_log(self.archive, entry, log.clone(), progress)?;
-            if self.is_shown(place, proven) {
+            if self.record_result(place, proven) {
                 let compared = self.log.remove(&place).unwrap_or_default();
                 let is_new = |part: &Part| !compared.contains(part);
                 self.log.values_mut().for_each(|log| log.retain(is_new));
-                for (_, piece) in self.pieces.iter().filter(|(point, _)| *point == place) {
-                    let reading = self.readings.get_mut(piece.name.as_str());
-                    if let Some(reading) = reading.filter(|reading| !reading.is_compared) {
-                        reading.compared();
-                        let done = if reading.is_compared { reading.bytes } else { 0 };
+                for (_, piece) in self.slices.iter().filter(|(point, _)| *point == place) {
+                    let reading = self.checks.get_mut(piece.name.as_str());
+                    if let Some(reading) = reading.filter(|reading| !reading.is_verified) {
+                        reading.mark_records_read();
+                        let done = if reading.is_verified { reading.bytes } else { 0 };
                         progress.add(usize::try_from(done).unwrap_or_default());
                     }
                 }
@@ -489,42 +502,43 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    fn is_good(&self, place: usize) -> bool {
-        let Observed { points, objects, .. } = &self.observed;
-        let good = |name: &str| objects.get(name).is_none_or(|seen| *seen == Sight::Good);
+    fn is_intact(&self, place: usize) -> bool {
+        let Observations { points, objects, .. } = &self.observed;
+        let good = |name: &str| objects.get(name).is_none_or(|seen| *seen == ObjectState::Intact);
         points.get(place).is_some_and(|point| {
             let needs = point.needs.iter().all(|name| good(name));
-            point.trouble.is_none() && needs && good(&point.entry.name)
+            point.problem.is_none() && needs && good(&point.entry.name)
         })
     }
 
     /// Records the result of checking a restore point's records. Returns whether the point passed.
-    fn is_shown(&mut self, place: usize, proven: Proven) -> bool {
-        for (name, reason) in proven.damaged {
-            self.observed.objects.insert(name.into(), Sight::Bad(reason));
+    fn record_result(&mut self, place: usize, proven: RecordCheckResult) -> bool {
+        for (name, reason) in proven.corrupt_segments {
+            self.observed.objects.insert(name.into(), ObjectState::Lost(reason));
         }
         let Some(point) = self.observed.points.get_mut(place) else { return false };
-        point.trouble = proven.trouble;
-        point.trouble.is_none()
+        point.problem = proven.problem;
+        point.problem.is_none()
     }
 
     /// Describes how to read and verify an object. `None` if the object is unknown.
-    pub(crate) fn reading_of(&self, name: &Arc<str>) -> Option<Reading> {
+    pub(crate) fn check_for(&self, name: &Arc<str>) -> Option<ObjectCheck> {
         let base = || {
             let mut entries = self.observed.points.iter().map(|point| &point.entry);
             entries.find(|entry| *entry.name == **name)
         };
-        let reading = self.readings.get(name).cloned();
-        reading.or_else(|| Some(Reading::new(What::Base, base()?.bytes)))
+        let reading = self.checks.get(name).cloned();
+        reading.or_else(|| Some(ObjectCheck::new(ExpectedKind::Base, base()?.bytes)))
     }
 
     /// The names of the segments that overlap a range of revisions.
-    pub(crate) fn segments_of(&self, first: Revision, last: Revision) -> Vec<Arc<str>> {
+    pub(crate) fn overlapping_segments(&self, first: Revision, last: Revision) -> Vec<Arc<str>> {
         let has_any = |name: &&Arc<str>| {
             let revisions = self.observed.revisions.get(*name);
             revisions.is_some_and(|(from, to)| *from <= last && *to >= first)
         };
-        let segments = self.readings.iter().filter(|(_, it)| matches!(it.what, What::Segment));
+        let segments =
+            self.checks.iter().filter(|(_, it)| matches!(it.kind, ExpectedKind::Segment));
         segments.map(|(name, _)| name).filter(has_any).cloned().collect()
     }
 
@@ -533,28 +547,31 @@ impl<'a> Verification<'a> {
     pub(crate) fn lost_in(
         &self,
         other: &Verification<'_>,
-        bases: &[&Seen],
-        level: Level,
+        bases: &[&PointState],
+        level: VerificationLevel,
         progress: VerifyProgress<'_>,
     ) -> Result<Vec<Arc<str>>, Error> {
         // These objects were already verified with the readable base backups.
         let known: BTreeSet<_> =
             other.observed.points.iter().flat_map(|point| &point.needs).collect();
-        let timeline = |base: &&Seen| names::timeline(base.entry.header.facts.timeline).into();
+        let timeline =
+            |base: &&PointState| names::timeline(base.entry.header.facts.timeline).into();
         let needs = bases.iter().flat_map(|base| &base.needs).cloned();
         let needs: BTreeSet<Arc<str>> = needs.chain(bases.iter().map(timeline)).collect();
         let unseen = needs.iter().filter(|name| !known.contains(name));
-        let unseen = unseen.filter_map(|name| Some((name, self.readings.get(name)?)));
-        let is_listed = |(name, reading): &(&Arc<str>, &Reading)| {
+        let unseen = unseen.filter_map(|name| Some((name, self.checks.get(name)?)));
+        let is_listed = |(name, reading): &(&Arc<str>, &ObjectCheck)| {
             let bytes = other.listed.get(&***name);
-            bytes.is_some_and(|it| matches!(reading.what, What::Timeline) || *it == reading.bytes)
+            bytes.is_some_and(|it| {
+                matches!(reading.kind, ExpectedKind::Timeline) || *it == reading.bytes
+            })
         };
         let (listed, lost): (Vec<_>, Vec<_>) = unseen.partition(is_listed);
         let mut lost: Vec<_> = lost.into_iter().map(|(name, _)| Arc::clone(name)).collect();
-        if level >= Level::Read {
+        if level >= VerificationLevel::Read {
             let outcomes = reading::read_all(other.archive, &listed, progress, &|_, _| Ok(()))?;
             for (name, outcome) in outcomes {
-                if matches!(sight_of(outcome)?, Sight::Bad(_)) {
+                if matches!(object_state(outcome)?, ObjectState::Lost(_)) {
                     lost.push(name);
                 }
             }
@@ -563,175 +580,197 @@ impl<'a> Verification<'a> {
     }
 
     /// Records a base backup whose header cannot be read.
-    fn add_headless(&mut self, error: Error, wanted: &dyn Fn(&str) -> bool) -> Result<(), Error> {
+    fn add_unreadable_base(
+        &mut self,
+        error: Error,
+        wanted: &dyn Fn(&str) -> bool,
+    ) -> Result<(), Error> {
         let Some(object) = error.object() else { return Err(error) };
         let place = self.archive.store().full_name("");
         let name: Arc<str> = object.strip_prefix(&place).unwrap_or(object).into();
         if wanted(&name) {
-            let sight = sight_of(Err(error))?;
-            self.observed.objects.insert(Arc::clone(&name), sight);
-            self.observed.headless.insert(name);
+            let state = object_state(Err(error))?;
+            self.observed.objects.insert(Arc::clone(&name), state);
+            self.observed.unreadable_bases.insert(name);
         }
         Ok(())
     }
 
-    fn add_bad_base(&mut self, entry: BaseEntry, error: Error) -> Result<(), Error> {
+    fn add_corrupt_base(&mut self, entry: BaseEntry, error: Error) -> Result<(), Error> {
         let (name, facts): (Arc<str>, _) = (entry.name.as_str().into(), &entry.header.facts);
-        self.observed.objects.insert(Arc::clone(&name), sight_of(Err(error))?);
+        self.observed.objects.insert(Arc::clone(&name), object_state(Err(error))?);
         self.observed.revisions.insert(name, (facts.first, facts.last));
-        self.observed.points.push(Seen { entry, needs: Vec::new(), trouble: None });
+        self.observed.points.push(PointState { entry, needs: Vec::new(), problem: None });
         Ok(())
     }
 
     /// Records an intact base backup and the objects that it needs.
     fn add_base(&mut self, entry: BaseEntry, base: &Base) {
-        let (mut needs, mut trouble) = (Vec::new(), None);
-        self.observed.objects.insert(entry.name.as_str().into(), Sight::Good);
-        self.need(names::timeline(entry.header.facts.timeline), || Reading::new(What::Timeline, 0));
+        let (mut needs, mut problem) = (Vec::new(), None);
+        self.observed.objects.insert(entry.name.as_str().into(), ObjectState::Intact);
+        self.require(names::timeline(entry.header.facts.timeline), || {
+            ObjectCheck::new(ExpectedKind::Timeline, 0)
+        });
         let place = self.observed.points.len();
         for part in &base.parts {
             let revisions = (part.first.revision, part.last.revision);
-            if let PartKind::Pack { id, .. } = part.what {
+            if let PartKind::Pack { id, .. } = part.kind {
                 let pack = names::pack(part.timeline, id);
-                let pack = self.need(pack, || Reading::new(What::Pack(Vec::new()), part.bytes));
-                self.readings.entry(Arc::clone(&pack)).and_modify(|known| known.expect(part));
+                let pack = self
+                    .require(pack, || ObjectCheck::new(ExpectedKind::Pack(Vec::new()), part.bytes));
+                self.checks.entry(Arc::clone(&pack)).and_modify(|known| known.expect_part(part));
                 self.observed.revisions.insert(Arc::clone(&pack), revisions);
                 needs.push(pack);
                 continue;
             }
             let of_log = Part { dead: RoaringBitmap::new(), ..part.clone() };
             self.log.entry(place).or_default().push(of_log);
-            let pieces = self.stock.cover(part);
-            let cloned = |it: &Piece<'_>| (it.segment.clone(), TailPiece::from(it));
+            let pieces = self.inventory.cover(part);
+            let cloned = |it: &SegmentSlice<'_>| (it.segment.clone(), TailSlice::from(it));
             match pieces.map(|pieces| pieces.iter().map(cloned).collect::<Vec<_>>()) {
                 Ok(pieces) => {
                     for (segment, piece) in pieces {
-                        needs.push(self.need_segment(&segment));
-                        self.pieces.push((place, piece));
+                        needs.push(self.require_segment(&segment));
+                        self.slices.push((place, piece));
                     }
                 }
                 Err(missing) => {
                     let reason = format!("revision {missing} is missing from the change log");
                     let revisions = Some(revisions);
-                    trouble = trouble.or(Some(Trouble { word: Word::Lost, reason, revisions }));
+                    problem = problem.or(Some(PointProblem {
+                        kind: FindingKind::Lost,
+                        reason,
+                        revisions,
+                    }));
                 }
             }
         }
-        self.observed.points.push(Seen { entry, needs, trouble });
+        self.observed.points.push(PointState { entry, needs, problem });
     }
 
-    fn need_segment(&mut self, segment: &SegmentEntry) -> Arc<str> {
-        let reading = || Reading::new(What::Segment, segment.bytes);
-        let name = self.need(segment.name.clone(), reading);
+    fn require_segment(&mut self, segment: &SegmentEntry) -> Arc<str> {
+        let reading = || ObjectCheck::new(ExpectedKind::Segment, segment.bytes);
+        let name = self.require(segment.name.clone(), reading);
         let revisions = (segment.first, segment.last);
         self.observed.revisions.insert(Arc::clone(&name), revisions);
         name
     }
 
     /// Registers an object to read, and returns its shared name.
-    fn need(&mut self, name: String, reading: impl FnOnce() -> Reading) -> Arc<str> {
-        if let Some((name, _)) = self.readings.get_key_value(name.as_str()) {
+    fn require(&mut self, name: String, reading: impl FnOnce() -> ObjectCheck) -> Arc<str> {
+        if let Some((name, _)) = self.checks.get_key_value(name.as_str()) {
             return Arc::clone(name);
         }
         let name: Arc<str> = name.into();
-        self.readings.insert(Arc::clone(&name), reading());
+        self.checks.insert(Arc::clone(&name), reading());
         name
     }
 
     /// Checks the needed objects that have no state yet against the listing. Unlisted objects and
     /// segment headers are requested from the store.
-    fn look_at_needed(&mut self) -> Result<(), Error> {
+    fn check_required(&mut self) -> Result<(), Error> {
         let (mut unlisted, mut segments) = (Vec::new(), Vec::new());
         let objects = &mut self.observed.objects;
         let unseen: Vec<_> =
-            self.readings.iter().filter(|(name, _)| !objects.contains_key(*name)).collect();
+            self.checks.iter().filter(|(name, _)| !objects.contains_key(*name)).collect();
         for (name, reading) in unseen {
-            let found = |bytes| Listed { name: name.to_string(), bytes };
-            let sight = match (self.listed.get(&**name), &reading.what) {
+            let found = |bytes| ListedObject { name: name.to_string(), bytes };
+            let state = match (self.listed.get(&**name), &reading.kind) {
                 (None, _) => {
                     unlisted.push(found(1));
                     continue;
                 }
-                (Some(bytes), What::Segment) => {
+                (Some(bytes), ExpectedKind::Segment) => {
                     segments.push(found(*bytes));
                     continue;
                 }
-                (Some(bytes), What::Pack(_)) if *bytes != reading.bytes => {
+                (Some(bytes), ExpectedKind::Pack(_)) if *bytes != reading.bytes => {
                     let want = reading.bytes;
-                    Sight::Bad(format!(
+                    ObjectState::Lost(format!(
                         "size mismatch: the object has {bytes} bytes, expected {want}"
                     ))
                 }
-                (Some(_), _) => Sight::Good,
+                (Some(_), _) => ObjectState::Intact,
             };
-            objects.insert(Arc::clone(name), sight);
+            objects.insert(Arc::clone(name), state);
         }
         let store = self.archive.store();
         let starts = store.read_starts(unlisted.clone(), 1);
         for (found, start) in unlisted.into_iter().zip(starts) {
             let seen = start.map(drop).map_err(Error::from);
-            self.observed.objects.insert(found.name.into(), sight_of(seen)?);
+            self.observed.objects.insert(found.name.into(), object_state(seen)?);
         }
-        let starts = store.read_starts(segments.clone(), HEADER_MAX as u64);
+        let starts = store.read_starts(segments.clone(), MAX_HEADER_LEN as u64);
         for (found, start) in segments.into_iter().zip(starts) {
             let seen = start.map_err(Error::from);
-            let seen = seen.and_then(|start| self.check_size(&found, Kind::Segment, &start));
-            self.observed.objects.insert(found.name.into(), sight_of(seen.map(drop))?);
+            let seen = seen.and_then(|start| self.check_size(&found, ObjectKind::Segment, &start));
+            self.observed.objects.insert(found.name.into(), object_state(seen.map(drop))?);
         }
         Ok(())
     }
 
     /// Checks that an object has the size that its header specifies. Returns the time when the
     /// object was written.
-    fn check_size(&self, found: &Listed, kind: Kind, start: &[u8]) -> Result<Moment, Error> {
+    fn check_size(
+        &self,
+        found: &ListedObject,
+        kind: ObjectKind,
+        start: &[u8],
+    ) -> Result<Moment, Error> {
         let name = self.archive.store().full_name(&found.name);
         let header = object::parse(self.archive, &name, kind, start)?;
         let want = (header.size() as u64).saturating_add(header.body_bytes);
         let what = "the object body";
         let (facts, told) = (&header.facts, names::parse_segment(&found.name));
         let is_its_own = |it: SegmentName| (it.first, it.last) == (facts.first, facts.last);
-        if kind == Kind::Segment && !told.is_some_and(is_its_own) {
-            return Err(Error::damaged(&name, FormatFault::Senseless { what: "the object name" }));
+        if kind == ObjectKind::Segment && !told.is_some_and(is_its_own) {
+            return Err(Error::corrupt(&name, FormatError::Invalid { what: "the object name" }));
         }
         match found.bytes {
-            bytes if bytes < want => Err(Error::damaged(&name, FormatFault::Ends { what })),
+            bytes if bytes < want => Err(Error::corrupt(&name, FormatError::Truncated { what })),
             bytes if bytes > want => {
                 let extra = usize::try_from(bytes - want).unwrap_or(usize::MAX);
-                Err(Error::damaged(&name, FormatFault::Extra { what, extra }))
+                Err(Error::corrupt(&name, FormatError::TrailingBytes { what, extra }))
             }
-            _ => Ok(header.facts.ended),
+            _ => Ok(header.facts.ended_at),
         }
     }
 
     /// Classifies the listed objects that no readable base backup needs.
-    fn look_at_the_rest(&mut self, erased: &BTreeSet<String>, now: Moment) -> Result<(), Error> {
+    fn classify_unreferenced(
+        &mut self,
+        erased: &BTreeSet<String>,
+        now: Moment,
+    ) -> Result<(), Error> {
         // No restore point needs claims, liveness markers or heartbeats.
         let is_empty = |name: &str| {
             names::parse_segment(name).is_some_and(|segment| segment.first > segment.last)
         };
         let is_data = |name: &str| {
             names::parse_claim(name).is_none()
-                && names::parse_sign(name).is_none()
+                && names::parse_liveness_marker(name).is_none()
                 && name.starts_with(names::TIMELINES)
                 && !is_empty(name)
         };
         let rest = self.listed.iter().filter(|(name, _)| is_data(name));
         let rest = rest.filter(|(name, _)| !self.observed.objects.contains_key(&***name));
-        let rest = rest.map(|(name, bytes)| Listed { name: name.clone(), bytes: *bytes });
+        let rest = rest.map(|(name, bytes)| ListedObject { name: name.clone(), bytes: *bytes });
         let rest: Vec<_> = rest.collect();
-        let starts = self.archive.store().read_starts(rest.clone(), HEADER_MAX as u64);
+        let starts = self.archive.store().read_starts(rest.clone(), MAX_HEADER_LEN as u64);
         for (found, start) in rest.into_iter().zip(starts) {
-            let kind = if found.name.ends_with(".seg") { Kind::Segment } else { Kind::Pack };
+            let kind =
+                if found.name.ends_with(".seg") { ObjectKind::Segment } else { ObjectKind::Pack };
             let seen = start.map_err(Error::from);
-            let sight = match seen.and_then(|start| self.check_size(&found, kind, &start)) {
+            let state = match seen.and_then(|start| self.check_size(&found, kind, &start)) {
                 Ok(ended)
-                    if now.0.saturating_sub(ended.0) < GRACE && !erased.contains(&found.name) =>
+                    if now.0.saturating_sub(ended.0) < ORPHAN_AGE_MS
+                        && !erased.contains(&found.name) =>
                 {
-                    Sight::Young
+                    ObjectState::RecentlyUnreferenced
                 }
-                _ => Sight::Old,
+                _ => ObjectState::Orphaned,
             };
-            self.observed.objects.insert(found.name.into(), sight);
+            self.observed.objects.insert(found.name.into(), state);
         }
         Ok(())
     }
@@ -740,29 +779,31 @@ impl<'a> Verification<'a> {
 /// Converts the result of reading an object into its state. An object whose encryption key is lost
 /// counts as lost. Errors that say nothing about the object's integrity are returned, such as a
 /// later format or a private key that was not given.
-pub(crate) fn sight_of(seen: Result<(), Error>) -> Result<Sight, Error> {
-    let Err(error) = seen else { return Ok(Sight::Good) };
+pub(crate) fn object_state(seen: Result<(), Error>) -> Result<ObjectState, Error> {
+    let Err(error) = seen else { return Ok(ObjectState::Intact) };
     Ok(match error {
         Error::Store(fault) => match fault.kind {
-            StoreFaultKind::NotFound => Sight::Bad("the object is missing".to_owned()),
-            StoreFaultKind::TooLarge => Sight::Bad(fault.cause),
-            _ => Sight::Withheld(fault.cause),
+            StoreErrorKind::NotFound => ObjectState::Lost("the object is missing".to_owned()),
+            StoreErrorKind::TooLarge => ObjectState::Lost(fault.cause),
+            _ => ObjectState::Unavailable(fault.cause),
         },
-        Error::Damaged { ref fault, .. } if fault.is_too_new() => return Err(error),
-        Error::Damaged { fault, .. } => Sight::Bad(fault.to_string()),
-        Error::Json { fault, .. } => Sight::Bad(fault),
-        Error::KeyObject { fault, .. } => Sight::Bad(format!(
+        Error::Corrupt { ref fault, .. } if fault.is_too_new() => return Err(error),
+        Error::Corrupt { fault, .. } => ObjectState::Lost(fault.to_string()),
+        Error::Json { fault, .. } => ObjectState::Lost(fault),
+        Error::InvalidKeyFile { fault, .. } => ObjectState::Lost(format!(
             "{fault}; recipients that depend on this key file cannot decrypt the archive"
         )),
-        Error::Closed { ref why, .. } if why.is_lost() => Sight::Bad(error.to_string()),
-        Error::Stranger { got, .. } => Sight::Bad(format!("the object belongs to {got}")),
+        Error::KeyUnavailable { ref why, .. } if why.is_lost() => {
+            ObjectState::Lost(error.to_string())
+        }
+        Error::Misplaced { got, .. } => ObjectState::Lost(format!("the object belongs to {got}")),
         Error::Missing { .. }
         | Error::LogMissing { .. }
-        | Error::Log { .. }
-        | Error::Source(_)
-        | Error::NotSealed { .. }
+        | Error::LogMismatch { .. }
+        | Error::InvalidSnapshot(_)
+        | Error::NotEncrypted { .. }
         | Error::Unsigned { .. }
-        | Error::WrongSignature { .. } => Sight::Bad(error.to_string()),
+        | Error::WrongSignature { .. } => ObjectState::Lost(error.to_string()),
         _ => return Err(error),
     })
 }

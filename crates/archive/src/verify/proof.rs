@@ -1,46 +1,46 @@
 //! Verifies that the keyspace assembled from a base backup has the HashKV of the original snapshot.
 
-use super::{VerifyProgress, sight_of};
+use super::{VerifyProgress, object_state};
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part};
-use crate::plan::verdict::{Sight, Trouble, Word};
+use crate::plan::verdict::{FindingKind, ObjectState, PointProblem};
 use crate::read::{BaseRecords, read_base};
 use rekindle_bolt::Pair;
 use rekindle_etcd::{Backend, HashRequest, Records, RecordsError, RecordsFault};
 
 /// The result of checking a base backup's records.
-pub(super) struct Proven {
+pub(super) struct RecordCheckResult {
     /// The reason why the records do not match the snapshot, if any.
-    pub trouble: Option<Trouble>,
+    pub problem: Option<PointProblem>,
     /// The name and error of each corrupt segment that was replaced by other segments.
-    pub damaged: Vec<(String, String)>,
+    pub corrupt_segments: Vec<(String, String)>,
 }
 
 /// Reads all records of a base backup and compares their HashKV with the stored one.
-pub(super) fn prove(
+pub(super) fn verify_hash(
     archive: &Archive,
     entry: &BaseEntry,
     progress: VerifyProgress<'_>,
-) -> Result<Proven, Error> {
+) -> Result<RecordCheckResult, Error> {
     let mut damaged = Vec::new();
     let hashes = read_base(archive, entry).and_then(|base| {
-        let (hash, found) = hash_and_damage(archive, entry, &base, progress)?;
+        let (hash, found) = hash_with_substitutions(archive, entry, &base, progress)?;
         damaged = found;
         Ok((hash, base.hash))
     });
-    let trouble = match hashes {
+    let problem = match hashes {
         Ok((got, want)) if got == want => None,
         Ok((got, want)) => {
             let reason = format!(
                 "HashKV mismatch: the archived data has hash {got}, but the original snapshot had \
                  {want}"
             );
-            Some(Trouble { word: Word::Lost, reason, revisions: None })
+            Some(PointProblem { kind: FindingKind::Lost, reason, revisions: None })
         }
-        Err(error) => Some(trouble_of(error)?),
+        Err(error) => Some(to_problem(error)?),
     };
-    Ok(Proven { trouble, damaged })
+    Ok(RecordCheckResult { problem, corrupt_segments: damaged })
 }
 
 /// Reads the given log ranges of a base backup and verifies their digests.
@@ -49,80 +49,81 @@ pub(super) fn compare_log(
     entry: &BaseEntry,
     log: Vec<Part>,
     progress: VerifyProgress<'_>,
-) -> Result<Proven, Error> {
+) -> Result<RecordCheckResult, Error> {
     let mut damaged = Vec::new();
-    let compared = BaseRecords::of_log(archive, entry, log).and_then(|mut records| {
-        while records.next_record().map_err(of_fault)?.is_some() {
-            progress.go_on()?;
+    let compared = BaseRecords::from_log_parts(archive, entry, log).and_then(|mut records| {
+        while records.next_record().map_err(from_records_error)?.is_some() {
+            progress.check_stop()?;
         }
-        damaged = records.stood_in_for();
+        damaged = records.substituted_segments();
         Ok(())
     });
-    let trouble = compared.err().map(trouble_of).transpose()?;
-    Ok(Proven { trouble, damaged })
+    let problem = compared.err().map(to_problem).transpose()?;
+    Ok(RecordCheckResult { problem, corrupt_segments: damaged })
 }
 
-fn trouble_of(error: Error) -> Result<Trouble, Error> {
+fn to_problem(error: Error) -> Result<PointProblem, Error> {
     let reason = error.to_string();
-    let word = match sight_of(Err(error))? {
-        Sight::Withheld(_) => Word::Delayed,
-        _ => Word::Lost,
+    let word = match object_state(Err(error))? {
+        ObjectState::Unavailable(_) => FindingKind::Unavailable,
+        _ => FindingKind::Lost,
     };
-    Ok(Trouble { word, reason, revisions: None })
+    Ok(PointProblem { kind: word, reason, revisions: None })
 }
 
 /// Computes the HashKV of a base backup's records.
 ///
 /// # Errors
 /// Fails if a record cannot be read or does not match the base backup's digests.
-pub(crate) fn hash_of(
+pub(crate) fn compute_hash(
     archive: &Archive,
     entry: &BaseEntry,
     base: &Base,
     progress: VerifyProgress<'_>,
 ) -> Result<u32, Error> {
-    Ok(hash_and_damage(archive, entry, base, progress)?.0)
+    Ok(hash_with_substitutions(archive, entry, base, progress)?.0)
 }
 
-/// Like [`hash_of`], but also returns the corrupt segments that were replaced by others.
-fn hash_and_damage(
+/// Like [`compute_hash`], but also returns the corrupt segments that were replaced by others.
+fn hash_with_substitutions(
     archive: &Archive,
     entry: &BaseEntry,
     base: &Base,
     progress: VerifyProgress<'_>,
 ) -> Result<(u32, Vec<(String, String)>), Error> {
-    let mut counted = Counted { records: BaseRecords::new(archive, entry, base)?, progress };
+    let mut counted =
+        ProgressRecords { records: BaseRecords::new(archive, entry, base)?, progress };
     let backend = Backend::open(base.frame.as_slice())?;
     let hash = backend.hash_kv_of(&mut counted, &HashRequest::default());
-    Ok((hash.map_err(of_records)?.hash, counted.records.stood_in_for()))
+    Ok((hash.map_err(from_hash_error)?.hash, counted.records.substituted_segments()))
 }
 
 /// Extracts the archive error from a failure to hash records.
-pub(crate) fn of_records(error: RecordsError) -> Error {
+pub(crate) fn from_hash_error(error: RecordsError) -> Error {
     match error {
         RecordsError::Database(error) => error.into(),
-        RecordsError::Records(fault) => of_fault(fault),
+        RecordsError::Records(fault) => from_records_error(fault),
         _ => Error::Panicked,
     }
 }
 
 /// Extracts the archive error from a failure of [`BaseRecords`].
-pub(crate) fn of_fault(fault: RecordsFault) -> Error {
+pub(crate) fn from_records_error(fault: RecordsFault) -> Error {
     fault.downcast::<Error>().map_or(Error::Panicked, |error| *error)
 }
 
 /// Wraps a record stream to report progress and check the stop flag.
-pub(super) struct Counted<'a> {
+pub(super) struct ProgressRecords<'a> {
     pub records: BaseRecords,
     pub progress: VerifyProgress<'a>,
 }
 
-impl Records for Counted<'_> {
+impl Records for ProgressRecords<'_> {
     fn next_record(&mut self) -> Result<Option<Pair<'_>>, RecordsFault> {
         let pair = self.records.next_record()?;
         if let Some(pair) = &pair {
             self.progress.add(pair.key.len() + pair.value.len());
-            self.progress.go_on()?;
+            self.progress.check_stop()?;
         }
         Ok(pair)
     }

@@ -4,39 +4,39 @@ use super::VerifyProgress;
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::base::{Base, Part};
-use crate::format::{FormatFault, Kind};
+use crate::format::{FormatError, ObjectKind};
 use crate::host;
 use crate::index::is_large;
 use crate::keys;
 use crate::names;
 use crate::object;
-use crate::read::is_known;
-use crate::store::Pending;
+use crate::read::object_matches_part;
+use crate::store::PendingRequest;
 use crate::witness;
 use bytes::Bytes;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The maximum number of verifying threads. Each holds two objects in memory.
-const THREADS_MAX: usize = 4;
+const MAX_THREADS: usize = 4;
 /// The maximum number of verifying threads if any object is large.
-const THREADS_MAX_LARGE: usize = 2;
+const MAX_THREADS_LARGE: usize = 2;
 /// Maximum size of a segment in bytes. A segment is fetched in one request.
-const SEGMENT_MAX: u64 = 1 << 30;
+const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 /// An object to read and verify.
 #[derive(Clone, Debug)]
-pub(crate) struct Reading {
-    pub what: What,
+pub(crate) struct ObjectCheck {
+    pub kind: ExpectedKind,
     /// The expected size in bytes. Unknown, and therefore 0, for a timeline file.
     pub bytes: u64,
     /// Whether every byte was already verified, directly or while computing a HashKV.
-    pub is_compared: bool,
+    pub is_verified: bool,
 }
 
 /// The expected kind of an object.
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum ExpectedKind {
     Timeline,
     /// An encrypted key file. It can be verified without decrypting it.
     Key,
@@ -49,63 +49,68 @@ pub(crate) enum What {
     Base,
 }
 
-impl Reading {
-    pub(crate) fn new(what: What, bytes: u64) -> Self {
-        Self { what, bytes, is_compared: false }
+impl ObjectCheck {
+    pub(crate) fn new(what: ExpectedKind, bytes: u64) -> Self {
+        Self { kind: what, bytes, is_verified: false }
     }
 
     /// Records that a base backup's records were read from this object. That verifies every byte,
     /// unless the object is large and was read in slices.
-    pub(crate) fn compared(&mut self) {
-        self.is_compared |= !is_large(self.bytes);
+    pub(crate) fn mark_records_read(&mut self) {
+        self.is_verified |= !is_large(self.bytes);
     }
 
     /// Adds a base backup's description of this pack.
-    pub(crate) fn expect(&mut self, part: &Part) {
-        let What::Pack(known) = &mut self.what else { return };
-        let same = |there: &Part| {
-            (there.what, there.first, there.last, there.records)
-                == (part.what, part.first, part.last, part.records)
+    pub(crate) fn expect_part(&mut self, part: &Part) {
+        let ExpectedKind::Pack(known) = &mut self.kind else { return };
+        let same = |existing: &Part| {
+            (existing.kind, existing.first, existing.last, existing.records)
+                == (part.kind, part.first, part.last, part.records)
         };
         if !known.iter().any(same) {
             known.push(Part { dead: Default::default(), ..part.clone() });
         }
     }
 
-    fn fetch(&self, archive: &Archive, name: &str) -> Pending<Bytes> {
-        let most = match self.what {
-            What::Timeline | What::Key => crate::archive::JSON_MAX,
-            What::Pack(_) | What::Base | What::Witness | What::Files => self.bytes,
-            What::Segment => SEGMENT_MAX,
+    fn fetch(&self, archive: &Archive, name: &str) -> PendingRequest<Bytes> {
+        let most = match self.kind {
+            ExpectedKind::Timeline | ExpectedKind::Key => crate::archive::MAX_JSON_BYTES,
+            ExpectedKind::Pack(_)
+            | ExpectedKind::Base
+            | ExpectedKind::Witness
+            | ExpectedKind::Files => self.bytes,
+            ExpectedKind::Segment => MAX_SEGMENT_BYTES,
         };
-        archive.store().read_later(name, most)
+        archive.store().spawn_read(name, most)
     }
 
     fn check(&self, archive: &Archive, name: &str, bytes: &Bytes) -> Result<(), Error> {
         let full_name = archive.store().full_name(name);
-        let damaged = |fault| Error::damaged(&full_name, fault);
-        match &self.what {
-            What::Timeline => archive.check_timeline(name, bytes),
-            What::Key => keys::check_key_object(&full_name, bytes),
-            What::Pack(known) => {
-                let opened = object::open_run(archive, &full_name, Kind::Pack, bytes.clone())?;
-                match known.iter().all(|part| is_known(part, &opened)) {
+        let damaged = |error| Error::corrupt(&full_name, error);
+        match &self.kind {
+            ExpectedKind::Timeline => archive.check_timeline(name, bytes),
+            ExpectedKind::Key => keys::check_key_file(&full_name, bytes),
+            ExpectedKind::Pack(known) => {
+                let opened =
+                    object::open_run(archive, &full_name, ObjectKind::Pack, bytes.clone())?;
+                match known.iter().all(|part| object_matches_part(part, &opened)) {
                     true => Ok(()),
-                    false => Err(damaged(FormatFault::Foreign)),
+                    false => Err(damaged(FormatError::BodyMismatch)),
                 }
             }
-            What::Base => {
-                let object = object::open(archive, &full_name, Kind::Base, bytes.clone())?;
+            ExpectedKind::Base => {
+                let object = object::open(archive, &full_name, ObjectKind::Base, bytes.clone())?;
                 let base = Base::parse(&object.content).map_err(damaged)?;
-                match base.living() == Some(object.header.facts.records) {
+                match base.live_records() == Some(object.header.facts.records) {
                     true => Ok(()),
-                    false => Err(damaged(FormatFault::Senseless { what: "the base backup" })),
+                    false => Err(damaged(FormatError::Invalid { what: "the base backup" })),
                 }
             }
-            What::Witness => witness::check(archive, name, bytes.clone()).map(drop),
-            What::Files => host::check(archive, name, bytes.clone()).map(drop),
-            What::Segment => {
-                let opened = object::open_run(archive, &full_name, Kind::Segment, bytes.clone())?;
+            ExpectedKind::Witness => witness::check(archive, name, bytes.clone()).map(drop),
+            ExpectedKind::Files => host::check(archive, name, bytes.clone()).map(drop),
+            ExpectedKind::Segment => {
+                let opened =
+                    object::open_run(archive, &full_name, ObjectKind::Segment, bytes.clone())?;
                 let facts = &opened.header.facts;
                 let place = names::log(facts.timeline);
                 let (first, last) = (facts.first, facts.last);
@@ -113,7 +118,7 @@ impl Reading {
                 let is_its_own = told == Some((first, last)) && name.starts_with(&place);
                 match is_its_own {
                     true => Ok(()),
-                    false => Err(damaged(FormatFault::Senseless { what: "the object name" })),
+                    false => Err(damaged(FormatError::Invalid { what: "the object name" })),
                 }
             }
         }
@@ -127,13 +132,13 @@ pub(crate) type Outcomes = Vec<(Arc<str>, Result<(), Error>)>;
 /// `with_good` fails.
 pub(crate) fn read_all(
     archive: &Archive,
-    readings: &[(&Arc<str>, &Reading)],
+    readings: &[(&Arc<str>, &ObjectCheck)],
     progress: VerifyProgress<'_>,
-    with_good: &(dyn Fn(&str, Bytes) -> Result<(), Error> + Sync),
+    on_intact: &(dyn Fn(&str, Bytes) -> Result<(), Error> + Sync),
 ) -> Result<Outcomes, Error> {
     let next = Mutex::new(readings.iter());
     let has_large = readings.iter().any(|(_, reading)| is_large(reading.bytes));
-    let most = if has_large { THREADS_MAX_LARGE } else { THREADS_MAX };
+    let most = if has_large { MAX_THREADS_LARGE } else { MAX_THREADS };
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(most);
     std::thread::scope(|scope| {
         let work = || -> Result<Outcomes, Error> {
@@ -146,14 +151,14 @@ pub(crate) fn read_all(
             while let Some((name, reading, bytes)) = coming.or_else(take) {
                 // Prefetch the next object while a small one is verified.
                 coming = if is_large(reading.bytes) { None } else { take() };
-                progress.go_on()?;
+                progress.check_stop()?;
                 let read = bytes.wait().map_err(Error::from).and_then(|bytes| {
                     progress.add(bytes.len());
                     reading.check(archive, name, &bytes)?;
                     Ok(bytes)
                 });
                 let outcome = match read {
-                    Ok(bytes) => Ok(with_good(name, bytes)?),
+                    Ok(bytes) => Ok(on_intact(name, bytes)?),
                     Err(error) => Err(error),
                 };
                 outcomes.push((Arc::clone(name), outcome));

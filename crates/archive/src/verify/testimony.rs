@@ -1,12 +1,12 @@
 //! Compares an archive with the hashes that members reported. At the same revision and compact
 //! revision, the archived data must have the same HashKV.
 
-use super::proof::{Counted, of_records};
-use super::{VerifyProgress, sight_of};
+use super::proof::{ProgressRecords, from_hash_error};
+use super::{VerifyProgress, object_state};
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
-use crate::format::Facts;
-use crate::plan::verdict::{Finding, Level, Verdict, Word};
+use crate::format::ObjectFacts;
+use crate::plan::verdict::{Finding, FindingKind, Verdict, VerificationLevel};
 use crate::read::{BaseRecords, read_base};
 use crate::witness::{self, WitnessEntry};
 use rekindle_etcd::{Backend, HashRequest, Revision, TombstonesAtCompaction, Version};
@@ -27,25 +27,25 @@ pub(super) fn compare(
         let next = good.iter().map(|other| &other.header.facts);
         let next = next.filter(|it| it.timeline == facts.timeline && it.last > facts.last);
         let next = next.map(|it| it.last).min();
-        let is_behind = |entry: &&WitnessEntry| {
+        let is_after = |entry: &&WitnessEntry| {
             let it = &entry.facts;
             it.timeline == facts.timeline
                 && it.last >= facts.last
                 && next.is_none_or(|next| it.last < next)
         };
-        let behind: Vec<_> = witnesses.iter().filter(is_behind).collect();
-        let newest = behind.last().map(|entry| entry.facts.last);
+        let after: Vec<_> = witnesses.iter().filter(is_after).collect();
+        let newest = after.last().map(|entry| entry.facts.last);
         // Compute the archive's hash once for all members that hashed the same state.
         let mut known = BTreeMap::new();
-        for entry in behind.into_iter().filter(|entry| Some(entry.facts.last) == newest) {
+        for entry in after.into_iter().filter(|entry| Some(entry.facts.last) == newest) {
             match check(archive, base, entry, (&mut known, progress))? {
-                Outcome::Agrees => verdict.witnesses += 1,
-                Outcome::Unknown => {}
-                Outcome::Contradicts { said, got } => {
-                    verdict.findings.push(contradiction(entry, said, got));
+                WitnessOutcome::Agrees => verdict.matching_witnesses += 1,
+                WitnessOutcome::Unknown => {}
+                WitnessOutcome::Contradicts { said: reported, got } => {
+                    verdict.findings.push(contradiction(entry, reported, got));
                     verdict.contradicted.insert(base.name.clone());
                     let point = verdict.points.iter_mut().find(|point| point.entry == *base);
-                    point.into_iter().for_each(|point| point.level = Some(Level::Read));
+                    point.into_iter().for_each(|point| point.level = Some(VerificationLevel::Read));
                 }
             }
         }
@@ -56,7 +56,7 @@ pub(super) fn compare(
 
 /// Caches the archive's HashKV at one revision, by compact revision and tombstone rule. `None` if
 /// the archive lacks that state.
-type Known = BTreeMap<(Option<Revision>, bool), Option<u32>>;
+type HashCache = BTreeMap<(Option<Revision>, bool), Option<u32>>;
 
 fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
     let (member, revision) = (entry.facts.member, entry.facts.last);
@@ -65,16 +65,16 @@ fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
          archived data has hash {got}"
     );
     Finding {
-        word: Word::Contradicts,
+        kind: FindingKind::HashMismatch,
         object: entry.name.clone(),
         reason,
         revisions: Some((revision, revision)),
-        takes: Vec::new(),
+        affected_bases: Vec::new(),
         is_gap: false,
     }
 }
 
-enum Outcome {
+enum WitnessOutcome {
     Agrees,
     /// The hashed state is missing, further compacted or erased in the archive. Or the member hash
     /// is unreadable, which is reported separately.
@@ -89,32 +89,32 @@ fn check(
     archive: &Archive,
     base: &BaseEntry,
     entry: &WitnessEntry,
-    (known, progress): (&mut Known, VerifyProgress<'_>),
-) -> Result<Outcome, Error> {
+    (known, progress): (&mut HashCache, VerifyProgress<'_>),
+) -> Result<WitnessOutcome, Error> {
     let (facts, own) = (&entry.facts, &base.header.facts);
-    if facts.compact < own.compact || own.erased {
-        return Ok(Outcome::Unknown);
+    if facts.compact < own.compact || own.has_erased {
+        return Ok(WitnessOutcome::Unknown);
     }
-    let said = match witness::read(archive, entry) {
-        Ok(said) => said.hash,
-        Err(error) => return sight_of(Err(error)).map(|_| Outcome::Unknown),
+    let reported = match witness::read(archive, entry) {
+        Ok(reported) => reported.hash,
+        Err(error) => return object_state(Err(error)).map(|_| WitnessOutcome::Unknown),
     };
-    let rule =
-        Version::parse(&facts.etcd).map_or_else(Default::default, TombstonesAtCompaction::of);
+    let rule = Version::parse(&facts.etcd_version)
+        .map_or_else(Default::default, TombstonesAtCompaction::of);
     let which = (facts.compact, rule == TombstonesAtCompaction::Skipped);
     let got = match known.get(&which) {
         Some(known) => *known,
         None => {
             let got = hash_at(archive, base, facts, (rule, progress));
-            let got = got.or_else(|error| sight_of(Err(error)).map(|_| None))?;
+            let got = got.or_else(|error| object_state(Err(error)).map(|_| None))?;
             known.insert(which, got);
             got
         }
     };
     Ok(match got {
-        Some(got) if got == said => Outcome::Agrees,
-        Some(got) => Outcome::Contradicts { said, got },
-        None => Outcome::Unknown,
+        Some(got) if got == reported => WitnessOutcome::Agrees,
+        Some(got) => WitnessOutcome::Contradicts { said: reported, got },
+        None => WitnessOutcome::Unknown,
     })
 }
 
@@ -123,15 +123,15 @@ fn check(
 fn hash_at(
     archive: &Archive,
     entry: &BaseEntry,
-    witness: &Facts,
+    witness: &ObjectFacts,
     (tombstones, progress): (TombstonesAtCompaction, VerifyProgress<'_>),
 ) -> Result<Option<u32>, Error> {
     let (base, to) = (read_base(archive, entry)?, witness.last);
     let (base, tail) = match to > entry.header.facts.last {
         false => (base, None),
-        true => match archive.following(entry)?.up_to(base, to) {
+        true => match archive.log_after(entry)?.plan_restore(base, to) {
             Err(Error::LogMissing { .. }) => return Ok(None),
-            Ok((_, tail)) if tail.erased => return Ok(None),
+            Ok((_, tail)) if tail.has_erased => return Ok(None),
             found => found.map(|(base, tail)| (base, Some(tail)))?,
         },
     };
@@ -139,6 +139,6 @@ fn hash_at(
     let backend = Backend::open(base.frame.as_slice())?;
     let (revision, compact_revision) = (Some(to), witness.compact);
     let request = HashRequest { revision, compact_revision, tombstones };
-    let mut counted = Counted { records, progress };
-    Ok(Some(backend.hash_kv_of(&mut counted, &request).map_err(of_records)?.hash))
+    let mut counted = ProgressRecords { records, progress };
+    Ok(Some(backend.hash_kv_of(&mut counted, &request).map_err(from_hash_error)?.hash))
 }

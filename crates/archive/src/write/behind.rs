@@ -5,74 +5,74 @@
 //! therefore refers only to ranges that this host can compare with the snapshot: those written from
 //! its own journal, or those it can decrypt. All other records are written as packs.
 
-use super::table::{Marks, Row};
+use super::table::{DigestRow, ValueHasher};
 use super::{BaseRequest, Contradiction, ContradictionKind};
 use crate::archive::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::filter::KeyHash;
-use crate::format::{Facts, TimelineId};
-use crate::log::{LogRange, LogSource, LogView, Stored, Witness};
-use crate::plan::cover::{SegmentEntry, cover_earliest, ranges_of, reach};
+use crate::format::{ObjectFacts, TimelineId};
+use crate::log::{JournalView, LogSource, ReadableLogRange, SourceMember, StoredSegment};
+use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover_earliest, cover_from};
 use crate::prune;
 use crate::read::{BaseRecords, read_base};
-use crate::store::StoreFaultKind;
+use crate::store::StoreErrorKind;
 use crate::tail;
-use crate::verify::proof::of_fault;
+use crate::verify::proof::from_records_error;
 use rekindle_bolt::{ReadAt, Scan};
 use rekindle_etcd::restore::Records;
 use rekindle_etcd::{Backend, RecordKey, Revision, read_record, schema};
 use std::collections::BTreeMap;
 
 /// The state of the change log after the last base backup.
-pub(super) enum Behind {
+pub(super) enum TailState {
     /// The log has no records after the base backup.
-    Nothing,
+    Empty,
     /// The log has this range, and this host can read it.
-    Known(LogRange),
+    Readable(ReadableLogRange),
     /// The log has records that this host cannot read or rely on.
-    Unknown,
+    Unusable,
 }
 
 /// Inspects the log after revision `from` for a snapshot at revision `to`. Returns the log's state,
 /// whether the snapshot continues the timeline, and whether the new base backup may refer to the
 /// log. `followed` means that the cluster is already known to continue the timeline.
-pub(super) fn look(
+pub(super) fn inspect_tail(
     request: &BaseRequest<'_>,
     timeline: TimelineId,
     followed: bool,
     (from, to): (Revision, Revision),
-) -> Result<(Behind, bool, bool), Error> {
-    if request.leaves == Some(timeline) || went_back(request, timeline, to) {
-        return Ok((Behind::Nothing, false, true));
+) -> Result<(TailState, bool, bool), Error> {
+    if request.abandoned == Some(timeline) || is_rolled_back(request, timeline, to) {
+        return Ok((TailState::Empty, false, true));
     }
     let archive = request.archive;
-    let stock = archive.stock(std::iter::once(timeline))?;
-    let is_behind = |it: &&SegmentEntry| !it.is_empty() && it.last > from;
-    let behind: Vec<_> = stock.log(timeline).iter().filter(is_behind).cloned().collect();
-    let Some(end) = behind.iter().map(|segment| segment.last).max() else {
-        return Ok((Behind::Nothing, true, true));
+    let inventory = archive.inventory(std::iter::once(timeline))?;
+    let is_after = |it: &&SegmentEntry| !it.is_empty() && it.last > from;
+    let tail: Vec<_> = inventory.log(timeline).iter().filter(is_after).cloned().collect();
+    let Some(end) = tail.iter().map(|segment| segment.last).max() else {
+        return Ok((TailState::Empty, true, true));
     };
-    let unknown = (Behind::Unknown, followed, false);
+    let unknown = (TailState::Unusable, followed, false);
     let Some(first) = from.later(1).filter(|first| *first <= to) else { return Ok(unknown) };
-    let Some((behind, stays)) = to_compare(request, behind)? else { return Ok(unknown) };
-    let known = known(request, timeline, &behind, (first, end.min(to)))?;
+    let Some((tail, stays)) = select_segments(request, tail)? else { return Ok(unknown) };
+    let known = readable_range(request, timeline, &tail, (first, end.min(to)))?;
     Ok(match known {
         // Revisions after the snapshot were either written while it was taken, or the cluster was
         // rolled back.
-        Some(range) => (Behind::Known(range), followed || end <= to, stays),
+        Some(range) => (TailState::Readable(range), followed || end <= to, stays),
         None => unknown,
     })
 }
 
 /// Whether an up-to-date snapshot is older than the log was before it was requested, which means a
 /// rollback.
-fn went_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> bool {
-    let of_it = request.logged.iter().filter(|range| range.timeline == timeline);
-    request.origin.current && of_it.map(|range| range.last).max() > Some(to)
+fn is_rolled_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> bool {
+    let matching = request.prior_log.iter().filter(|range| range.timeline == timeline);
+    request.origin.is_linearizable && matching.map(|range| range.last).max() > Some(to)
 }
 
 /// The result of comparing the log with a snapshot.
-pub(super) enum Verdict {
+pub(super) enum LogComparison {
     /// The records are equal, or there are none.
     Same,
     /// The snapshot has compacted the whole range, and none of the remaining records differs.
@@ -81,27 +81,27 @@ pub(super) enum Verdict {
         has_last: bool,
     },
     /// The log's records cannot be read.
-    Unknown,
+    Unreadable,
     /// The log and the snapshot differ.
     Differs(Contradiction),
 }
 
-impl Behind {
+impl TailState {
     /// Compares the log with a snapshot. Errors from reading the log are appended to `unreadable`.
     pub(super) fn compare<S: ReadAt>(
         self,
         backend: &Backend<S>,
         unreadable: &mut Vec<Error>,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<LogComparison, Error> {
         let log = match self {
-            Self::Known(log) => log,
-            Self::Nothing => return Ok(Verdict::Same),
-            Self::Unknown => return Ok(Verdict::Unknown),
+            Self::Readable(log) => log,
+            Self::Empty => return Ok(LogComparison::Same),
+            Self::Unusable => return Ok(LogComparison::Unreadable),
         };
         compare(backend, log).or_else(|error| match error {
             Error::Journal { .. } => {
                 unreadable.push(error);
-                Ok(Verdict::Unknown)
+                Ok(LogComparison::Unreadable)
             }
             error => Err(error),
         })
@@ -111,24 +111,24 @@ impl Behind {
 /// Whether a snapshot has the same records as the last part of a base backup, in the revisions that
 /// neither has compacted. Also true if no comparison is possible, because the backup is
 /// undecryptable, corrupt or has erased records.
-pub(super) fn goes_on_from<S: ReadAt>(
+pub(super) fn continues_base<S: ReadAt>(
     archive: &Archive,
     entry: &BaseEntry,
     backend: &Backend<S>,
 ) -> Result<bool, Error> {
-    if !archive.can_open() || entry.header.facts.erased {
+    if !archive.can_decrypt() || entry.header.facts.has_erased {
         return Ok(true);
     }
-    match has_last_of(archive, entry, backend) {
-        Err(error @ Error::Source(_)) => Err(error),
-        Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => Err(fault.into()),
+    match matches_last_part(archive, entry, backend) {
+        Err(error @ Error::InvalidSnapshot(_)) => Err(error),
+        Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => Err(fault.into()),
         // Corruption in the base backup says nothing about the cluster.
         Err(_) => Ok(true),
         compared => compared,
     }
 }
 
-fn has_last_of<S: ReadAt>(
+fn matches_last_part<S: ReadAt>(
     archive: &Archive,
     entry: &BaseEntry,
     backend: &Backend<S>,
@@ -144,9 +144,9 @@ fn has_last_of<S: ReadAt>(
     let compared = first..=facts.last.min(own.revision());
     let is_compared =
         |key: &[u8]| RecordKey::parse(key).is_ok_and(|key| compared.contains(&key.revision));
-    let mut records = BaseRecords::of_log(archive, entry, vec![part.clone()])?;
+    let mut records = BaseRecords::from_log_parts(archive, entry, vec![part.clone()])?;
     let mut comes_next = |pair: Option<(&[u8], &[u8])>| loop {
-        match records.next_record().map_err(of_fault)? {
+        match records.next_record().map_err(from_records_error)? {
             Some(record) if !is_compared(record.key) => {}
             next => break Ok::<_, Error>(next.map(|it| (it.key, it.value)) == pair),
         }
@@ -165,21 +165,24 @@ fn has_last_of<S: ReadAt>(
 
 /// Compares a range of the log with a snapshot, which may lack compacted records. If the whole
 /// range was compacted, the remaining records alone do not prove a common history.
-pub(super) fn compare<S: ReadAt>(backend: &Backend<S>, range: LogRange) -> Result<Verdict, Error> {
-    let (revisions, marks) = ((range.first, range.last), Marks::random()?);
-    let mut rows = range.rows(marks);
-    compare_rows(backend, revisions, marks, || rows.next_row())
+pub(super) fn compare<S: ReadAt>(
+    backend: &Backend<S>,
+    range: ReadableLogRange,
+) -> Result<LogComparison, Error> {
+    let (revisions, hasher) = ((range.first, range.last), ValueHasher::random()?);
+    let mut rows = range.into_rows(hasher);
+    compare_rows(backend, revisions, hasher, || rows.next_row())
 }
 
 /// Compares a snapshot with the rows of all records in a range of revisions.
 pub(super) fn compare_rows<S: ReadAt>(
     backend: &Backend<S>,
     (first, last): (Revision, Revision),
-    marks: Marks,
-    mut next_row: impl FnMut() -> Result<Option<Row>, Error>,
-) -> Result<Verdict, Error> {
+    hasher: ValueHasher,
+    mut next_row: impl FnMut() -> Result<Option<DigestRow>, Error>,
+) -> Result<LogComparison, Error> {
     let compact = backend.facts()?.compaction.revision().unwrap_or_default();
-    let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(Verdict::Unknown) };
+    let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(LogComparison::Unreadable) };
     let (start, mut has_last) = (RecordKey::first_of(first).to_bytes(), false);
     // Returns the next row that matches the record or that compaction cannot have removed.
     let mut next = |record: Option<RecordKey>| loop {
@@ -188,19 +191,23 @@ pub(super) fn compare_rows<S: ReadAt>(
             row => break Ok::<_, Error>(row),
         }
     };
-    let differs = |record, kind| Verdict::Differs(Contradiction { record, kind });
+    let differs = |record, kind| LogComparison::Differs(Contradiction { record, kind });
     let mut scan = Scan::starting_at(backend.db(), &bucket, &start);
     'range: while let Some(leaf) = scan.next_leaf().map_err(rekindle_etcd::Error::from)? {
         for pair in leaf.pairs().filter(|pair| pair.key >= start.as_slice()) {
-            let Ok((key, kv)) = read_record(pair) else { return Ok(Verdict::Unknown) };
+            let Ok((key, kv)) = read_record(pair) else { return Ok(LogComparison::Unreadable) };
             if key.revision > last {
                 break 'range;
             }
             has_last = key.revision == last;
-            let own =
-                Row { key, number: 0, name: KeyHash::of(kv.key), value: marks.of(pair.value) };
+            let own = DigestRow {
+                key,
+                index: 0,
+                key_hash: KeyHash::of(kv.key),
+                value_hash: hasher.hash(pair.value),
+            };
             return Ok(match next(Some(key))? {
-                Some(row) if (Row { number: 0, ..row }) == own => continue,
+                Some(row) if (DigestRow { index: 0, ..row }) == own => continue,
                 Some(row) if row.key == key => differs(key, ContradictionKind::Changed),
                 Some(row) if row.key < key => differs(row.key, ContradictionKind::Missing),
                 _ => differs(key, ContradictionKind::Added),
@@ -209,8 +216,8 @@ pub(super) fn compare_rows<S: ReadAt>(
     }
     Ok(match next(None)? {
         Some(row) => differs(row.key, ContradictionKind::Missing),
-        None if compact >= last => Verdict::Compacted { has_last },
-        None => Verdict::Same,
+        None if compact >= last => LogComparison::Compacted { has_last },
+        None => LogComparison::Same,
     })
 }
 
@@ -218,75 +225,80 @@ pub(super) fn compare_rows<S: ReadAt>(
 /// that a prune may soon delete are dropped; if that leaves a gap, all are returned with false.
 /// Returns `None` if an erasure marked or rewrote any of them, because a backup that refers to them
 /// would keep erased data.
-fn to_compare(
+fn select_segments(
     request: &BaseRequest<'_>,
-    behind: Vec<SegmentEntry>,
+    tail: Vec<SegmentEntry>,
 ) -> Result<Option<(Vec<SegmentEntry>, bool)>, Error> {
     // The segments were listed first, so any erasure since then has a mark by now.
-    let [erased, going] = match prune::erased_and_going(request.archive, (request.now)()) {
-        Err(Error::Json { .. } | Error::TooNew { .. } | Error::Requires { .. }) => return Ok(None),
+    let [erased, going] = match prune::erased_and_soon_deleted(request.archive, (request.now)()) {
+        Err(
+            Error::Json { .. }
+            | Error::UnsupportedVersion { .. }
+            | Error::UnsupportedFeature { .. },
+        ) => return Ok(None),
         marked => marked?,
     };
-    if behind.iter().any(|segment| segment.is_redacted() || erased.contains(&segment.name)) {
+    if tail.iter().any(|segment| segment.is_redacted() || erased.contains(&segment.name)) {
         return Ok(None);
     }
-    let staying = behind.iter().filter(|segment| !going.contains(&segment.name));
+    let staying = tail.iter().filter(|segment| !going.contains(&segment.name));
     let staying: Vec<_> = staying.cloned().collect();
-    Ok(Some(match ranges_of(&staying).eq(ranges_of(&behind)) {
+    Ok(Some(match contiguous_ranges(&staying).eq(contiguous_ranges(&tail)) {
         true => (staying, true),
-        false => (behind, false),
+        false => (tail, false),
     }))
 }
 
 /// The log from `first` to `to`, if it has no gap and this host can read all of it.
-fn known(
+fn readable_range(
     request: &BaseRequest<'_>,
     timeline: TimelineId,
-    behind: &[SegmentEntry],
+    tail: &[SegmentEntry],
     (first, to): (Revision, Revision),
-) -> Result<Option<LogRange>, Error> {
-    let end = behind.iter().map(|segment| segment.last).max();
-    if reach(behind, first).last().map(|piece| piece.to) != end {
+) -> Result<Option<ReadableLogRange>, Error> {
+    let end = tail.iter().map(|segment| segment.last).max();
+    if cover_from(tail, first).last().map(|piece| piece.to) != end {
         return Ok(None);
     }
     // Use the same segments that a restore of the base backup will read.
-    let Ok(pieces) = cover_earliest(behind, first, to) else { return Ok(None) };
-    let facts = facts_of(request.archive, behind)?;
-    let fed = request.log.filter(|log| {
-        let is_fed =
-            |it: &SegmentEntry| facts.get(&it.name).is_some_and(|facts| is_fed(log, it, facts));
-        log.timeline == timeline && behind.iter().all(is_fed)
+    let Ok(pieces) = cover_earliest(tail, first, to) else { return Ok(None) };
+    let facts = read_facts(request.archive, tail)?;
+    let fed = request.journal.filter(|log| {
+        let is_fed = |it: &SegmentEntry| {
+            facts.get(&it.name).is_some_and(|facts| is_from_journal(log, it, facts))
+        };
+        log.timeline == timeline && tail.iter().all(is_fed)
     });
     let segments = pieces.into_iter().map(|piece| piece.segment);
     let sources = match fed {
         Some(log) => {
-            let kept = segments.flat_map(|it| log.pieces(it.first, it.last));
-            kept.cloned().map(LogSource::Kept).collect()
+            let kept = segments.flat_map(|it| log.exact_entries(it.first, it.last));
+            kept.cloned().map(LogSource::Journal).collect()
         }
-        None if request.archive.can_open() => {
+        None if request.archive.can_decrypt() => {
             let stored = |segment: &SegmentEntry| {
                 let facts = facts.get(&segment.name)?.clone();
                 let (archive, segment) = (request.archive.clone(), segment.clone());
-                Some(LogSource::Stored(Box::new(Stored { archive, segment, facts })))
+                Some(LogSource::Archived(Box::new(StoredSegment { archive, segment, facts })))
             };
             let Some(sources) = segments.map(stored).collect() else { return Ok(None) };
             sources
         }
         None => return Ok(None),
     };
-    Ok(Some(LogRange { first, last: to, sources }))
+    Ok(Some(ReadableLogRange { first, last: to, sources }))
 }
 
 /// Reads the header fields of segments, by name. Corrupt segments are omitted.
-pub(super) fn facts_of(
+pub(super) fn read_facts(
     archive: &Archive,
     segments: &[SegmentEntry],
-) -> Result<BTreeMap<String, Facts>, Error> {
+) -> Result<BTreeMap<String, ObjectFacts>, Error> {
     let mut facts = BTreeMap::new();
     for (segment, header) in segments.iter().zip(tail::headers(archive, segments)) {
         match header {
             Ok(header) => _ = facts.insert(segment.name.clone(), header.facts),
-            Err(Error::Store(fault)) => return Err(fault.into()),
+            Err(Error::Store(error)) => return Err(error.into()),
             Err(_) => {}
         }
     }
@@ -295,11 +307,15 @@ pub(super) fn facts_of(
 
 /// Whether a segment was written from this journal's cuts. Captures on two hosts, or of two
 /// histories, never have the same timestamps to the millisecond.
-pub(super) fn is_fed(log: &LogView, segment: &SegmentEntry, facts: &Facts) -> bool {
-    let pieces = log.pieces(segment.first, segment.last);
+pub(super) fn is_from_journal(
+    log: &JournalView,
+    segment: &SegmentEntry,
+    facts: &ObjectFacts,
+) -> bool {
+    let pieces = log.exact_entries(segment.first, segment.last);
     let Some(last) = pieces.last() else { return false };
     let records: u64 = pieces.iter().map(|kept| kept.records).sum();
-    let witness = Witness { cluster: facts.cluster, member: facts.member, term: facts.term };
-    let state = pieces.iter().map(|kept| kept.state).max();
-    (records, last.witness, state) == (facts.records, witness, Some(facts.state))
+    let witness = SourceMember { cluster: facts.cluster, member: facts.member, term: facts.term };
+    let state = pieces.iter().map(|kept| kept.state_at).max();
+    (records, last.source, state) == (facts.records, witness, Some(facts.state_at))
 }

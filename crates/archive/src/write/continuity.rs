@@ -8,20 +8,20 @@
 //!    sizes that the snapshot gives them. An etcd that restarts from an older disk holds an election.
 //! 3. A running `capture` extends the log after the snapshot was taken.
 
-use super::behind::{self, Verdict, compare_rows, facts_of, is_fed};
+use super::behind::{self, LogComparison, compare_rows, is_from_journal, read_facts};
 use super::sizes::has_same_size;
-use super::table::Table;
+use super::table::DigestTable;
 use super::timeline::newest_base;
 use super::{BaseRequest, Contradiction, table_path};
 use crate::archive::{Archive, Listing};
 use crate::error::Error;
 use crate::format::header::Moment;
-use crate::format::{Facts, TimelineId};
-use crate::index::Clip;
-use crate::log::{Journal, LogRange, LogSource, Stored};
+use crate::format::{ObjectFacts, TimelineId};
+use crate::index::RevisionSpan;
+use crate::log::{Journal, LogSource, ReadableLogRange, StoredSegment};
 use crate::names::Epoch;
-use crate::plan::cover::{SegmentEntry, cover, ranges_of};
-use crate::tail::Erased;
+use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover};
+use crate::tail::ErasedObjects;
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, Revision};
 use std::collections::BTreeSet;
@@ -33,12 +33,12 @@ const RECENT_REVISIONS: i64 = 10_000;
 /// Number of segments whose sizes are compared, and from which the flush interval of `capture` is estimated.
 const RECENT_SEGMENTS: usize = 8;
 /// Upper limit of the wait for a `capture` with a long flush interval.
-const WAIT_MAX: Duration = Duration::from_secs(300);
+const MAX_CAPTURE_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The means of a writer that does not watch the cluster to confirm that it continues a timeline.
 #[derive(Clone, Copy)]
-pub struct Continuity<'a> {
+pub struct ContinuityOptions<'a> {
     /// The archive, opened with a private key if this host has one.
     pub reader: &'a Archive,
     /// Minimum time to wait for a running `capture`, if no other evidence is available.
@@ -57,7 +57,7 @@ pub enum ContinuityNotice {
 }
 
 /// The result of the continuity check.
-pub(super) enum Decision {
+pub(super) enum ContinuityDecision {
     Continues,
     Unconfirmed,
     /// The snapshot differs from the archive.
@@ -69,137 +69,147 @@ pub(super) enum Decision {
 }
 
 /// The continuity check of one snapshot.
-pub(super) struct Check<'a, S> {
+pub(super) struct ContinuityCheck<'a, S> {
     pub request: &'a BaseRequest<'a>,
-    pub continuity: Continuity<'a>,
+    pub continuity: ContinuityOptions<'a>,
     pub backend: &'a Backend<S>,
     pub listing: &'a Listing,
     pub timeline: TimelineId,
     /// The revision of the base backup whose digest table the snapshot will be compared with.
-    pub table: Option<Revision>,
+    pub table_revision: Option<Revision>,
 }
 
-impl<S: ReadAt> Check<'_, S> {
-    pub(super) fn run(&self) -> Result<Decision, Error> {
+impl<S: ReadAt> ContinuityCheck<'_, S> {
+    pub(super) fn run(&self) -> Result<ContinuityDecision, Error> {
         let decision = self.decide()?;
-        if matches!(decision, Decision::Unconfirmed) {
+        if matches!(decision, ContinuityDecision::Unconfirmed) {
             (self.continuity.notify)(ContinuityNotice::Unconfirmed(self.timeline));
         }
         Ok(decision)
     }
 
-    fn decide(&self) -> Result<Decision, Error> {
+    fn decide(&self) -> Result<ContinuityDecision, Error> {
         let Some(newest) = newest_base(self.listing, self.timeline) else {
-            return Ok(Decision::Continues);
+            return Ok(ContinuityDecision::Continues);
         };
         let (base, snapshot) = (&newest.header.facts, self.backend.facts()?);
-        if self.table < Some(base.last)
-            && !behind::goes_on_from(self.continuity.reader, newest, self.backend)?
+        if self.table_revision < Some(base.last)
+            && !behind::continues_base(self.continuity.reader, newest, self.backend)?
         {
-            return Ok(Decision::Unconfirmed);
+            return Ok(ContinuityDecision::Unconfirmed);
         }
         let log = self.captured_log()?;
-        let Some((first, last)) = ranges_of(&log).last() else { return Ok(Decision::Continues) };
+        let Some((first, last)) = contiguous_ranges(&log).last() else {
+            return Ok(ContinuityDecision::Continues);
+        };
         let last = last.min(snapshot.revision());
         let recent = Revision::new(last.get() - RECENT_REVISIONS).unwrap_or_default();
-        let after = self.table.unwrap_or(base.last.min(recent));
+        let after = self.table_revision.unwrap_or(base.last.min(recent));
         let first = first.max(after.later(1).unwrap_or(after));
         let (verdict, first) = self.compare_log(&log, (first, last))?;
         let has_no_election = snapshot.term == Some(base.term);
         let is_confirmed = match verdict {
-            Verdict::Differs(contradiction) => {
-                let agreed = Some(contradiction.agreed());
+            LogComparison::Differs(contradiction) => {
+                let agreed = Some(contradiction.last_agreed());
                 let is_fork_known =
                     agreed >= Some(first) && agreed > snapshot.compaction.revision();
-                return Ok(Decision::Differs { contradiction, is_fork_known });
+                return Ok(ContinuityDecision::Differs { contradiction, is_fork_known });
             }
-            Verdict::Same => true,
-            Verdict::Compacted { has_last } => has_last || has_no_election,
-            Verdict::Unknown => has_no_election && self.sizes_agree(&log)?,
+            LogComparison::Same => true,
+            LogComparison::Compacted { has_last } => has_last || has_no_election,
+            LogComparison::Unreadable => has_no_election && self.sizes_agree(&log)?,
         };
         // A log that ends before the newest base backup is not what this snapshot would continue.
         Ok(match is_confirmed || last <= base.last || self.wait_for_capture(&log)? {
-            true => Decision::Continues,
-            false => Decision::Unconfirmed,
+            true => ContinuityDecision::Continues,
+            false => ContinuityDecision::Unconfirmed,
         })
     }
 
     /// The segments that `capture` wrote, including heartbeats.
     fn captured_log(&self) -> Result<Vec<SegmentEntry>, Error> {
         let archive = self.request.archive;
-        let erased = Erased::read(archive)?;
-        let stock = archive.stock(std::iter::once(self.timeline))?;
-        let mut log = erased.living_log(&stock, self.timeline);
+        let erased = ErasedObjects::read(archive)?;
+        let inventory = archive.inventory(std::iter::once(self.timeline))?;
+        let mut log = erased.live_segments(&inventory, self.timeline);
         log.retain(|segment| segment.epoch != Epoch::NONE);
         Ok(log)
     }
 
     /// Compares a range of the log with the snapshot. Also returns the first revision that was available.
-    fn compare_log(&self, log: &[SegmentEntry], range: Clip) -> Result<(Verdict, Revision), Error> {
+    fn compare_log(
+        &self,
+        log: &[SegmentEntry],
+        range: RevisionSpan,
+    ) -> Result<(LogComparison, Revision), Error> {
         if range.0 > range.1 {
-            return Ok((Verdict::Unknown, range.0));
+            return Ok((LogComparison::Unreadable, range.0));
         }
         for source in [Self::read_archive, Self::read_journal] {
             let Some(records) = source(self, log, range)? else { continue };
             let first = records.first;
             match behind::compare(self.backend, records) {
-                Ok(Verdict::Unknown) | Err(Error::Journal { .. }) => {}
+                Ok(LogComparison::Unreadable) | Err(Error::Journal { .. }) => {}
                 verdict => return Ok((verdict?, first)),
             }
         }
-        Ok((Verdict::Unknown, range.0))
+        Ok((LogComparison::Unreadable, range.0))
     }
 
     /// The range as stored in the archive, after the last segment from which records were erased.
     fn read_archive(
         &self,
         log: &[SegmentEntry],
-        (first, last): Clip,
-    ) -> Result<Option<LogRange>, Error> {
+        (first, last): RevisionSpan,
+    ) -> Result<Option<ReadableLogRange>, Error> {
         let archive = self.continuity.reader;
         let redacted = log.iter().filter(|segment| segment.is_redacted());
         let first = redacted.filter_map(|segment| segment.last.later(1)).fold(first, Ord::max);
-        if !archive.can_open() || first > last {
+        if !archive.can_decrypt() || first > last {
             return Ok(None);
         }
         let Ok(pieces) = cover(log, first, last) else { return Ok(None) };
         let segments: Vec<_> = pieces.into_iter().map(|piece| piece.segment.clone()).collect();
-        let facts = facts_of(archive, &segments)?;
+        let facts = read_facts(archive, &segments)?;
         let stored = |segment: SegmentEntry| {
             let facts = facts.get(&segment.name)?.clone();
-            Some(LogSource::Stored(Box::new(Stored { archive: archive.clone(), segment, facts })))
+            Some(LogSource::Archived(Box::new(StoredSegment {
+                archive: archive.clone(),
+                segment,
+                facts,
+            })))
         };
         let sources: Option<_> = segments.into_iter().map(stored).collect();
-        Ok(sources.map(|sources| LogRange { first, last, sources }))
+        Ok(sources.map(|sources| ReadableLogRange { first, last, sources }))
     }
 
     /// As much of the range's end as the journal holds from which the log's last segment was written.
     fn read_journal(
         &self,
         log: &[SegmentEntry],
-        (first, last): Clip,
-    ) -> Result<Option<LogRange>, Error> {
+        (first, last): RevisionSpan,
+    ) -> Result<Option<ReadableLogRange>, Error> {
         let with_records = log.iter().filter(|segment| !segment.is_empty());
         let Some(end) = with_records.max_by_key(|segment| (segment.last, segment.first)) else {
             return Ok(None);
         };
-        let facts = facts_of(self.request.archive, std::slice::from_ref(end))?;
-        let spool = self.request.tables.and_then(|spool| std::fs::read_dir(spool).ok());
+        let facts = read_facts(self.request.archive, std::slice::from_ref(end))?;
+        let spool = self.request.table_dir.and_then(|spool| std::fs::read_dir(spool).ok());
         let directories = spool.into_iter().flatten().flatten();
         let mut journals = directories.filter_map(|it| Journal::peek(&it.path(), self.timeline));
         Ok(journals.find_map(|journal| {
-            facts.get(&end.name).filter(|facts| is_fed(&journal, end, facts))?;
-            let first = first.max(journal.unbroken_before(end.last)?);
-            let pieces = journal.around(first, last).filter(|_| first <= last)?;
-            let sources = pieces.iter().cloned().map(LogSource::Kept).collect();
-            Some(LogRange { first, last, sources })
+            facts.get(&end.name).filter(|facts| is_from_journal(&journal, end, facts))?;
+            let first = first.max(journal.contiguous_start(end.last)?);
+            let pieces = journal.entries_covering(first, last).filter(|_| first <= last)?;
+            let sources = pieces.iter().cloned().map(LogSource::Journal).collect();
+            Some(ReadableLogRange { first, last, sources })
         }))
     }
 
     /// Waits for a new segment or heartbeat from after the snapshot. A `capture` leaves the timeline when the cluster goes
     /// back, so it writes neither after a rollback.
     fn wait_for_capture(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
-        let wait = self.flush_interval(log)?.saturating_mul(3).min(WAIT_MAX);
+        let wait = self.flush_interval(log)?.saturating_mul(3).min(MAX_CAPTURE_WAIT);
         let wait = wait.max(self.continuity.wait);
         (self.continuity.notify)(ContinuityNotice::Waiting(wait));
         let mut seen: BTreeSet<_> = log.iter().map(|segment| segment.name.clone()).collect();
@@ -207,12 +217,12 @@ impl<S: ReadAt> Check<'_, S> {
         loop {
             let mut new = self.captured_log()?;
             new.retain(|segment| seen.insert(segment.name.clone()));
-            let facts = facts_of(self.request.archive, &new)?;
-            if facts.values().any(|facts| facts.state >= self.request.origin.state) {
+            let facts = read_facts(self.request.archive, &new)?;
+            if facts.values().any(|facts| facts.state_at >= self.request.origin.state_at) {
                 return Ok(true);
             }
             if self.request.progress.stop.load(Ordering::Relaxed) {
-                return Err(Error::Stopped);
+                return Err(Error::Interrupted);
             }
             if started.elapsed() >= wait {
                 return Ok(false);
@@ -222,12 +232,12 @@ impl<S: ReadAt> Check<'_, S> {
     }
 
     /// The headers of the newest segments that hold records and are not merged.
-    fn recent_flushes(&self, log: &[SegmentEntry]) -> Result<Vec<Facts>, Error> {
+    fn recent_flushes(&self, log: &[SegmentEntry]) -> Result<Vec<ObjectFacts>, Error> {
         let is_flush = |segment: &&SegmentEntry| segment.level == 0 && !segment.is_empty();
         let mut recent: Vec<_> = log.iter().filter(is_flush).cloned().collect();
         recent.sort_by_key(|segment| std::cmp::Reverse(segment.last));
         recent.truncate(RECENT_SEGMENTS);
-        Ok(facts_of(self.request.archive, &recent)?.into_values().collect())
+        Ok(read_facts(self.request.archive, &recent)?.into_values().collect())
     }
 
     /// Whether the newest segments have the sizes that the snapshot gives them, as far as it has all their records.
@@ -246,7 +256,7 @@ impl<S: ReadAt> Check<'_, S> {
     /// Estimates the flush interval as the shortest time between the most recent segments with records.
     fn flush_interval(&self, log: &[SegmentEntry]) -> Result<Duration, Error> {
         let written: BTreeSet<Moment> =
-            self.recent_flushes(log)?.iter().map(|facts| facts.ended).collect();
+            self.recent_flushes(log)?.iter().map(|facts| facts.ended_at).collect();
         let gaps = written.iter().zip(written.iter().skip(1)).map(|(a, b)| a.0.abs_diff(b.0));
         Ok(Duration::from_millis(gaps.min().unwrap_or_default()))
     }
@@ -259,7 +269,8 @@ pub(super) fn compare_unused_table<S: ReadAt>(
     listing: &Listing,
     timeline: TimelineId,
 ) -> Result<Option<Contradiction>, Error> {
-    let Some(table) = table_path(request).and_then(|path| Table::open(&path).ok().flatten()) else {
+    let Some(table) = table_path(request).and_then(|path| DigestTable::open(&path).ok().flatten())
+    else {
         return Ok(None);
     };
     let base = listing.bases.iter().find(|base| base.name == table.base);
@@ -268,15 +279,15 @@ pub(super) fn compare_unused_table<S: ReadAt>(
     let Some(first) = base.compact.unwrap_or_default().later(1) else { return Ok(None) };
     let last = base.last.min(backend.facts()?.revision());
     let mut rows = table.into_rows();
-    let marks = rows.marks;
+    let hasher = rows.hasher;
     let next_row = || loop {
         match rows.next_row()? {
             Some(row) if row.key.revision < first => {}
             row => break Ok(row.filter(|row| row.key.revision <= last)),
         }
     };
-    Ok(match compare_rows(backend, (first, last), marks, next_row)? {
-        Verdict::Differs(contradiction) => Some(contradiction),
+    Ok(match compare_rows(backend, (first, last), hasher, next_row)? {
+        LogComparison::Differs(contradiction) => Some(contradiction),
         _ => None,
     })
 }

@@ -15,8 +15,8 @@
 
 use crate::error::Error;
 use crate::format::filter::KeyHash;
-use crate::log::{LogFound, LogRows};
-use crate::write::table::{Row, Rows};
+use crate::log::{LogRows, LogSummary};
+use crate::write::table::{DigestRow, RowReader};
 use rekindle_etcd::{RecordKey, Revision};
 use std::collections::HashMap;
 use std::fmt;
@@ -40,7 +40,7 @@ pub enum ContradictionKind {
     /// The record is in both, with different contents.
     Changed,
     /// Records are missing between this record and the previous one in the snapshot.
-    Hole,
+    Gap,
 }
 
 impl fmt::Display for Contradiction {
@@ -52,7 +52,7 @@ impl fmt::Display for Contradiction {
             }
             ContradictionKind::Added => "is in the snapshot but not in the archive",
             ContradictionKind::Changed => "differs between the snapshot and the archive",
-            ContradictionKind::Hole => {
+            ContradictionKind::Gap => {
                 "does not directly follow the previous key version in the snapshot"
             }
         };
@@ -62,14 +62,14 @@ impl fmt::Display for Contradiction {
 
 impl Contradiction {
     /// The last revision before the contradicting record.
-    pub(crate) fn agreed(&self) -> Revision {
+    pub(crate) fn last_agreed(&self) -> Revision {
         Revision::new(self.record.revision.get() - 1).unwrap_or_default()
     }
 }
 
 /// The revisions that determine the rules of a comparison.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct JoinBounds {
     /// The older base backup's revision.
     pub older: Revision,
     /// The higher compact revision of the older base backup and the snapshot.
@@ -78,9 +78,9 @@ pub(crate) struct Bounds {
 
 /// The classification of a snapshot record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum RecordMatch {
     /// The archive has the record, at this index within its part.
-    Known { number: u64 },
+    Existing { number: u64 },
     /// The record is not in the archive yet.
     New,
     /// The record awaits compaction, and the older base backup no longer has it.
@@ -89,7 +89,7 @@ pub(crate) enum Found {
 
 /// The record counts of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RecordCounts {
     /// The number of snapshot records that the archive already had.
     pub known: u64,
     /// The number of records written after the older base backup.
@@ -102,15 +102,15 @@ pub struct Counts {
 }
 
 /// The rows of the records that the archive already has, in order.
-pub(crate) struct Known {
+pub(crate) struct ArchivedRows {
     /// The rows of the older base backup.
-    pub table: Rows,
+    pub table: RowReader,
     /// The rows of the log after that backup.
     pub log: Option<LogRows>,
 }
 
-impl Known {
-    fn next_row(&mut self) -> Result<Option<Row>, Error> {
+impl ArchivedRows {
+    fn next_row(&mut self) -> Result<Option<DigestRow>, Error> {
         match (self.table.next_row()?, &mut self.log) {
             (None, Some(log)) => log.next_row(),
             (row, _) => Ok(row),
@@ -119,60 +119,70 @@ impl Known {
 }
 
 /// A merge join of the archive's rows with the snapshot's records.
-pub(crate) struct Join {
-    rows: Known,
-    next: Option<Row>,
-    bounds: Bounds,
+pub(crate) struct MergeJoin {
+    rows: ArchivedRows,
+    next: Option<DigestRow>,
+    bounds: JoinBounds,
     /// For each key, its newest record up to C so far, if the snapshot lacks that record.
-    gone: HashMap<KeyHash, RecordKey>,
+    only_in_archive: HashMap<KeyHash, RecordKey>,
     /// For each key, its newest record up to C so far, if only the snapshot has that record.
-    strange: HashMap<KeyHash, RecordKey>,
+    only_in_snapshot: HashMap<KeyHash, RecordKey>,
     /// The last new record after C, which the next one must follow without a gap.
     log: Option<RecordKey>,
-    counts: Counts,
+    counts: RecordCounts,
 }
 
-impl Join {
-    pub(crate) fn new(mut rows: Known, bounds: Bounds) -> Result<Self, Error> {
+impl MergeJoin {
+    pub(crate) fn new(mut rows: ArchivedRows, bounds: JoinBounds) -> Result<Self, Error> {
         let next = rows.next_row()?;
         let (gone, strange) = (HashMap::new(), HashMap::new());
-        Ok(Self { rows, next, bounds, gone, strange, log: None, counts: Counts::default() })
+        Ok(Self {
+            rows,
+            next,
+            bounds,
+            only_in_archive: gone,
+            only_in_snapshot: strange,
+            log: None,
+            counts: RecordCounts::default(),
+        })
     }
 
     /// Compares the next record of the snapshot. Earlier rows that the snapshot lacks are passed to
     /// `dead`.
     pub(crate) fn next(
         &mut self,
-        record: &Row,
-        mut dead: impl FnMut(&Row),
-    ) -> Result<Found, Error> {
+        record: &DigestRow,
+        mut dead: impl FnMut(&DigestRow),
+    ) -> Result<RecordMatch, Error> {
         while let Some(row) = self.next.filter(|row| row.key < record.key) {
-            self.is_gone(&row)?;
+            self.on_missing_row(&row)?;
             dead(&row);
             self.next = self.rows.next_row()?;
         }
         let compacted = self.is_compacted(record.key);
         if compacted {
-            self.gone.remove(&record.name);
-            self.strange.remove(&record.name);
+            self.only_in_archive.remove(&record.key_hash);
+            self.only_in_snapshot.remove(&record.key_hash);
         }
         match self.next.filter(|row| row.key == record.key) {
-            Some(row) if row != (Row { number: row.number, ..*record }) => {
+            Some(row) if row != (DigestRow { index: row.index, ..*record }) => {
                 Err(contradiction(record.key, ContradictionKind::Changed))
             }
             Some(row) => {
                 self.next = self.rows.next_row()?;
                 self.counts.known += 1;
-                Ok(Found::Known { number: row.number })
+                Ok(RecordMatch::Existing { number: row.index })
             }
-            None if record.key.revision > self.bounds.older => self.is_new(record.key, compacted),
+            None if record.key.revision > self.bounds.older => {
+                self.on_new_record(record.key, compacted)
+            }
             None if !compacted => Err(contradiction(record.key, ContradictionKind::Added)),
             None => {
                 if !record.key.tombstone {
-                    self.strange.insert(record.name, record.key);
+                    self.only_in_snapshot.insert(record.key_hash, record.key);
                 }
                 self.counts.garbage += 1;
-                Ok(Found::Garbage)
+                Ok(RecordMatch::Garbage)
             }
         }
     }
@@ -181,23 +191,23 @@ impl Join {
     /// summary of the log range.
     pub(crate) fn finish(
         mut self,
-        mut dead: impl FnMut(&Row),
-    ) -> Result<(Counts, Option<LogFound>), Error> {
+        mut dead: impl FnMut(&DigestRow),
+    ) -> Result<(RecordCounts, Option<LogSummary>), Error> {
         while let Some(row) = self.next {
-            self.is_gone(&row)?;
+            self.on_missing_row(&row)?;
             dead(&row);
             self.next = self.rows.next_row()?;
         }
-        if let Some(record) = self.strange.values().min() {
+        if let Some(record) = self.only_in_snapshot.values().min() {
             return Err(contradiction(*record, ContradictionKind::Added));
         }
         // Deletions within a gap were not captured, so they cannot be checked.
         let gap = self.bounds.compact > Some(self.bounds.older);
-        match self.gone.values().min() {
+        match self.only_in_archive.values().min() {
             Some(record) if !gap => Err(contradiction(*record, ContradictionKind::Missing)),
             _ => {
-                self.counts.unverified = self.gone.len() as u64;
-                Ok((self.counts, self.rows.log.map(LogRows::found)))
+                self.counts.unverified = self.only_in_archive.len() as u64;
+                Ok((self.counts, self.rows.log.map(LogRows::summary)))
             }
         }
     }
@@ -206,23 +216,23 @@ impl Join {
         self.bounds.compact.is_some_and(|compact| key.revision <= compact)
     }
 
-    fn is_gone(&mut self, row: &Row) -> Result<(), Error> {
+    fn on_missing_row(&mut self, row: &DigestRow) -> Result<(), Error> {
         if !self.is_compacted(row.key) {
             return Err(contradiction(row.key, ContradictionKind::Missing));
         }
-        self.strange.remove(&row.name);
+        self.only_in_snapshot.remove(&row.key_hash);
         match row.key.tombstone {
-            true => self.gone.remove(&row.name),
-            false => self.gone.insert(row.name, row.key),
+            true => self.only_in_archive.remove(&row.key_hash),
+            false => self.only_in_archive.insert(row.key_hash, row.key),
         };
         Ok(())
     }
 
     /// Counts a new record. After both the older base backup and C, records must be consecutive.
-    fn is_new(&mut self, key: RecordKey, compacted: bool) -> Result<Found, Error> {
+    fn on_new_record(&mut self, key: RecordKey, compacted: bool) -> Result<RecordMatch, Error> {
         self.counts.new += 1;
         if compacted {
-            return Ok(Found::New);
+            return Ok(RecordMatch::New);
         }
         let head = self.bounds.compact.unwrap_or_default().max(self.bounds.older);
         let follows = match self.log {
@@ -234,8 +244,8 @@ impl Join {
         };
         self.log = Some(key);
         match follows {
-            true => Ok(Found::New),
-            false => Err(contradiction(key, ContradictionKind::Hole)),
+            true => Ok(RecordMatch::New),
+            false => Err(contradiction(key, ContradictionKind::Gap)),
         }
     }
 }

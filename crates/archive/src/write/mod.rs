@@ -14,28 +14,28 @@ mod timeline;
 mod together;
 mod walk;
 
-pub use continuity::{Continuity, ContinuityNotice};
-pub use join::{Contradiction, ContradictionKind, Counts};
-pub(crate) use pack::PACK_TARGET;
-pub(crate) use table::{Marks, Row};
+pub use continuity::{ContinuityNotice, ContinuityOptions};
+pub use join::{Contradiction, ContradictionKind, RecordCounts};
+pub(crate) use pack::PACK_TARGET_BYTES;
+pub(crate) use table::{DigestRow, ValueHasher};
 
 use crate::archive::{Archive, BaseEntry, Listing};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
-use crate::format::header::{Facts, HEADER_MAX, Moment};
-use crate::format::segment::{Notes, Times};
-use crate::format::{Header, Kind, TimelineId};
-use crate::log::LogView;
+use crate::format::header::{MAX_HEADER_LEN, Moment, ObjectFacts};
+use crate::format::segment::{RevisionTimes, SegmentMeta};
+use crate::format::{Header, ObjectKind, TimelineId};
+use crate::log::JournalView;
 use crate::plan::cover::SegmentEntry;
-use crate::plan::reuse::{Older, Route, To, routes};
-use crate::stock::Stock;
-use crate::store::{Listed, StoreFaultKind};
+use crate::plan::reuse::{PreviousBase, Route, RouteTarget, routes};
+use crate::stock::Inventory;
+use crate::store::{ListedObject, StoreErrorKind};
 use crate::tail::{self, LogRange};
 use crate::{names, object};
-use behind::{Behind, Verdict};
-use continuity::Decision;
-use join::{Bounds, Join, Known};
-use pack::{Packed, Packer, Shared};
+use behind::{LogComparison, TailState};
+use continuity::ContinuityDecision;
+use join::{ArchivedRows, JoinBounds, MergeJoin};
+use pack::{PackContext, PackOutput, Packer};
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId, Revision, Status};
 use std::collections::BTreeMap;
@@ -45,42 +45,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
-use table::{Table, TableWriter};
-use timeline::Choice;
-use walk::{Small, Walk, Walked};
+use table::{DigestTable, TableWriter};
+use timeline::TimelineChoice;
+use walk::{SnapshotWalker, WalkResult, WalkTotals};
 
 /// The number of threads that hash and compress blocks.
 const WORKERS: usize = 2;
 /// The capacity of the queues between threads, in blocks.
-const WAITING: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 /// The time limit for publishing a base backup, in milliseconds. Half of prune's grace period for
 /// unreferenced objects.
-pub(crate) const TIME_MAX: i64 = 12 * 60 * 60 * 1000;
+pub(crate) const TIME_LIMIT_MS: i64 = 12 * 60 * 60 * 1000;
 
 /// The clock skew tolerated when ordering events of two hosts, in milliseconds.
-const CLOCKS: i64 = 60 * 60 * 1000;
+const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// Information about a snapshot that the snapshot itself does not contain.
 #[derive(Clone, Debug)]
-pub struct Origin {
+pub struct SnapshotOrigin {
     /// The ID of the snapshot's cluster.
     pub cluster: ClusterId,
     /// The ID of the member that sent the snapshot.
     pub member: MemberId,
     /// That member's etcd version.
-    pub etcd: String,
+    pub etcd_version: String,
     /// The time when the first bytes arrived. The snapshot's state is from this time or earlier.
-    pub state: Moment,
+    pub state_at: Moment,
     /// Whether a linearizable read succeeded first, so that the snapshot cannot lag behind an
     /// earlier one.
-    pub current: bool,
+    pub is_linearizable: bool,
 }
 
 /// The progress counter and stop flag for writing a base backup.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress<'a> {
+pub struct WriteProgress<'a> {
     /// The bytes of the records processed so far.
-    pub walked: &'a AtomicU64,
+    pub bytes_done: &'a AtomicU64,
     /// Set to true to interrupt the backup.
     pub stop: &'a AtomicBool,
 }
@@ -91,34 +91,34 @@ pub struct BaseRequest<'a> {
     /// The destination archive.
     pub archive: &'a Archive,
     /// The source and time of the snapshot.
-    pub origin: &'a Origin,
+    pub origin: &'a SnapshotOrigin,
     /// The directory of this host's digest tables. If `None`, every base backup is written in full.
-    pub tables: Option<&'a Path>,
+    pub table_dir: Option<&'a Path>,
     /// The journal cuts that `capture` has written to the archive's log and still holds.
-    pub log: Option<&'a LogView>,
+    pub journal: Option<&'a JournalView>,
     /// A timeline that the cluster is known to have left. The base backup never continues it.
-    pub leaves: Option<TimelineId>,
+    pub abandoned: Option<TimelineId>,
     /// Whether the cluster is known to continue the archive's log. If false, that is checked, and a
     /// new timeline starts if it cannot be confirmed.
-    pub followed: bool,
+    pub is_continuous: bool,
     /// Set by a writer that does not watch the cluster: the snapshot then joins a timeline only with evidence that it continues
     /// the timeline's log.
-    pub continuity: Option<Continuity<'a>>,
-    /// The result of [`Archive::log`] from before the snapshot was requested. A cluster below those
+    pub continuity: Option<ContinuityOptions<'a>>,
+    /// The result of [`Archive::journal`] from before the snapshot was requested. A cluster below those
     /// revisions was rolled back.
-    pub logged: &'a [LogRange],
+    pub prior_log: &'a [LogRange],
     /// Whether the cluster is expected to have no base backup yet. If it has one, another host was
     /// faster and the backup fails, because this host does not know that host's history.
-    pub first: bool,
+    pub expects_first: bool,
     /// Whether to write all records again instead of sharing them with an older base backup.
     pub full: bool,
     /// Whether a snapshot that contradicts the last base backup starts a new timeline. If false,
     /// the backup fails and nothing is written.
-    pub forks: bool,
+    pub allows_fork: bool,
     /// Returns the current time.
     pub now: &'a (dyn Fn() -> Moment + Sync),
     /// The progress counter and stop flag.
-    pub progress: Progress<'a>,
+    pub progress: WriteProgress<'a>,
 }
 
 impl<'a> BaseRequest<'a> {
@@ -126,24 +126,24 @@ impl<'a> BaseRequest<'a> {
     /// the snapshot.
     pub fn new(
         archive: &'a Archive,
-        origin: &'a Origin,
+        origin: &'a SnapshotOrigin,
         now: &'a (dyn Fn() -> Moment + Sync),
-        progress: Progress<'a>,
+        progress: WriteProgress<'a>,
     ) -> Self {
         let (tables, log, leaves, followed) = (None, None, None, true);
         let (first, full, forks, logged) = (false, false, true, &[]);
         Self {
             archive,
             origin,
-            tables,
-            log,
-            leaves,
-            followed,
+            table_dir: tables,
+            journal: log,
+            abandoned: leaves,
+            is_continuous: followed,
             continuity: None,
-            logged,
-            first,
+            prior_log: logged,
+            expects_first: first,
             full,
-            forks,
+            allows_fork: forks,
             now,
             progress,
         }
@@ -152,7 +152,7 @@ impl<'a> BaseRequest<'a> {
 
 /// The result of comparing a new base backup with the previous one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub enum BaseComparison {
     /// The backup is the first of its timeline.
     First,
     /// This host has no usable digest table of an older backup, or was told to ignore it, so the
@@ -166,7 +166,7 @@ pub enum Comparison {
         /// The older base backup's revision.
         older: Revision,
         /// The record counts of the comparison.
-        counts: Counts,
+        counts: RecordCounts,
         /// Whether the log between the two backups has records that this host could not compare.
         skips_log: bool,
     },
@@ -179,40 +179,40 @@ pub enum Comparison {
     },
 }
 
-impl Comparison {
+impl BaseComparison {
     /// Whether everything archived since the older base backup was verified against the cluster.
     #[must_use]
-    pub fn is_proof(&self) -> bool {
+    pub fn is_fully_verified(&self) -> bool {
         matches!(self, Self::Agreed { counts, skips_log: false, .. } if counts.unverified == 0)
     }
 }
 
 /// A base backup that was published.
 #[derive(Clone, Debug)]
-pub struct BaseWritten {
+pub struct PublishedBase {
     /// The object name, relative to the archive.
     pub name: String,
     /// The fields of the backup's header.
-    pub facts: Facts,
+    pub facts: ObjectFacts,
     /// The number of packs and segments written.
     pub objects: usize,
     /// The result of the comparison with the previous base backup.
-    pub comparison: Comparison,
+    pub comparison: BaseComparison,
 }
 
 /// A base backup whose data is written but that is not published yet. Dropping it unpublished
 /// deletes that data.
 pub struct PreparedBase<'a> {
     request: BaseRequest<'a>,
-    began: Moment,
-    facts: Facts,
+    started_at: Moment,
+    facts: ObjectFacts,
     base: Base,
     status: Status,
     written: Vec<String>,
-    comparison: Comparison,
+    comparison: BaseComparison,
     table: Option<TableWriter>,
     unreadable: Vec<Error>,
-    published: bool,
+    is_published: bool,
 }
 
 /// Compares `backend` with the cluster's last base backup, writes the records that the archive
@@ -226,68 +226,72 @@ pub fn prepare_base<'a, S: ReadAt>(
 ) -> Result<PreparedBase<'a>, Error> {
     let began = (request.now)();
     let etcd = backend.facts()?;
-    request.archive.check_place()?;
-    request.archive.check_openable()?;
+    request.archive.check_location()?;
+    request.archive.check_recipients_current()?;
     let mut listing = request.archive.list()?;
     let unreadable = std::mem::take(&mut listing.unreadable);
-    let unreadable = unreadable.into_iter().map(says_nothing_of_others);
+    let unreadable = unreadable.into_iter().map(tolerate_corrupt_base);
     let mut unreadable = unreadable.collect::<Result<Vec<_>, _>>()?;
     let mut choice = timeline::choose(request.archive, &listing, request.origin, &etcd)?;
-    if let (true, Choice::GoesOn(timeline)) = (request.first, &choice) {
-        return Err(overtaken(request.archive, *timeline)?);
+    if let (true, TimelineChoice::Continue(timeline)) = (request.expects_first, &choice) {
+        return Err(superseded_error(request.archive, *timeline)?);
     }
-    let (mut last, mut comparison) = last_base(request, &listing, &choice, etcd.revision())?;
-    let (mut behind, mut is_apart) = (Behind::Nothing, false);
-    let mut followed = request.followed;
-    if let Choice::GoesOn(timeline) = choice {
-        let log = request.log.filter(|_| request.leaves != Some(timeline));
+    let (mut last, mut comparison) = find_last_base(request, &listing, &choice, etcd.revision())?;
+    let (mut tail, mut is_apart) = (TailState::Empty, false);
+    let mut followed = request.is_continuous;
+    if let TimelineChoice::Continue(timeline) = choice {
+        let log = request.journal.filter(|_| request.abandoned != Some(timeline));
         let log = log.filter(|log| !followed && log.timeline == timeline);
-        followed = followed || log.map_or(Ok(false), |log| request.archive.has_seen(log))?;
+        followed =
+            followed || log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))?;
         let from = last.as_ref().map(|last| last.revision);
         let of = (timeline, &listing, from);
-        match look_behind(request, backend, of, followed, &mut unreadable)? {
-            Outlook::GoesOn(found) => behind = found,
-            Outlook::Leaves(found) => (behind, choice) = (found, Choice::leaves(timeline)),
-            Outlook::Contradicts(older, contradiction, fork) if request.forks => {
-                (last, choice) = (None, fork);
-                comparison = Some(Comparison::Contradicted { older, contradiction });
+        match relate_to_timeline(request, backend, of, followed, &mut unreadable)? {
+            TimelineRelation::Continues(found) => tail = found,
+            TimelineRelation::Unconfirmed(found) => {
+                (tail, choice) = (found, TimelineChoice::abandon(timeline))
             }
-            Outlook::Contradicts(_, found, _) => return Err(Error::Contradiction(found)),
+            TimelineRelation::Contradicts(older, contradiction, fork) if request.allows_fork => {
+                (last, choice) = (None, fork);
+                comparison = Some(BaseComparison::Contradicted { older, contradiction });
+            }
+            TimelineRelation::Contradicts(_, found, _) => return Err(Error::Contradiction(found)),
         }
     }
     let header = header(request, &etcd)?;
     loop {
         let timeline = choice.open(request.archive, request.origin.cluster, began)?;
-        let facts = Facts { timeline, ..header.clone() };
+        let facts = ObjectFacts { timeline, ..header.clone() };
         let older = last.as_ref().map(|last| (last.revision, last.timeline));
-        let making = Making { request, backend, facts: &facts };
+        let making = BaseWriter { request, backend, facts: &facts };
         let has_moved = older.is_some_and(|(older, _)| older < facts.last);
-        let skips_log = has_moved && matches!(behind, Behind::Unknown);
-        let made = making.make(last.take(), std::mem::replace(&mut behind, Behind::Nothing));
+        let skips_log = has_moved && matches!(tail, TailState::Unusable);
+        let made =
+            making.write_records(last.take(), std::mem::replace(&mut tail, TailState::Empty));
         match (made, older) {
             // Retry without the unreadable log.
             (Err(error @ Error::Journal { .. }), Some((_, timeline))) if !is_apart => {
                 unreadable.push(error);
-                (behind, is_apart) = (Behind::Unknown, true);
+                (tail, is_apart) = (TailState::Unusable, true);
                 match LastBase::find(request, &listing, timeline, etcd.revision())? {
                     Ok(found) => last = Some(found),
-                    Err(reason) => comparison = Some(Comparison::Unknown { reason }),
+                    Err(reason) => comparison = Some(BaseComparison::Unknown { reason }),
                 }
-                if !followed && matches!(choice, Choice::GoesOn(_)) {
-                    choice = Choice::leaves(timeline);
+                if !followed && matches!(choice, TimelineChoice::Continue(_)) {
+                    choice = TimelineChoice::abandon(timeline);
                 }
             }
             (Err(Error::Contradiction(contradiction)), Some((older, timeline)))
-                if request.forks =>
+                if request.allows_fork =>
             {
-                choice = Choice::forks(request, (older, timeline), contradiction);
-                comparison = Some(Comparison::Contradicted { older, contradiction });
+                choice = TimelineChoice::fork(request, (older, timeline), contradiction);
+                comparison = Some(BaseComparison::Contradicted { older, contradiction });
             }
             (made, older) => {
                 let made = made?;
                 let counts = made.packed.counts;
-                let agreed = |(older, _)| Comparison::Agreed { older, counts, skips_log };
-                let comparison = comparison.or(older.map(agreed)).unwrap_or(Comparison::First);
+                let agreed = |(older, _)| BaseComparison::Agreed { older, counts, skips_log };
+                let comparison = comparison.or(older.map(agreed)).unwrap_or(BaseComparison::First);
                 let mut prepared = made.prepare(*request, backend, facts, began, comparison)?;
                 prepared.unreadable = unreadable;
                 return Ok(prepared);
@@ -297,49 +301,52 @@ pub fn prepare_base<'a, S: ReadAt>(
 }
 
 /// The error for a timeline that another host started first.
-fn overtaken(archive: &Archive, timeline: TimelineId) -> Result<Error, Error> {
+fn superseded_error(archive: &Archive, timeline: TimelineId) -> Result<Error, Error> {
     let claim = archive.activity(timeline)?.claim;
     let host = claim.map_or_else(|| "another host".to_owned(), |claim| claim.host);
-    Ok(Error::Overtaken { place: archive.store().place().to_owned(), host })
+    Ok(Error::WriterSuperseded { place: archive.store().location().to_owned(), host })
 }
 
 /// The relation of a snapshot to a timeline, judging by the log after the last base backup.
-enum Outlook {
-    GoesOn(Behind),
+enum TimelineRelation {
+    Continues(TailState),
     /// There is no evidence that the snapshot belongs to the timeline.
-    Leaves(Behind),
+    Unconfirmed(TailState),
     /// The snapshot contradicts the log after the base backup of this revision, and starts the
     /// given timeline.
-    Contradicts(Revision, Contradiction, Choice),
+    Contradicts(Revision, Contradiction, TimelineChoice),
 }
 
 /// Inspects the log after a timeline's last base backup, and decides whether the snapshot continues
 /// the timeline. `from` is the revision of that backup, if this host has its digest table.
-fn look_behind<S: ReadAt>(
+fn relate_to_timeline<S: ReadAt>(
     request: &BaseRequest<'_>,
     backend: &Backend<S>,
     (timeline, listing, from): (TimelineId, &Listing, Option<Revision>),
     followed: bool,
     unreadable: &mut Vec<Error>,
-) -> Result<Outlook, Error> {
+) -> Result<TimelineRelation, Error> {
     let newest = timeline::newest_base(listing, timeline);
     let begin = from.or(newest.map(|newest| newest.header.facts.last)).unwrap_or_default();
     let range = (begin, backend.facts()?.revision());
-    let (mut behind, mut goes_on, may_name) = behind::look(request, timeline, followed, range)?;
+    let (mut tail, mut goes_on, may_name) =
+        behind::inspect_tail(request, timeline, followed, range)?;
     if from.is_none() || !may_name {
         // Without a digest table, or if the new backup will not refer to the log, the join does not
         // compare the log, so do it here.
-        let found = std::mem::replace(&mut behind, Behind::Unknown);
+        let found = std::mem::replace(&mut tail, TailState::Unusable);
         // A plain save cannot distinguish a wrong log from a restore, so it leaves this comparison
         // to capture.
-        if !followed || request.log.is_some() {
+        if !followed || request.journal.is_some() {
             match found.compare(backend, unreadable)? {
-                Verdict::Same => {}
-                Verdict::Differs(found) if followed => {
-                    let fork = Choice::forks(request, (begin, timeline), found);
-                    return Ok(Outlook::Contradicts(begin, found, fork));
+                LogComparison::Same => {}
+                LogComparison::Differs(found) if followed => {
+                    let fork = TimelineChoice::fork(request, (begin, timeline), found);
+                    return Ok(TimelineRelation::Contradicts(begin, found, fork));
                 }
-                Verdict::Differs(_) | Verdict::Compacted { .. } | Verdict::Unknown => {
+                LogComparison::Differs(_)
+                | LogComparison::Compacted { .. }
+                | LogComparison::Unreadable => {
                     goes_on &= followed;
                 }
             }
@@ -349,52 +356,64 @@ fn look_behind<S: ReadAt>(
         && from.is_none()
         && let Some(found) = continuity::compare_unused_table(request, backend, listing, timeline)?
     {
-        return Ok(Outlook::Contradicts(begin, found, Choice::leaves(timeline)));
+        return Ok(TimelineRelation::Contradicts(begin, found, TimelineChoice::abandon(timeline)));
     }
     if let Some(continuity) = request.continuity.filter(|_| goes_on) {
-        let check =
-            continuity::Check { request, continuity, backend, listing, timeline, table: from };
+        let check = continuity::ContinuityCheck {
+            request,
+            continuity,
+            backend,
+            listing,
+            timeline,
+            table_revision: from,
+        };
         match check.run()? {
-            Decision::Continues => {}
-            Decision::Unconfirmed => goes_on = false,
-            Decision::Differs { contradiction, is_fork_known } => {
+            ContinuityDecision::Continues => {}
+            ContinuityDecision::Unconfirmed => goes_on = false,
+            ContinuityDecision::Differs { contradiction, is_fork_known } => {
                 let fork = match is_fork_known {
-                    true => Choice::forks(request, (begin, timeline), contradiction),
-                    false => Choice::leaves(timeline),
+                    true => TimelineChoice::fork(request, (begin, timeline), contradiction),
+                    false => TimelineChoice::abandon(timeline),
                 };
-                return Ok(Outlook::Contradicts(begin, contradiction, fork));
+                return Ok(TimelineRelation::Contradicts(begin, contradiction, fork));
             }
         }
     } else if let Some(newest) = newest.filter(|_| from.is_none()) {
-        goes_on &= behind::goes_on_from(request.archive, newest, backend)?;
+        goes_on &= behind::continues_base(request.archive, newest, backend)?;
     }
-    Ok(if goes_on { Outlook::GoesOn(behind) } else { Outlook::Leaves(behind) })
+    Ok(if goes_on {
+        TimelineRelation::Continues(tail)
+    } else {
+        TimelineRelation::Unconfirmed(tail)
+    })
 }
 
 /// Finds the base backup to build on for a snapshot of `revision`, or the reason why there is none.
-fn last_base(
+fn find_last_base(
     request: &BaseRequest<'_>,
     listing: &Listing,
-    choice: &Choice,
+    choice: &TimelineChoice,
     revision: Revision,
-) -> Result<(Option<LastBase>, Option<Comparison>), Error> {
+) -> Result<(Option<LastBase>, Option<BaseComparison>), Error> {
     Ok(match choice {
-        Choice::GoesOn(_) if request.full => {
+        TimelineChoice::Continue(_) if request.full => {
             let reason = "a full backup was requested".to_owned();
-            (None, Some(Comparison::Unknown { reason }))
+            (None, Some(BaseComparison::Unknown { reason }))
         }
-        Choice::GoesOn(timeline) => match LastBase::find(request, listing, *timeline, revision)? {
-            Ok(last) => (Some(last), None),
-            Err(reason) => (None, Some(Comparison::Unknown { reason })),
-        },
-        Choice::Begins(_) => (None, Some(Comparison::First)),
+        TimelineChoice::Continue(timeline) => {
+            match LastBase::find(request, listing, *timeline, revision)? {
+                Ok(last) => (Some(last), None),
+                Err(reason) => (None, Some(BaseComparison::Unknown { reason })),
+            }
+        }
+        TimelineChoice::Start(_) => (None, Some(BaseComparison::First)),
     })
 }
 
 /// The header fields of a new base backup that are known before its records are read.
-fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<Facts, Error> {
-    Ok(Facts {
-        kind: Kind::Base,
+fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<ObjectFacts, Error> {
+    Ok(ObjectFacts {
+        kind: ObjectKind::Base,
         archive: request.archive.id(),
         timeline: TimelineId([0; 16]),
         id: object::random_id()?,
@@ -403,27 +422,27 @@ fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<Fact
         compact: etcd.compaction.revision(),
         term: etcd.term.unwrap_or_default(),
         index: etcd.consistent_index.unwrap_or_default(),
-        state: request.origin.state,
-        ended: Moment::default(),
+        state_at: request.origin.state_at,
+        ended_at: Moment::default(),
         records: 0,
         keys: 0,
         logical_bytes: 0,
         new_bytes: 0,
         cluster: request.origin.cluster,
         member: request.origin.member,
-        etcd: version(&request.origin.etcd),
-        erased: false,
+        etcd_version: sanitize_version(&request.origin.etcd_version),
+        has_erased: false,
     })
 }
 
 /// Returns `Ok` for errors of corrupt base backups, which do not affect a new one. Other errors are
 /// fatal, because the store may be hiding objects or a later release may have written them.
-fn says_nothing_of_others(error: Error) -> Result<Error, Error> {
+fn tolerate_corrupt_base(error: Error) -> Result<Error, Error> {
     match &error {
-        Error::Damaged { fault, .. } if fault.is_too_new() => Err(error),
-        Error::Damaged { .. }
-        | Error::Stranger { .. }
-        | Error::NotSealed { .. }
+        Error::Corrupt { fault, .. } if fault.is_too_new() => Err(error),
+        Error::Corrupt { .. }
+        | Error::Misplaced { .. }
+        | Error::NotEncrypted { .. }
         | Error::Unsigned { .. }
         | Error::WrongSignature { .. } => Ok(error),
         _ => Err(error),
@@ -431,20 +450,20 @@ fn says_nothing_of_others(error: Error) -> Result<Error, Error> {
 }
 
 /// Maximum length of the etcd version in a header, in bytes.
-const ETCD_MAX: usize = 16;
+const MAX_ETCD_VERSION_LEN: usize = 16;
 
-fn version(text: &str) -> String {
-    text.chars().filter(char::is_ascii_graphic).take(ETCD_MAX).collect()
+fn sanitize_version(text: &str) -> String {
+    text.chars().filter(char::is_ascii_graphic).take(MAX_ETCD_VERSION_LEN).collect()
 }
 
 /// The last base backup of the cluster that this host wrote.
 struct LastBase {
     revision: Revision,
     compact: Option<Revision>,
-    state: Moment,
+    state_at: Moment,
     timeline: TimelineId,
     parts: Vec<Part>,
-    rows: Known,
+    rows: ArchivedRows,
 }
 
 impl LastBase {
@@ -460,13 +479,14 @@ impl LastBase {
         let Some(path) = table_path(request) else {
             return Ok(Err("no spool directory is available".to_owned()));
         };
-        let table = match Table::open(&path) {
+        let table = match DigestTable::open(&path) {
             Ok(Some(table)) => table,
             Ok(None) => return Ok(Err("this host has not backed up this cluster yet".to_owned())),
             Err(error) => return Ok(Err(error.to_string())),
         };
-        let is_it =
-            |entry: &&BaseEntry| entry.name == table.base && entry.header.body_digest == table.body;
+        let is_it = |entry: &&BaseEntry| {
+            entry.name == table.base && entry.header.body_digest == table.body_digest
+        };
         let Some(entry) = listing.bases.iter().find(is_it) else {
             return Ok(Err("this host's last base backup is not in the archive".to_owned()));
         };
@@ -475,32 +495,32 @@ impl LastBase {
             return Ok(Err("this host's last base backup belongs to another timeline".to_owned()));
         }
         // A save that runs alongside capture may have taken a later snapshot and finished first.
-        if facts.ended >= request.origin.state && facts.last > revision {
+        if facts.ended_at >= request.origin.state_at && facts.last > revision {
             return Ok(Err("this host's last base backup is newer than this snapshot".to_owned()));
         }
         // Rely on the verification results, because a writer may be unable to decrypt the backup.
-        if request.archive.was_found_damaged(&entry.name) {
+        if request.archive.failed_verification(&entry.name) {
             return Ok(Err(
                 "verification found that this host's last base backup is corrupt".to_owned()
             ));
         }
-        if let Some(missing) = missing(request.archive, &table.parts)? {
+        if let Some(missing) = find_missing(request.archive, &table.parts)? {
             return Ok(Err(format!("{missing} is missing or incomplete in the archive")));
         }
         Ok(Ok(Self {
             revision: facts.last,
             compact: facts.compact,
-            state: facts.state,
+            state_at: facts.state_at,
             timeline,
             parts: table.parts.clone(),
-            rows: Known { table: table.into_rows(), log: None },
+            rows: ArchivedRows { table: table.into_rows(), log: None },
         }))
     }
 }
 
 fn table_path(request: &BaseRequest<'_>) -> Option<PathBuf> {
     let name = format!("{}-{}.table", request.archive.id(), request.origin.cluster);
-    request.tables.map(|tables| tables.join(name))
+    request.table_dir.map(|tables| tables.join(name))
 }
 
 impl Archive {
@@ -510,7 +530,7 @@ impl Archive {
     ///
     /// # Errors
     /// Fails if the spool cannot be read or a table cannot be deleted.
-    pub fn share_nothing(&self, tables: &Path, before: SystemTime) -> io::Result<bool> {
+    pub fn remove_digest_tables(&self, tables: &Path, before: SystemTime) -> io::Result<bool> {
         let files = match std::fs::read_dir(tables) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             files => files?,
@@ -530,27 +550,27 @@ impl Archive {
 }
 
 /// The first object or log revision that the parts need and that is missing or has the wrong size.
-pub(crate) fn missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
-    let stock = archive.stock(parts.iter().map(|part| part.timeline))?;
-    missing_of(archive, &stock, parts)
+pub(crate) fn find_missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
+    let inventory = archive.inventory(parts.iter().map(|part| part.timeline))?;
+    find_missing_in(archive, &inventory, parts)
 }
 
-/// Like [`missing`], but uses an existing listing.
-pub(crate) fn missing_of(
+/// Like [`find_missing`], but uses an existing listing.
+pub(crate) fn find_missing_in(
     archive: &Archive,
-    stock: &Stock,
+    inventory: &Inventory,
     parts: &[Part],
 ) -> Result<Option<String>, Error> {
     let mut segments = BTreeMap::new();
     for part in parts {
-        match part.what {
+        match part.kind {
             PartKind::Pack { id, .. } => {
                 let name = names::pack(part.timeline, id);
-                if stock.packs.get(&name) != Some(&part.bytes) {
+                if inventory.packs.get(&name) != Some(&part.bytes) {
                     return Ok(Some(name));
                 }
             }
-            PartKind::Log { .. } => match stock.cover(part) {
+            PartKind::Log { .. } => match inventory.cover(part) {
                 Ok(pieces) => segments.extend(
                     pieces.into_iter().map(|it| (it.segment.name.clone(), it.segment.bytes)),
                 ),
@@ -559,15 +579,15 @@ pub(crate) fn missing_of(
         }
     }
     let segments: Vec<_> =
-        segments.into_iter().map(|(name, bytes)| Listed { name, bytes }).collect();
-    let starts = archive.store().read_starts(segments.clone(), HEADER_MAX as u64);
+        segments.into_iter().map(|(name, bytes)| ListedObject { name, bytes }).collect();
+    let starts = archive.store().read_starts(segments.clone(), MAX_HEADER_LEN as u64);
     for (found, start) in segments.into_iter().zip(starts) {
         let name = archive.store().full_name(&found.name);
         let start = match start {
-            Err(fault) if fault.kind == StoreFaultKind::NotFound => return Ok(Some(found.name)),
+            Err(error) if error.kind == StoreErrorKind::NotFound => return Ok(Some(found.name)),
             start => start?,
         };
-        let header = object::parse(archive, &name, Kind::Segment, &start);
+        let header = object::parse(archive, &name, ObjectKind::Segment, &start);
         let size = header.map(|it| (it.size() as u64).saturating_add(it.body_bytes));
         if size.ok() != Some(found.bytes) {
             return Ok(Some(found.name));
@@ -577,128 +597,139 @@ pub(crate) fn missing_of(
 }
 
 /// The context for writing one base backup from a snapshot.
-struct Making<'a, 'r, S> {
+struct BaseWriter<'a, 'r, S> {
     request: &'r BaseRequest<'a>,
     backend: &'r Backend<S>,
     /// The header fields that all objects of the backup share.
-    facts: &'r Facts,
+    facts: &'r ObjectFacts,
 }
 
 /// Extends the last base backup with the known log after it.
-fn with_log(last: LastBase, behind: Behind) -> LastBase {
-    let Behind::Known(log) = behind else { return last };
+fn with_log(last: LastBase, tail: TailState) -> LastBase {
+    let TailState::Readable(log) = tail else { return last };
     let LastBase { compact, timeline, mut parts, rows, .. } = last;
-    let (revision, state) = (log.last, log.state());
-    parts.push(log.part(timeline));
-    let rows = Known { log: Some(log.rows(rows.table.marks)), ..rows };
-    LastBase { revision, compact, state, timeline, parts, rows }
+    let (revision, state) = (log.last, log.state_at());
+    parts.push(log.to_part(timeline));
+    let rows = ArchivedRows { log: Some(log.into_rows(rows.table.hasher)), ..rows };
+    LastBase { revision, compact, state_at: state, timeline, parts, rows }
 }
 
 /// The output of writing a base backup's records.
-struct Made {
-    packed: Packed,
-    small: Small,
-    walked: Walked,
+struct WrittenRecords {
+    packed: PackOutput,
+    totals: WalkTotals,
+    walked: WalkResult,
     table: Option<TableWriter>,
 }
 
-impl<S: ReadAt> Making<'_, '_, S> {
+impl<S: ReadAt> BaseWriter<'_, '_, S> {
     /// Writes the records that the last base backup lacks, or all records if there is none.
-    fn make(&self, last: Option<LastBase>, behind: Behind) -> Result<Made, Error> {
-        let rest = match behind {
-            Behind::Unknown => To::Pack,
-            _ => To::Log,
+    fn write_records(
+        &self,
+        last: Option<LastBase>,
+        tail: TailState,
+    ) -> Result<WrittenRecords, Error> {
+        let rest = match tail {
+            TailState::Unusable => RouteTarget::Pack,
+            _ => RouteTarget::Log,
         };
-        let Some(last) = last.map(|last| with_log(last, behind)) else {
-            let (routes, marks) = (routes(None, None, rest), Marks::random()?);
-            let packer = self.packer(None, Vec::new(), Notes::default(), &marks)?;
-            return self.run(&routes, packer, &marks);
+        let Some(last) = last.map(|last| with_log(last, tail)) else {
+            let (routes, hasher) = (routes(None, None, rest), ValueHasher::random()?);
+            let packer = self.packer(None, Vec::new(), SegmentMeta::default(), &hasher)?;
+            return self.run(&routes, packer, &hasher);
         };
         let compact = self.facts.compact.max(last.compact);
-        let bounds = Bounds { older: last.revision, compact };
-        let marks = vec![(last.revision, last.state), (self.facts.last, self.facts.state)];
-        let times = Times { reckoned: true, marks };
-        let older = Older { parts: last.parts, revision: last.revision };
-        let rewritten = crate::plan::reuse::rewritten(&older.parts);
+        let bounds = JoinBounds { older: last.revision, compact };
+        let hasher = vec![(last.revision, last.state_at), (self.facts.last, self.facts.state_at)];
+        let times = RevisionTimes { is_estimated: true, marks: hasher };
+        let older = PreviousBase { parts: last.parts, revision: last.revision };
+        let rewritten = crate::plan::reuse::select_rewrites(&older.parts);
         let routes = routes(Some(&older), compact, rest);
         let parts = older.parts.into_iter().zip(rewritten);
         let kept = parts.filter(|(_, rewritten)| !rewritten).map(|(part, _)| part).collect();
-        let marks = last.rows.table.marks;
-        let join = Join::new(last.rows, bounds)?;
-        let notes = Notes { times, ..Notes::default() };
-        let packer = self.packer(Some(join), kept, notes, &marks)?;
-        self.run(&routes, packer, &marks)
+        let hasher = last.rows.table.hasher;
+        let join = MergeJoin::new(last.rows, bounds)?;
+        let meta = SegmentMeta { times, ..SegmentMeta::default() };
+        let packer = self.packer(Some(join), kept, meta, &hasher)?;
+        self.run(&routes, packer, &hasher)
     }
 
     fn packer(
         &self,
-        join: Option<Join>,
+        join: Option<MergeJoin>,
         kept: Vec<Part>,
-        notes: Notes,
-        marks: &Marks,
+        meta: SegmentMeta,
+        hasher: &ValueHasher,
     ) -> Result<Packer<'_>, Error> {
         let (archive, facts, now) = (self.request.archive, self.facts, self.request.now);
-        let table = table_path(self.request).map(|path| TableWriter::create(&path, marks));
+        let table = table_path(self.request).map(|path| TableWriter::create(&path, hasher));
         let table = table.transpose()?;
-        Ok(Packer::new(Shared { archive, facts, now, notes }, join, kept, table))
+        Ok(Packer::new(PackContext { archive, facts, now, segment_meta: meta }, join, kept, table))
     }
 
-    fn run(&self, routes: &[Route], packer: Packer<'_>, marks: &Marks) -> Result<Made, Error> {
+    fn run(
+        &self,
+        routes: &[Route],
+        packer: Packer<'_>,
+        hasher: &ValueHasher,
+    ) -> Result<WrittenRecords, Error> {
         // Set when the walk completes. An incomplete walk must not be compared as if it were the
         // whole snapshot.
         let whole = &AtomicBool::new(false);
         std::thread::scope(|threads| {
-            let (to_work, filled) = sync_channel(WAITING);
-            let (to_pack, worked) = sync_channel(WAITING);
+            let (to_work, filled) = sync_channel(QUEUE_CAPACITY);
+            let (to_pack, worked) = sync_channel(QUEUE_CAPACITY);
             // Only the workers hold the receiver, so the walk cannot block after they exit.
             let filled = Arc::new(Mutex::new(filled));
             for _ in 0..WORKERS {
                 let (filled, to_pack) = (Arc::clone(&filled), to_pack.clone());
-                threads.spawn(move || pack::work(&filled, marks, &to_pack));
+                threads.spawn(move || pack::run_worker(&filled, hasher, &to_pack));
             }
             drop((filled, to_pack));
             let packer = threads.spawn(move || packer.run(&worked, whole));
-            let mut walk = Walk::new(&to_work, routes, &self.request.progress);
+            let mut walk = SnapshotWalker::new(&to_work, routes, &self.request.progress);
             let walked = walk.run(self.backend);
-            let small = walk.small;
+            let small = walk.totals;
             whole.store(walked.is_ok(), Ordering::Relaxed);
             drop(to_work);
             let packed = packer.join().unwrap_or(Err(Error::Panicked));
             // A failure of the packer also stops the walk, so the packer's error takes precedence.
             match (packed, walked) {
-                (Err(Error::Stopped), Err(error)) | (Err(error), _) => Err(error),
+                (Err(Error::Interrupted), Err(error)) | (Err(error), _) => Err(error),
                 (Ok((packed, _)), Err(error)) => {
                     pack::remove(self.request.archive, &packed.written);
                     Err(error)
                 }
-                (Ok((packed, table)), Ok(walked)) => Ok(Made { packed, small, walked, table }),
+                (Ok((packed, table)), Ok(walked)) => {
+                    Ok(WrittenRecords { packed, totals: small, walked, table })
+                }
             }
         })
     }
 }
 
-impl Made {
+impl WrittenRecords {
     fn prepare<'a, S: ReadAt>(
         self,
         request: BaseRequest<'a>,
         backend: &Backend<S>,
-        mut facts: Facts,
+        mut facts: ObjectFacts,
         began: Moment,
-        comparison: Comparison,
+        comparison: BaseComparison,
     ) -> Result<PreparedBase<'a>, Error> {
-        let Self { packed, small, walked: Walked { status, hash }, table } = self;
-        let Packed { parts, written, records, new_bytes, .. } = packed;
+        let Self { packed, totals: small, walked: WalkResult { status, hash }, table } = self;
+        let PackOutput { parts, written, records, new_bytes, .. } = packed;
         facts.first = parts.first().map_or(facts.last, |part| part.first.revision);
         facts.records = records;
         facts.keys = status.live_keys.unwrap_or_default();
         facts.logical_bytes = small.record_bytes;
         facts.new_bytes = new_bytes;
-        let kubernetes = small.kubernetes;
-        let base = Base { hash, kubernetes, erased: 0, parts, frame: Vec::new() };
+        let kubernetes = small.is_kubernetes;
+        let base = Base { hash, is_kubernetes: kubernetes, erased: 0, parts, frame: Vec::new() };
         let (published, unreadable) = (false, Vec::new());
         let mut prepared = PreparedBase {
             request,
-            began,
+            started_at: began,
             facts,
             base,
             status,
@@ -706,9 +737,9 @@ impl Made {
             comparison,
             table,
             unreadable,
-            published,
+            is_published: published,
         };
-        if prepared.base.living() != Some(records) {
+        if prepared.base.live_records() != Some(records) {
             return Err(Error::Panicked);
         }
         prepared.base.frame = small.frame.to_file(backend.db().page_size())?;
@@ -733,42 +764,42 @@ impl PreparedBase<'_> {
     ///
     /// # Errors
     /// Any [`Error`]. The backup must then be treated as not written.
-    pub fn publish(mut self, now: Moment) -> Result<BaseWritten, Error> {
-        if now.0.saturating_sub(self.began.0) > TIME_MAX {
-            return Err(Error::TooLate);
+    pub fn publish(mut self, now: Moment) -> Result<PublishedBase, Error> {
+        if now.0.saturating_sub(self.started_at.0) > TIME_LIMIT_MS {
+            return Err(Error::TimeLimitExceeded);
         }
-        self.facts.ended = now;
+        self.facts.ended_at = now;
         let (archive, facts) = (self.request.archive, &self.facts);
         let name = names::base(facts.timeline, facts.last, facts.index, facts.id);
-        let content = self.base.encode().map_err(|fault| Error::damaged(&name, fault))?;
+        let content = self.base.encode().map_err(|fault| Error::corrupt(&name, fault))?;
         let object = object::build(archive, facts, &[&content])?;
         archive.check_newest_keys()?;
-        if archive.store().locks() {
+        if archive.store().has_object_lock() {
             // Extend the locks first, so that an existing base backup is always locked together
             // with its dependencies.
-            archive.lock_for_longer(&self.base.parts, |name| !self.written.contains(name))?;
+            archive.extend_locks(&self.base.parts, |name| !self.written.contains(name))?;
         }
         let created = archive.store().create(&name, object.bytes);
         // After an ambiguous failure the backup may exist anyway, so its packs must be kept.
-        self.published = match &created {
+        self.is_published = match &created {
             Ok(()) => true,
-            Err(fault) => fault.may_be_done(),
+            Err(fault) => fault.may_have_succeeded(),
         };
         created?;
         // The path may now refer to another directory, for example after an unmount.
-        archive.check_place()?;
+        archive.check_location()?;
         // A recipient who was removed in the meantime must not be able to read this backup.
         if let Err(error) = archive.check_newest_keys() {
             self.withdraw(&name)?;
             return Err(error);
         }
-        self.still_there(&name)?;
+        self.withdraw_if_invalidated(&name)?;
         if let Some(table) = self.table.take() {
             // The backup is published. If its table cannot be saved, the next backup is compared
             // with the previous one.
             let _ = table.commit(&name, &object.body_digest, &self.base);
         }
-        Ok(BaseWritten {
+        Ok(PublishedBase {
             name,
             facts: self.facts.clone(),
             objects: self.written.len(),
@@ -785,18 +816,19 @@ impl PreparedBase<'_> {
     /// Withdraws the backup if a concurrent prune or erasure, which did not know about it, has
     /// invalidated it. A prune may have deleted its objects. An erasure may have emptied a delete
     /// in the later log, which would revive a key that this backup still contains.
-    fn still_there(&self, name: &str) -> Result<(), Error> {
+    fn withdraw_if_invalidated(&self, name: &str) -> Result<(), Error> {
         let (archive, parts, facts) = (self.request.archive, &self.base.parts, &self.facts);
         let timelines = parts.iter().map(|part| part.timeline).chain([facts.timeline]);
-        let stock = archive.stock(timelines)?;
+        let inventory = archive.inventory(timelines)?;
         let is_erased = |it: &&SegmentEntry| it.is_redacted() && it.last > facts.last;
-        let erased: Vec<_> = stock.log(facts.timeline).iter().filter(is_erased).cloned().collect();
-        let came = |header: &Header| header.facts.ended.0 > self.began.0 - CLOCKS;
+        let erased: Vec<_> =
+            inventory.log(facts.timeline).iter().filter(is_erased).cloned().collect();
+        let came = |header: &Header| header.facts.ended_at.0 > self.started_at.0 - CLOCK_SKEW_MS;
         let mut headers = erased.iter().zip(tail::headers(archive, &erased));
         let erased = headers.find(|(_, header)| header.as_ref().is_ok_and(came));
         let gone = match erased {
             Some((segment, _)) => Some(segment.name.clone()),
-            None => missing_of(archive, &stock, parts)?,
+            None => find_missing_in(archive, &inventory, parts)?,
         };
         let Some(object) = gone else { return Ok(()) };
         self.withdraw(name)?;
@@ -806,7 +838,7 @@ impl PreparedBase<'_> {
 
 impl Drop for PreparedBase<'_> {
     fn drop(&mut self) {
-        if !self.published {
+        if !self.is_published {
             pack::remove(self.request.archive, &self.written);
         }
     }
@@ -820,7 +852,7 @@ mod tests {
     use rekindle_etcd::{RecordKey, schema};
 
     /// A backend with a single record.
-    fn a_backend() -> Backend<Vec<u8>> {
+    fn sample_backend() -> Backend<Vec<u8>> {
         let layout = Layout::new(4096, 4096).unwrap();
         let mut bucket = BulkWriter::new(Vec::new(), layout).unwrap().bucket(schema::KEY).unwrap();
         let at = RecordKey::first_of(Revision::new(2).unwrap());
@@ -834,19 +866,20 @@ mod tests {
 
     /// The error tells the user that the packs were removed, so none may remain.
     #[test]
-    fn a_base_that_could_not_be_created_takes_its_packs_away() {
+    fn failed_publish_removes_its_packs() {
         let archive = Archive::init_unencrypted(Store::memory().unwrap(), Moment(0)).unwrap();
-        let origin = Origin {
+        let origin = SnapshotOrigin {
             cluster: ClusterId(1),
             member: MemberId(2),
-            etcd: String::new(),
-            state: Moment(0),
-            current: true,
+            etcd_version: String::new(),
+            state_at: Moment(0),
+            is_linearizable: true,
         };
-        let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+        let progress =
+            WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
         let now = || Moment(1);
         let request = BaseRequest::new(&archive, &origin, &now, progress);
-        let prepared = prepare_base(&request, &a_backend()).unwrap();
+        let prepared = prepare_base(&request, &sample_backend()).unwrap();
         let facts = &prepared.facts;
         let [pack] = &prepared.written[..] else { panic!("{:?}", prepared.written) };
         let pack = pack.clone();
@@ -854,8 +887,8 @@ mod tests {
         archive.store().create(&name, b"in the way".to_vec()).unwrap();
         archive.store().read(&pack, 1000).unwrap();
         let failed = prepared.publish(now()).unwrap_err();
-        assert!(matches!(&failed, Error::Store(fault) if fault.kind == StoreFaultKind::Exists));
+        assert!(matches!(&failed, Error::Store(error) if error.kind == StoreErrorKind::Exists));
         let gone = archive.store().read(&pack, 1000).unwrap_err();
-        assert_eq!(gone.kind, StoreFaultKind::NotFound);
+        assert_eq!(gone.kind, StoreErrorKind::NotFound);
     }
 }

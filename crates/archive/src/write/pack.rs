@@ -1,20 +1,20 @@
 //! Turns blocks into objects. Workers hash and compress the blocks. One thread compares them with
 //! the older base backup, and uploads the new records as packs and segments.
 
-use super::join::{Counts, Found, Join};
-use super::table::{Marks, Row, TableWriter};
+use super::join::{MergeJoin, RecordCounts, RecordMatch};
+use super::table::{DigestRow, TableWriter, ValueHasher};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
-use crate::format::block::{Entry, Filled, Packing, Press};
-use crate::format::header::{Facts, Kind, Moment};
-use crate::format::segment::{self, Notes};
-use crate::format::{DIGEST, LogDigest, ValueDigests, run};
-use crate::log::LogFound;
+use crate::format::block::{BlockCompressor, BlockEntry, BlockSettings, RawBlock};
+use crate::format::header::{Moment, ObjectFacts, ObjectKind};
+use crate::format::segment::{self, SegmentMeta};
+use crate::format::{DIGEST_LEN, LogDigest, ValueDigester, run};
+use crate::log::LogSummary;
 use crate::names::{self, Epoch, SegmentName};
 use crate::object;
-use crate::plan::reuse::To;
-use crate::store::Pending;
+use crate::plan::reuse::RouteTarget;
+use crate::store::PendingRequest;
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,51 +24,55 @@ use std::sync::{Mutex, PoisonError};
 
 /// The size in bytes at which a pack or segment is closed. Small enough to read in memory, and
 /// large enough that a restore needs few requests.
-pub(crate) const PACK_TARGET: usize = 8 << 20;
+pub(crate) const PACK_TARGET_BYTES: usize = 8 << 20;
 /// The buffer size for building a run, in bytes. Includes room for the block that exceeds the
 /// target size.
-const RUN_ROOM: usize = PACK_TARGET + 2 * Packing::QUICK.bytes;
+const RUN_BUFFER_BYTES: usize = PACK_TARGET_BYTES + 2 * BlockSettings::FAST.bytes;
 /// The maximum number of concurrent uploads.
-const SENDING: usize = 2;
+const MAX_CONCURRENT_UPLOADS: usize = 2;
 
 /// A block to hash and compress, with its sequence number.
-pub(super) struct ToWork {
+pub(super) struct BlockJob {
     pub number: u64,
     pub route: usize,
-    pub to: To,
-    pub block: Filled,
+    pub target: RouteTarget,
+    pub block: RawBlock,
 }
 
 /// A block that was hashed and compressed.
-pub(super) struct Worked {
+pub(super) struct ProcessedBlock {
     number: u64,
     route: usize,
-    to: To,
+    target: RouteTarget,
     /// The block's rows, with value digests if they go to the log. Their indices are assigned
     /// later.
-    rows: Vec<(Row, Option<[u8; DIGEST]>)>,
+    rows: Vec<(DigestRow, Option<[u8; DIGEST_LEN]>)>,
     /// The compressed block, or `None` if the archive already has its records.
-    stored: Option<Result<(Vec<u8>, Entry), Error>>,
+    stored: Option<Result<(Vec<u8>, BlockEntry), Error>>,
 }
 
 /// Hashes and compresses blocks until the input channel is closed.
-pub(super) fn work(filled: &Mutex<Receiver<ToWork>>, marks: &Marks, worked: &SyncSender<Worked>) {
-    let (digests, mut press) = (ValueDigests::default(), None);
+pub(super) fn run_worker(
+    filled: &Mutex<Receiver<BlockJob>>,
+    hasher: &ValueHasher,
+    worked: &SyncSender<ProcessedBlock>,
+) {
+    let (digests, mut press) = (ValueDigester::default(), None);
     loop {
         let next = filled.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let Ok(ToWork { number, route, to, block }) = next else { return };
+        let Ok(BlockJob { number, route, target: to, block }) = next else { return };
         let rows = block.records().map(|(key, name, value)| {
-            let row = Row { key, number: 0, name, value: marks.of(value) };
-            (row, (to == To::Log).then(|| digests.of(value)))
+            let row = DigestRow { key, index: 0, key_hash: name, value_hash: hasher.hash(value) };
+            (row, (to == RouteTarget::Log).then(|| digests.digest(value)))
         });
         let rows = rows.collect();
-        let failed = |fault| Error::Record { record: "in a block".to_owned(), fault };
+        let failed = |error| Error::Record { record: "in a block".to_owned(), fault: error };
         let mut compress = || match &mut press {
-            Some(press) => Press::compress(press, &block),
-            None => press.insert(Press::new(Packing::QUICK)?).compress(&block),
+            Some(press) => BlockCompressor::compress(press, &block),
+            None => press.insert(BlockCompressor::new(BlockSettings::FAST)?).compress(&block),
         };
-        let stored = (to != To::Known).then(|| compress().map_err(failed));
-        if worked.send(Worked { number, route, to, rows, stored }).is_err() {
+        let stored = (to != RouteTarget::Existing).then(|| compress().map_err(failed));
+        if worked.send(ProcessedBlock { number, route, target: to, rows, stored }).is_err() {
             return;
         }
     }
@@ -76,7 +80,7 @@ pub(super) fn work(filled: &Mutex<Receiver<ToWork>>, marks: &Marks, worked: &Syn
 
 /// The contents of a base backup, except for its frame.
 #[derive(Default)]
-pub(super) struct Packed {
+pub(super) struct PackOutput {
     /// The backup's parts, in record order.
     pub parts: Vec<Part>,
     /// The names of the objects that were written.
@@ -85,42 +89,42 @@ pub(super) struct Packed {
     pub records: u64,
     /// The total size of the written objects in bytes.
     pub new_bytes: u64,
-    pub counts: Counts,
+    pub counts: RecordCounts,
 }
 
 /// The context that all objects of one base backup share.
-pub(super) struct Shared<'a> {
+pub(super) struct PackContext<'a> {
     pub archive: &'a Archive,
-    pub facts: &'a Facts,
+    pub facts: &'a ObjectFacts,
     pub now: &'a (dyn Fn() -> Moment + Sync),
     /// The sections to write in each segment.
-    pub notes: Notes,
+    pub segment_meta: SegmentMeta,
 }
 
 /// Compares blocks with the older base backup and assembles them into objects.
 pub(super) struct Packer<'a> {
-    shared: Shared<'a>,
-    join: Option<Join>,
+    context: PackContext<'a>,
+    join: Option<MergeJoin>,
     table: Option<TableWriter>,
     /// The reused parts of the older base backup. Their dead sets grow during the comparison.
-    older: Vec<Part>,
+    reused: Vec<Part>,
     /// The index in `older` of the part that holds the last row visited.
-    at: usize,
+    reused_index: usize,
     run: run::Builder,
     /// The route and destination of the blocks in the current run.
-    route: Option<(usize, To)>,
+    route: Option<(usize, RouteTarget)>,
     /// The number of records in the current pack or log range.
-    numbers: u64,
+    record_count: u64,
     /// The indices of those records that do not belong to the base backup.
     dead: RoaringBitmap,
-    log: LogSoFar,
-    sending: VecDeque<Pending<()>>,
-    packed: Packed,
+    log: LogProgress,
+    uploads: VecDeque<PendingRequest<()>>,
+    output: PackOutput,
 }
 
 /// The range of the log written so far.
 #[derive(Default)]
-struct LogSoFar {
+struct LogProgress {
     span: Option<(RecordKey, RecordKey)>,
     bytes: u64,
     digest: LogDigest,
@@ -128,24 +132,24 @@ struct LogSoFar {
 
 impl<'a> Packer<'a> {
     pub(super) fn new(
-        shared: Shared<'a>,
-        join: Option<Join>,
+        shared: PackContext<'a>,
+        join: Option<MergeJoin>,
         older: Vec<Part>,
         table: Option<TableWriter>,
     ) -> Self {
         Self {
-            shared,
+            context: shared,
             join,
             table,
-            older,
-            at: 0,
-            run: run::Builder::with_memory(Vec::with_capacity(RUN_ROOM)),
+            reused: older,
+            reused_index: 0,
+            run: run::Builder::with_buffer(Vec::with_capacity(RUN_BUFFER_BYTES)),
             route: None,
-            numbers: 0,
+            record_count: 0,
             dead: RoaringBitmap::new(),
-            log: LogSoFar::default(),
-            sending: VecDeque::new(),
-            packed: Packed::default(),
+            log: LogProgress::default(),
+            uploads: VecDeque::new(),
+            output: PackOutput::default(),
         }
     }
 
@@ -153,20 +157,20 @@ impl<'a> Packer<'a> {
     /// On failure, the written objects are deleted.
     pub(super) fn run(
         mut self,
-        worked: &Receiver<Worked>,
+        worked: &Receiver<ProcessedBlock>,
         whole: &AtomicBool,
-    ) -> Result<(Packed, Option<TableWriter>), Error> {
+    ) -> Result<(PackOutput, Option<TableWriter>), Error> {
         match self.pack(worked, whole) {
-            Ok(()) => Ok((self.packed, self.table)),
+            Ok(()) => Ok((self.output, self.table)),
             Err(error) => {
-                self.sending.drain(..).for_each(|sending| drop(sending.wait()));
-                remove(self.shared.archive, &self.packed.written);
+                self.uploads.drain(..).for_each(|sending| drop(sending.wait()));
+                remove(self.context.archive, &self.output.written);
                 Err(error)
             }
         }
     }
 
-    fn pack(&mut self, worked: &Receiver<Worked>, whole: &AtomicBool) -> Result<(), Error> {
+    fn pack(&mut self, worked: &Receiver<ProcessedBlock>, whole: &AtomicBool) -> Result<(), Error> {
         // Blocks that arrived out of order.
         let mut early = BTreeMap::new();
         let mut next = 0;
@@ -179,54 +183,54 @@ impl<'a> Packer<'a> {
         }
         if !whole.load(Ordering::Relaxed) {
             // The walk stopped early, so the remaining records must not be reported as missing.
-            return Err(Error::Stopped);
+            return Err(Error::Interrupted);
         }
         if !early.is_empty() {
             return Err(Error::Panicked);
         }
         self.end_route()?;
         if let Some(join) = self.join.take() {
-            let (older, at) = (&mut self.older, &mut self.at);
-            let (counts, log) = join.finish(|row| bury(older, at, row))?;
-            self.packed.counts = counts;
-            self.settle(log);
+            let (older, at) = (&mut self.reused, &mut self.reused_index);
+            let (counts, log) = join.finish(|row| mark_dead(older, at, row))?;
+            self.output.counts = counts;
+            self.finish_log_part(log);
         }
-        while let Some(sending) = self.sending.pop_front() {
+        while let Some(sending) = self.uploads.pop_front() {
             sending.wait()?;
         }
-        self.packed.parts.append(&mut self.older);
-        self.packed.parts.retain(|part| part.living() > 0);
-        self.packed.parts.sort_by_key(|part| part.first);
+        self.output.parts.append(&mut self.reused);
+        self.output.parts.retain(|part| part.live_records() > 0);
+        self.output.parts.sort_by_key(|part| part.first);
         Ok(())
     }
 
     /// Fills in the bounds, count and digest of the log range after the older base backup, once all
     /// of it was read.
-    fn settle(&mut self, log: Option<LogFound>) {
-        let Some((LogFound { records, digest, .. }, (first, last))) =
+    fn finish_log_part(&mut self, log: Option<LogSummary>) {
+        let Some((LogSummary { records, digest, .. }, (first, last))) =
             log.and_then(|log| Some((log, log.span?)))
         else {
             return;
         };
         // A small range may have been rewritten as a pack.
         let is_it = |part: &&mut Part| part.first.revision == first.revision;
-        if let Some(part) = self.older.iter_mut().rev().take(1).find(is_it) {
+        if let Some(part) = self.reused.iter_mut().rev().take(1).find(is_it) {
             (part.first, part.last, part.records) = (first, last, records);
-            part.what = PartKind::Log { digest };
+            part.kind = PartKind::Log { digest };
         }
     }
 
-    fn add(&mut self, block: Worked) -> Result<(), Error> {
-        if self.route != Some((block.route, block.to)) {
+    fn add(&mut self, block: ProcessedBlock) -> Result<(), Error> {
+        if self.route != Some((block.route, block.target)) {
             self.end_route()?;
-            self.route = Some((block.route, block.to));
+            self.route = Some((block.route, block.target));
         }
         let stored = block.stored.transpose()?;
         if let Some((_, entry)) = &stored {
-            self.send_if_full(entry)?;
+            self.upload_if_full(entry)?;
         }
         for (row, digest) in &block.rows {
-            self.record(row, digest.as_ref(), block.to)?;
+            self.add_record(row, digest.as_ref(), block.target)?;
         }
         if let Some((bytes, entry)) = stored {
             self.run.add(&bytes, entry);
@@ -235,62 +239,67 @@ impl<'a> Packer<'a> {
     }
 
     /// Uploads the current run if it is full. A segment is never closed within a revision.
-    fn send_if_full(&mut self, next: &Entry) -> Result<(), Error> {
+    fn upload_if_full(&mut self, next: &BlockEntry) -> Result<(), Error> {
         let last = self.run.entries().last().map(|entry| entry.last.revision);
-        let is_log = matches!(self.route, Some((_, To::Log)));
-        if self.run.bytes() < PACK_TARGET || is_log && last >= Some(next.first.revision) {
+        let is_log = matches!(self.route, Some((_, RouteTarget::Log)));
+        if self.run.bytes() < PACK_TARGET_BYTES || is_log && last >= Some(next.first.revision) {
             return Ok(());
         }
-        self.send()
+        self.upload_run()
     }
 
-    fn record(&mut self, record: &Row, digest: Option<&[u8; DIGEST]>, to: To) -> Result<(), Error> {
+    fn add_record(
+        &mut self,
+        record: &DigestRow,
+        digest: Option<&[u8; DIGEST_LEN]>,
+        to: RouteTarget,
+    ) -> Result<(), Error> {
         let found = match &mut self.join {
             Some(join) => {
-                let (older, at) = (&mut self.older, &mut self.at);
-                join.next(record, |row| bury(older, at, row))?
+                let (older, at) = (&mut self.reused, &mut self.reused_index);
+                join.next(record, |row| mark_dead(older, at, row))?
             }
-            None => Found::New,
+            None => RecordMatch::New,
         };
         let number = match (to, found) {
-            (To::Known, Found::Known { number }) => number,
-            (To::Known, _) => return Ok(()),
+            (RouteTarget::Existing, RecordMatch::Existing { number }) => number,
+            (RouteTarget::Existing, _) => return Ok(()),
             _ => {
-                self.numbers += 1;
-                self.numbers - 1
+                self.record_count += 1;
+                self.record_count - 1
             }
         };
-        if found == Found::Garbage {
+        if found == RecordMatch::Garbage {
             // The record is stored in the pack but is dead, because related records were already
             // compacted.
             self.dead.extend(u32::try_from(number));
             return Ok(());
         }
-        self.packed.records += 1;
+        self.output.records += 1;
         if let Some(digest) = digest {
             let span = self.log.span.get_or_insert((record.key, record.key));
             span.1 = record.key;
             self.log.digest.add(record.key, digest);
         }
         match &mut self.table {
-            Some(table) => table.add(&Row { number, ..*record }),
+            Some(table) => table.add(&DigestRow { index: number, ..*record }),
             None => Ok(()),
         }
     }
 
     /// Closes the current pack or log range, because the next records have another destination.
     fn end_route(&mut self) -> Result<(), Error> {
-        self.send()?;
+        self.upload_run()?;
         let log = std::mem::take(&mut self.log);
         if let Some((first, last)) = log.span {
             let what = PartKind::Log { digest: log.digest.value() };
-            self.push(first, last, self.numbers, log.bytes, what);
+            self.push_part(first, last, self.record_count, log.bytes, what);
         }
-        self.numbers = 0;
+        self.record_count = 0;
         Ok(())
     }
 
-    fn push(
+    fn push_part(
         &mut self,
         first: RecordKey,
         last: RecordKey,
@@ -298,62 +307,62 @@ impl<'a> Packer<'a> {
         bytes: u64,
         what: PartKind,
     ) {
-        let timeline = self.shared.facts.timeline;
+        let timeline = self.context.facts.timeline;
         let dead = std::mem::take(&mut self.dead);
-        self.packed.parts.push(Part { timeline, first, last, records, bytes, dead, what });
+        self.output.parts.push(Part { timeline, first, last, records, bytes, dead, kind: what });
     }
 
     /// Uploads the current run as a pack or segment.
-    fn send(&mut self) -> Result<(), Error> {
+    fn upload_run(&mut self) -> Result<(), Error> {
         let run = std::mem::take(&mut self.run);
-        let Some(span) = Span::of(run.entries()) else { return Ok(()) };
-        let facts = Facts {
+        let Some(span) = RunSummary::from_entries(run.entries()) else { return Ok(()) };
+        let facts = ObjectFacts {
             first: span.first.revision,
             last: span.last.revision,
             id: object::random_id()?,
             compact: None,
-            ended: (self.shared.now)(),
+            ended_at: (self.context.now)(),
             records: span.records,
-            logical_bytes: span.raw,
-            ..self.shared.facts.clone()
+            logical_bytes: span.raw_bytes,
+            ..self.context.facts.clone()
         };
         let (content, index_digest) = run.finish();
         match self.route {
-            Some((_, To::Log)) => self.send_segment(facts, &content)?,
-            _ => self.send_pack(facts, &span, &content, index_digest)?,
+            Some((_, RouteTarget::Log)) => self.upload_segment(facts, &content)?,
+            _ => self.upload_pack(facts, &span, &content, index_digest)?,
         }
         // Reuse the buffer, because the next run will have a similar size.
-        self.run = run::Builder::with_memory(content);
+        self.run = run::Builder::with_buffer(content);
         Ok(())
     }
 
-    fn send_pack(
+    fn upload_pack(
         &mut self,
-        facts: Facts,
-        span: &Span,
+        facts: ObjectFacts,
+        span: &RunSummary,
         content: &[u8],
-        index_digest: [u8; DIGEST],
+        index_digest: [u8; DIGEST_LEN],
     ) -> Result<(), Error> {
         if self.dead.len() == span.records {
             // The pack would hold only garbage, so no base backup would refer to it.
             self.dead.clear();
-            self.numbers = 0;
+            self.record_count = 0;
             return Ok(());
         }
-        let facts = Facts { kind: Kind::Pack, ..facts };
-        let built = object::build(self.shared.archive, &facts, &[content])?;
+        let facts = ObjectFacts { kind: ObjectKind::Pack, ..facts };
+        let built = object::build(self.context.archive, &facts, &[content])?;
         let (bytes, body_digest) = (built.bytes.len() as u64, built.body_digest);
         self.create(names::pack(facts.timeline, facts.id), built.bytes)?;
         let what = PartKind::Pack { id: facts.id, body_digest, index_digest };
-        self.push(span.first, span.last, span.records, bytes, what);
-        self.numbers = 0;
+        self.push_part(span.first, span.last, span.records, bytes, what);
+        self.record_count = 0;
         Ok(())
     }
 
-    fn send_segment(&mut self, facts: Facts, content: &[u8]) -> Result<(), Error> {
-        let facts = Facts { kind: Kind::Segment, ..facts };
-        let whole: [&[u8]; 2] = [&segment::encode(&self.shared.notes), content];
-        let bytes = object::build(self.shared.archive, &facts, &whole)?.bytes;
+    fn upload_segment(&mut self, facts: ObjectFacts, content: &[u8]) -> Result<(), Error> {
+        let facts = ObjectFacts { kind: ObjectKind::Segment, ..facts };
+        let whole: [&[u8]; 2] = [&segment::encode(&self.context.segment_meta), content];
+        let bytes = object::build(self.context.archive, &facts, &whole)?.bytes;
         self.log.bytes += bytes.len() as u64;
         let place =
             SegmentName { level: 0, epoch: Epoch::NONE, first: facts.first, last: facts.last };
@@ -362,25 +371,25 @@ impl<'a> Packer<'a> {
     }
 
     fn create(&mut self, name: String, bytes: Vec<u8>) -> Result<(), Error> {
-        if self.sending.len() >= SENDING
-            && let Some(oldest) = self.sending.pop_front()
+        if self.uploads.len() >= MAX_CONCURRENT_UPLOADS
+            && let Some(oldest) = self.uploads.pop_front()
         {
             oldest.wait()?;
         }
-        self.packed.new_bytes += bytes.len() as u64;
-        self.sending.push_back(self.shared.archive.store().create_later(&name, bytes));
-        self.packed.written.push(name);
+        self.output.new_bytes += bytes.len() as u64;
+        self.uploads.push_back(self.context.archive.store().spawn_create(&name, bytes));
+        self.output.written.push(name);
         Ok(())
     }
 }
 
 /// Marks a row of the older base backup as dead in its part.
-fn bury(parts: &mut [Part], at: &mut usize, row: &Row) {
+fn mark_dead(parts: &mut [Part], at: &mut usize, row: &DigestRow) {
     let rest = parts.get_mut(*at..).unwrap_or_default();
     *at += rest.iter().take_while(|part| part.last < row.key).count();
     // Rows of a rewritten part are not in any of these parts.
     let part = parts.get_mut(*at).filter(|part| part.first <= row.key);
-    if let Some((part, number)) = part.zip(u32::try_from(row.number).ok()) {
+    if let Some((part, number)) = part.zip(u32::try_from(row.index).ok()) {
         part.dead.insert(number);
     }
 }
@@ -394,21 +403,21 @@ pub(super) fn remove(archive: &Archive, names: &[String]) {
 }
 
 /// A summary of the blocks in a run.
-struct Span {
+struct RunSummary {
     first: RecordKey,
     last: RecordKey,
     records: u64,
     /// The uncompressed size in bytes.
-    raw: u64,
+    raw_bytes: u64,
 }
 
-impl Span {
-    fn of(entries: &[Entry]) -> Option<Self> {
+impl RunSummary {
+    fn from_entries(entries: &[BlockEntry]) -> Option<Self> {
         Some(Self {
             first: entries.first()?.first,
             last: entries.last()?.last,
             records: entries.iter().map(|entry| entry.records).sum(),
-            raw: entries.iter().map(|entry| entry.raw as u64).sum(),
+            raw_bytes: entries.iter().map(|entry| entry.raw_bytes as u64).sum(),
         })
     }
 }

@@ -1,8 +1,8 @@
 //! Compares a snapshot with the headers of segments, which are readable without the private key.
 
 use crate::error::Error;
-use crate::format::Facts;
-use crate::log::{Change, Cutter, Witness};
+use crate::format::ObjectFacts;
+use crate::log::{Change, SegmentBuilder, SourceMember};
 use rekindle_bolt::{ReadAt, Scan};
 use rekindle_etcd::{Backend, RecordKey, read_record, schema};
 
@@ -11,7 +11,7 @@ use rekindle_etcd::{Backend, RecordKey, read_record, schema};
 /// The segment must not be merged, and the snapshot must not have compacted any of its revisions.
 pub(super) fn has_same_size<S: ReadAt>(
     backend: &Backend<S>,
-    segment: &Facts,
+    segment: &ObjectFacts,
 ) -> Result<bool, Error> {
     let Some(bucket) = backend.bucket(schema::KEY)? else { return Ok(false) };
     let start = RecordKey::first_of(segment.first).to_bytes();
@@ -31,14 +31,14 @@ pub(super) fn has_same_size<S: ReadAt>(
             records.push((key, pair.value.to_vec()));
         }
     }
-    let mut cutter = Cutter::new(segment.first);
+    let mut cutter = SegmentBuilder::new(segment.first);
     for revision in records.chunk_by(|(one, _), (next, _)| one.revision == next.revision) {
         let changes = revision.iter().filter_map(|(key, value)| {
             let kv = rekindle_etcd::KeyValue::parse(value).ok()?;
             Some(Change { kv, is_delete: key.tombstone })
         });
-        cutter.add(&changes.collect::<Vec<_>>(), segment.state)?;
+        cutter.add(&changes.collect::<Vec<_>>(), segment.state_at)?;
     }
-    let cut = cutter.cut(Witness::default(), segment.state)?;
+    let cut = cutter.take_segment(SourceMember::default(), segment.state_at)?;
     Ok((cut.records, cut.logical_bytes) == (segment.records, segment.logical_bytes))
 }

@@ -20,10 +20,10 @@
 
 use crate::error::Error;
 use crate::format::base::{Base, Part};
-use crate::format::block::{key_of, packed_sub};
-use crate::format::cursor::{Cursor, Put};
+use crate::format::block::{pack_sub_revision, unpack_record_key};
+use crate::format::cursor::{Cursor, EncodeExt};
 use crate::format::filter::KeyHash;
-use crate::format::{DIGEST, Domain, FormatFault, Hasher};
+use crate::format::{DIGEST_LEN, DigestDomain, FormatError, Hasher};
 use highway::{HighwayHash, HighwayHasher, Key};
 use rekindle_etcd::{RecordKey, Revision};
 use std::fs::{File, OpenOptions};
@@ -32,38 +32,38 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 16] = b"rekindle table 2";
-const MARK: usize = 16;
-const KEY: usize = 32;
-const BUFFER: usize = 1 << 20;
+const VALUE_HASH_LEN: usize = 16;
+const HASH_KEY_LEN: usize = 32;
+const BUFFER_BYTES: usize = 1 << 20;
 /// The table is synced after this many bytes. A large sync would delay etcd's own syncs if its WAL
 /// is on the same disk.
-const SYNCED: u64 = 4 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// The digest table's entry for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct DigestRow {
     pub key: RecordKey,
     /// The record's index within its part.
-    pub number: u64,
+    pub index: u64,
     /// The hash of the record's etcd key.
-    pub name: KeyHash,
+    pub key_hash: KeyHash,
     /// The keyed hash of the record's value.
-    pub value: [u8; MARK],
+    pub value_hash: [u8; VALUE_HASH_LEN],
 }
 
 /// Computes keyed hashes of values with HighwayHash, which is much faster than the archive's
 /// digests. Only this host knows the key, so collisions cannot be crafted.
 #[derive(Clone, Copy)]
-pub(crate) struct Marks([u8; KEY]);
+pub(crate) struct ValueHasher([u8; HASH_KEY_LEN]);
 
-impl Marks {
+impl ValueHasher {
     /// Generates a new key, for a table that does not continue another.
     ///
     /// # Errors
-    /// [`Error::Machine`].
+    /// [`Error::Os`].
     pub(crate) fn random() -> Result<Self, Error> {
-        let mut key = [0; KEY];
-        getrandom::fill(&mut key).map_err(|error| Error::Machine {
+        let mut key = [0; HASH_KEY_LEN];
+        getrandom::fill(&mut key).map_err(|error| Error::Os {
             what: "getting random bytes from the operating system",
             cause: error.to_string(),
         })?;
@@ -71,7 +71,7 @@ impl Marks {
     }
 
     /// Hashes the encoded `KeyValue` of a record.
-    pub(crate) fn of(&self, value: &[u8]) -> [u8; MARK] {
+    pub(crate) fn hash(&self, value: &[u8]) -> [u8; VALUE_HASH_LEN] {
         let (words, _) = self.0.as_chunks();
         let mut key = [0; 4];
         key.iter_mut().zip(words).for_each(|(word, bytes)| *word = u64::from_le_bytes(*bytes));
@@ -86,16 +86,16 @@ pub(crate) struct TableWriter {
     file: BufWriter<File>,
     digest: Hasher,
     row: Vec<u8>,
-    before: Revision,
+    prev_revision: Revision,
     bytes: u64,
     synced: u64,
 }
 
 impl TableWriter {
     /// Starts a table that will be renamed to `path`.
-    pub(crate) fn create(path: &Path, marks: &Marks) -> Result<Self, Error> {
-        let failed = |error| at(path, &error);
-        let part = part_of(path);
+    pub(crate) fn create(path: &Path, hasher: &ValueHasher) -> Result<Self, Error> {
+        let failed = |error| spool_error(path, &error);
+        let part = temp_path(path);
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).map_err(failed)?;
         }
@@ -105,27 +105,27 @@ impl TableWriter {
         let file = options.write(true).create_new(true).mode(0o600).open(&part).map_err(failed)?;
         let mut table = Self {
             path: path.to_owned(),
-            file: BufWriter::with_capacity(BUFFER, file),
-            digest: Domain::Table.hasher(),
+            file: BufWriter::with_capacity(BUFFER_BYTES, file),
+            digest: DigestDomain::Table.hasher(),
             row: Vec::new(),
-            before: Revision::default(),
+            prev_revision: Revision::default(),
             bytes: 0,
             synced: 0,
         };
         table.write(MAGIC)?;
-        table.write(&marks.0)?;
+        table.write(&hasher.0)?;
         Ok(table)
     }
 
-    pub(crate) fn add(&mut self, row: &Row) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, row: &DigestRow) -> Result<(), Error> {
         let mut bytes = std::mem::take(&mut self.row);
         bytes.clear();
-        bytes.put_varint(row.key.revision.get().abs_diff(self.before.get()));
-        bytes.put_varint(packed_sub(row.key));
-        bytes.put_varint(row.number);
-        bytes.extend_from_slice(&row.name.to_bytes());
-        bytes.extend_from_slice(&row.value);
-        self.before = row.key.revision;
+        bytes.put_varint(row.key.revision.get().abs_diff(self.prev_revision.get()));
+        bytes.put_varint(pack_sub_revision(row.key));
+        bytes.put_varint(row.index);
+        bytes.extend_from_slice(&row.key_hash.to_bytes());
+        bytes.extend_from_slice(&row.value_hash);
+        self.prev_revision = row.key.revision;
         let written = self.write(&bytes);
         self.row = bytes;
         written
@@ -135,126 +135,127 @@ impl TableWriter {
     pub(crate) fn commit(
         mut self,
         name: &str,
-        body: &[u8; DIGEST],
+        body: &[u8; DIGEST_LEN],
         base: &Base,
     ) -> Result<(), Error> {
         let rows_end = self.bytes;
         let mut end = Vec::new();
-        end.put_sized(name.as_bytes());
+        end.put_length_prefixed(name.as_bytes());
         end.extend_from_slice(body);
         let frameless = Base { frame: Vec::new(), parts: base.parts.clone(), ..*base };
-        end.extend(frameless.encode().map_err(|fault| damaged(&self.path, fault))?);
+        end.extend(frameless.encode().map_err(|fault| corrupt(&self.path, fault))?);
         end.extend_from_slice(&rows_end.to_le_bytes());
         self.write(&end)?;
-        let digest = self.digest.value();
+        let digest = self.digest.finalize();
         let path = self.path.clone();
         let mut save = || -> io::Result<()> {
             self.file.write_all(&digest)?;
             self.file.flush()?;
             self.file.get_ref().sync_all()?;
-            std::fs::rename(part_of(&path), &path)
+            std::fs::rename(temp_path(&path), &path)
         };
-        save().map_err(|error| at(&path, &error))
+        save().map_err(|error| spool_error(&path, &error))
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.digest.add(bytes);
+        self.digest.update(bytes);
         self.bytes += bytes.len() as u64;
         let mut write = || {
             self.file.write_all(bytes)?;
-            if self.bytes - self.synced >= SYNCED {
+            if self.bytes - self.synced >= SYNC_INTERVAL_BYTES {
                 self.synced = self.bytes;
                 self.file.get_ref().sync_data()?;
             }
             Ok(())
         };
-        write().map_err(|error| at(&self.path, &error))
+        write().map_err(|error| spool_error(&self.path, &error))
     }
 }
 
 impl Drop for TableWriter {
     fn drop(&mut self) {
         // After a commit, the temporary file no longer exists.
-        let _ = std::fs::remove_file(part_of(&self.path));
+        let _ = std::fs::remove_file(temp_path(&self.path));
     }
 }
 
 /// A digest table whose checksum was verified.
-pub(crate) struct Table {
+pub(crate) struct DigestTable {
     /// The object name of the base backup that the table describes.
     pub base: String,
     /// The digest of that base backup's body.
-    pub body: [u8; DIGEST],
+    pub body_digest: [u8; DIGEST_LEN],
     /// The parts of that base backup.
     pub parts: Vec<Part>,
-    rows: Rows,
+    rows: RowReader,
 }
 
 /// Reads the rows of a digest table in order.
-pub(crate) struct Rows {
+pub(crate) struct RowReader {
     /// The keyed hasher that produced the rows' value hashes.
-    pub marks: Marks,
+    pub hasher: ValueHasher,
     file: io::Take<BufReader<File>>,
     path: PathBuf,
-    before: Revision,
+    prev_revision: Revision,
 }
 
-impl Table {
+impl DigestTable {
     /// Opens and verifies the table at `path`. Returns `None` if the file does not exist.
     pub(crate) fn open(path: &Path) -> Result<Option<Self>, Error> {
-        let failed = |error: io::Error| at(path, &error);
+        let failed = |error: io::Error| spool_error(path, &error);
         let mut file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(failed)?,
         };
-        let (rows_end, end) = read_end(&mut file).map_err(failed)?;
-        let Some(end) = end else { return Err(damaged(path, CHANGED)) };
-        let mut cursor = Cursor::new(&end, WHAT);
+        let (rows_end, end) = read_trailer(&mut file).map_err(failed)?;
+        let Some(end) = end else { return Err(corrupt(path, CHECKSUM_MISMATCH)) };
+        let mut cursor = Cursor::new(&end, ERROR_SUBJECT);
         let mut parse = || {
-            let base = String::from_utf8_lossy(cursor.sized()?).into_owned();
+            let base = String::from_utf8_lossy(cursor.length_prefixed()?).into_owned();
             let body = cursor.array()?;
             Ok((base, body, Base::parse(cursor.rest())?.parts))
         };
-        let (base, body, parts) = parse().map_err(|fault| damaged(path, fault))?;
+        let (base, body, parts) = parse().map_err(|fault| corrupt(path, fault))?;
         file.seek(SeekFrom::Start(MAGIC.len() as u64)).map_err(failed)?;
-        let mut marks = Marks([0; KEY]);
-        file.read_exact(&mut marks.0).map_err(failed)?;
-        let rows = rows_end.saturating_sub((MAGIC.len() + KEY) as u64);
-        let file = BufReader::with_capacity(BUFFER, file).take(rows);
-        let rows = Rows { marks, file, path: path.to_owned(), before: Revision::default() };
-        Ok(Some(Self { base, body, parts, rows }))
+        let mut hasher = ValueHasher([0; HASH_KEY_LEN]);
+        file.read_exact(&mut hasher.0).map_err(failed)?;
+        let rows = rows_end.saturating_sub((MAGIC.len() + HASH_KEY_LEN) as u64);
+        let file = BufReader::with_capacity(BUFFER_BYTES, file).take(rows);
+        let rows =
+            RowReader { hasher, file, path: path.to_owned(), prev_revision: Revision::default() };
+        Ok(Some(Self { base, body_digest: body, parts, rows }))
     }
 
-    pub(crate) fn into_rows(self) -> Rows {
+    pub(crate) fn into_rows(self) -> RowReader {
         self.rows
     }
 }
 
-const WHAT: &str = "the digest table";
-const CHANGED: FormatFault = FormatFault::Digest { what: WHAT };
+const ERROR_SUBJECT: &str = "the digest table";
+const CHECKSUM_MISMATCH: FormatError = FormatError::DigestMismatch { what: ERROR_SUBJECT };
 
 /// Verifies a table's checksum. Returns the offset at which the rows end and the trailer after
 /// them, which is `None` if the table is invalid.
-fn read_end(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
+fn read_trailer(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
     let len = file.metadata()?.len();
-    let Some(digested) = len.checked_sub(DIGEST as u64) else { return Ok((0, None)) };
-    let mut digest = Domain::Table.hasher();
-    let mut reader = BufReader::with_capacity(BUFFER, &*file).take(digested);
+    let Some(digested) = len.checked_sub(DIGEST_LEN as u64) else { return Ok((0, None)) };
+    let mut digest = DigestDomain::Table.hasher();
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, &*file).take(digested);
     let mut magic = [0; MAGIC.len()];
     let begins = reader.read_exact(&mut magic).is_ok() && magic == *MAGIC;
-    digest.add(&magic);
+    digest.update(&magic);
     loop {
         let bytes = reader.fill_buf()?;
         if bytes.is_empty() {
             break;
         }
-        digest.add(bytes);
+        digest.update(bytes);
         let len = bytes.len();
         reader.consume(len);
     }
-    let mut want = [0; DIGEST];
+    let mut want = [0; DIGEST_LEN];
     reader.into_inner().read_exact(&mut want)?;
-    if !begins || digest.value() != want {
+    if !begins || digest.finalize() != want {
         return Ok((0, None));
     }
     let mut number = [0; 8];
@@ -267,26 +268,31 @@ fn read_end(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
     Ok((rows_end, Some(end)))
 }
 
-impl Rows {
+impl RowReader {
     /// The next row, or `None` at the end of the table.
-    pub(crate) fn next_row(&mut self) -> Result<Option<Row>, Error> {
+    pub(crate) fn next_row(&mut self) -> Result<Option<DigestRow>, Error> {
         let path = self.path.clone();
-        self.read_row().map_err(|error| at(&path, &error))
+        self.read_row().map_err(|error| spool_error(&path, &error))
     }
 
-    fn read_row(&mut self) -> io::Result<Option<Row>> {
+    fn read_row(&mut self) -> io::Result<Option<DigestRow>> {
         if self.file.fill_buf()?.is_empty() {
             return Ok(None);
         }
         let invalid = || io::Error::from(io::ErrorKind::InvalidData);
-        let revision = self.before.later(self.varint()?).ok_or_else(invalid)?;
-        let key = key_of(revision, self.varint()?);
+        let revision = self.prev_revision.later(self.varint()?).ok_or_else(invalid)?;
+        let key = unpack_record_key(revision, self.varint()?);
         let number = self.varint()?;
-        let (mut name, mut value) = ([0; 16], [0; MARK]);
+        let (mut name, mut value) = ([0; 16], [0; VALUE_HASH_LEN]);
         self.file.read_exact(&mut name)?;
         self.file.read_exact(&mut value)?;
-        self.before = revision;
-        Ok(Some(Row { key, number, name: KeyHash::from_bytes(name), value }))
+        self.prev_revision = revision;
+        Ok(Some(DigestRow {
+            key,
+            index: number,
+            key_hash: KeyHash::from_bytes(name),
+            value_hash: value,
+        }))
     }
 
     fn varint(&mut self) -> io::Result<u64> {
@@ -304,57 +310,57 @@ impl Rows {
     }
 }
 
-fn part_of(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     path.with_added_extension("part")
 }
 
-fn damaged(path: &Path, fault: FormatFault) -> Error {
-    Error::damaged(&path.display().to_string(), fault)
+fn corrupt(path: &Path, error: FormatError) -> Error {
+    Error::corrupt(&path.display().to_string(), error)
 }
 
-fn at(path: &Path, error: &io::Error) -> Error {
+fn spool_error(path: &Path, error: &io::Error) -> Error {
     Error::Spool { path: path.display().to_string(), cause: error.to_string() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::block::tests::a_key;
+    use crate::format::block::tests::record_key;
     use proptest::collection::vec;
     use proptest::option;
     use proptest::prelude::*;
     use proptest::sample::Index;
 
-    fn rows() -> Vec<Row> {
-        let row = |n: i64| Row {
-            key: a_key(n * n, n % 3, n % 7 == 0),
-            number: n.unsigned_abs() * 1000,
-            name: KeyHash::of(&n.to_le_bytes()),
-            value: [n as u8; MARK],
+    fn rows() -> Vec<DigestRow> {
+        let row = |n: i64| DigestRow {
+            key: record_key(n * n, n % 3, n % 7 == 0),
+            index: n.unsigned_abs() * 1000,
+            key_hash: KeyHash::of(&n.to_le_bytes()),
+            value_hash: [n as u8; VALUE_HASH_LEN],
         };
         (1..100).map(row).collect()
     }
 
     fn write(path: &Path) {
-        let mut table = TableWriter::create(path, &Marks([3; KEY])).unwrap();
+        let mut table = TableWriter::create(path, &ValueHasher([3; HASH_KEY_LEN])).unwrap();
         rows().iter().for_each(|row| table.add(row).unwrap());
         let (parts, frame) = (Vec::new(), vec![1; 100]);
-        let base = Base { hash: 1, kubernetes: true, erased: 0, parts, frame };
-        table.commit("its name", &[7; DIGEST], &base).unwrap();
+        let base = Base { hash: 1, is_kubernetes: true, erased: 0, parts, frame };
+        table.commit("its name", &[7; DIGEST_LEN], &base).unwrap();
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn table_round_trips() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("spool/a.table");
-        assert!(Table::open(&path).unwrap().is_none());
-        drop(TableWriter::create(&path, &Marks([3; KEY])).unwrap());
-        assert!(Table::open(&path).unwrap().is_none(), "the table was not committed");
+        assert!(DigestTable::open(&path).unwrap().is_none());
+        drop(TableWriter::create(&path, &ValueHasher([3; HASH_KEY_LEN])).unwrap());
+        assert!(DigestTable::open(&path).unwrap().is_none(), "the table was not committed");
         write(&path);
-        let table = Table::open(&path).unwrap().unwrap();
-        assert_eq!((table.base.as_str(), table.body), ("its name", [7; DIGEST]));
+        let table = DigestTable::open(&path).unwrap().unwrap();
+        assert_eq!((table.base.as_str(), table.body_digest), ("its name", [7; DIGEST_LEN]));
         let mut read = table.into_rows();
-        assert_eq!(read.marks.0, [3; KEY]);
+        assert_eq!(read.hasher.0, [3; HASH_KEY_LEN]);
         for row in rows() {
             assert_eq!(read.next_row().unwrap(), Some(row));
         }
@@ -364,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_table_is_none() {
+    fn rejects_corrupt_table() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.table");
         write(&path);
@@ -373,14 +379,14 @@ mod tests {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             std::fs::write(&path, &changed).unwrap();
-            assert!(Table::open(&path).is_err(), "byte {at} changed");
+            assert!(DigestTable::open(&path).is_err(), "byte {at} changed");
             std::fs::write(&path, &whole[..at]).unwrap();
-            assert!(Table::open(&path).is_err(), "cut at {at}");
+            assert!(DigestTable::open(&path).is_err(), "cut at {at}");
         }
     }
     /// Appends a valid checksum to arbitrary bytes.
-    fn digested(bytes: &[u8]) -> Vec<u8> {
-        [bytes, &Domain::Table.digest(&[bytes])].concat()
+    fn with_checksum(bytes: &[u8]) -> Vec<u8> {
+        [bytes, &DigestDomain::Table.digest(&[bytes])].concat()
     }
 
     proptest! {
@@ -395,7 +401,7 @@ mod tests {
             let path = directory.path().join("a.table");
             write(&path);
             let mut bytes = std::fs::read(&path).unwrap();
-            bytes.truncate(bytes.len() - DIGEST);
+            bytes.truncate(bytes.len() - DIGEST_LEN);
             for (at, byte) in &changes {
                 let at = MAGIC.len() + at.index(bytes.len() - MAGIC.len());
                 bytes[at] = *byte;
@@ -407,8 +413,8 @@ mod tests {
                 bytes.truncate(bytes.len().saturating_sub(8).max(MAGIC.len()));
                 bytes.extend_from_slice(&rows_end.to_le_bytes());
             }
-            std::fs::write(&path, digested(&bytes)).unwrap();
-            if let Ok(table) = Table::open(&path) {
+            std::fs::write(&path, with_checksum(&bytes)).unwrap();
+            if let Ok(table) = DigestTable::open(&path) {
                 let mut rows = table.unwrap().into_rows();
                 let mut count = 0;
                 while let Ok(Some(_)) = rows.next_row() {

@@ -6,23 +6,23 @@
 //! reach the same revision again within seconds. The same holds if both saw the cluster reach a
 //! revision together and stay there.
 
-use super::Marks;
+use super::ValueHasher;
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::Facts;
+use crate::format::ObjectFacts;
 use crate::format::header::Moment;
-use crate::log::{Kept, LogRange, LogSource, LogView};
+use crate::log::{JournalEntry, JournalView, LogSource, ReadableLogRange};
 use crate::plan::cover::SegmentEntry;
-use crate::tail::{self, Erased};
+use crate::tail::{self, ErasedObjects};
 use std::cmp::Reverse;
 
 /// Two hosts received a revision simultaneously if their clocks show times at most this many
 /// milliseconds apart.
-const TOGETHER: i64 = 2000;
+const SIMULTANEOUS_MS: i64 = 2000;
 /// The minimum time that the simultaneous observations must span, in milliseconds.
-const APART: i64 = 2 * TOGETHER;
+const MIN_SPAN_MS: i64 = 2 * SIMULTANEOUS_MS;
 /// The maximum number of segments to compare, starting with the newest.
-const LOOKED_AT: usize = 16;
+const MAX_SEGMENTS_COMPARED: usize = 16;
 
 impl Archive {
     /// Whether this host observed the end of a timeline's log at the same time as its writer, so
@@ -30,28 +30,28 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`], [`Error::Journal`].
-    pub fn has_seen(&self, log: &LogView) -> Result<bool, Error> {
-        let erased = Erased::read(self)?;
-        let stock = self.stock(std::iter::once(log.timeline))?;
-        let mut segments = erased.living_log(&stock, log.timeline);
+    pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(log.timeline))?;
+        let mut segments = erased.live_segments(&inventory, log.timeline);
         segments.retain(|segment| !segment.is_redacted());
-        let mut span = rested_until(self, &segments, log)?.map(|until| (until, until));
+        let mut span = idle_until(self, &segments, log)?.map(|until| (until, until));
         segments.retain(|segment| !segment.is_empty());
         segments.sort_by_key(|segment| Reverse((segment.last, segment.first)));
-        segments.truncate(LOOKED_AT);
+        segments.truncate(MAX_SEGMENTS_COMPARED);
         for (segment, header) in segments.iter().zip(tail::headers(self, &segments)) {
             let facts = match header {
                 Ok(header) => header.facts,
-                Err(Error::Store(fault)) => return Err(fault.into()),
+                Err(Error::Store(error)) => return Err(error.into()),
                 Err(_) => break,
             };
-            let Some(pieces) = log.around(segment.first, segment.last) else { break };
-            if !is_same(pieces, segment, &facts)? {
+            let Some(pieces) = log.entries_covering(segment.first, segment.last) else { break };
+            if !matches_segment(pieces, segment, &facts)? {
                 return Ok(false);
             }
-            let (first, last) = span.unwrap_or((facts.state, facts.state));
-            let (first, last) = (first.min(facts.state), last.max(facts.state));
-            if last.0.saturating_sub(first.0) >= APART {
+            let (first, last) = span.unwrap_or((facts.state_at, facts.state_at));
+            let (first, last) = (first.min(facts.state_at), last.max(facts.state_at));
+            if last.0.saturating_sub(first.0) >= MIN_SPAN_MS {
                 // Do not compare earlier segments: after a restart, one host may have received them
                 // later than the other.
                 return Ok(true);
@@ -64,32 +64,38 @@ impl Archive {
 
 /// The time until which the cluster stayed at the last revision of these segments. `None` if this
 /// host saw a later revision before that time.
-fn rested_until(
+fn idle_until(
     archive: &Archive,
     segments: &[SegmentEntry],
-    log: &LogView,
+    log: &JournalView,
 ) -> Result<Option<Moment>, Error> {
     let last = segments.iter().filter(|it| !it.is_empty()).map(|it| it.last).max();
     let Some((last, next)) = last.zip(last.and_then(|last| last.later(1))) else { return Ok(None) };
-    let piece = log.around(next, next).and_then(<[Kept]>::first).or(log.next.as_ref());
-    let went_on = piece.map_or(Ok(None), |piece| piece.seen(next))?;
-    let until = tail::told_until(archive, segments, last);
-    Ok(until.filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= TOGETHER)))
+    let piece =
+        log.entries_covering(next, next).and_then(<[JournalEntry]>::first).or(log.next.as_ref());
+    let went_on = piece.map_or(Ok(None), |piece| piece.received_at(next))?;
+    let until = tail::last_current_time(archive, segments, last);
+    Ok(until
+        .filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= SIMULTANEOUS_MS)))
 }
 
 /// Whether journal cuts match a segment in cluster ID, time and record count, judging by its
 /// header.
-fn is_same(pieces: &[Kept], segment: &SegmentEntry, facts: &Facts) -> Result<bool, Error> {
+fn matches_segment(
+    pieces: &[JournalEntry],
+    segment: &SegmentEntry,
+    facts: &ObjectFacts,
+) -> Result<bool, Error> {
     let Some(last) = pieces.last() else { return Ok(false) };
-    let Some(at) = last.seen(segment.last)? else { return Ok(false) };
+    let Some(at) = last.received_at(segment.last)? else { return Ok(false) };
     // The terms may differ: one host may have cut before an election, and the other after.
-    let is_of_it = last.witness.cluster == facts.cluster;
-    if !is_of_it || (at.0 - facts.state.0).abs() > TOGETHER {
+    let is_of_it = last.source.cluster == facts.cluster;
+    if !is_of_it || (at.0 - facts.state_at.0).abs() > SIMULTANEOUS_MS {
         return Ok(false);
     }
-    let sources = pieces.iter().cloned().map(LogSource::Kept).collect();
-    let range = LogRange { first: segment.first, last: segment.last, sources };
-    let mut rows = range.rows(Marks::random()?);
+    let sources = pieces.iter().cloned().map(LogSource::Journal).collect();
+    let range = ReadableLogRange { first: segment.first, last: segment.last, sources };
+    let mut rows = range.into_rows(ValueHasher::random()?);
     while rows.next_row()?.is_some() {}
-    Ok(rows.found().records == facts.records)
+    Ok(rows.summary().records == facts.records)
 }

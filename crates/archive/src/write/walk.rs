@@ -1,12 +1,12 @@
 //! Walks a snapshot. Records are grouped into blocks by destination, and the other buckets are
 //! collected in the frame.
 
-use super::pack::ToWork;
+use super::pack::BlockJob;
 use crate::error::Error;
-use crate::format::block::{self, Packing};
+use crate::format::block::{self, BlockSettings};
 use crate::frame::{self, Frame};
-use crate::plan::reuse::{Route, To};
-use crate::write::Progress;
+use crate::plan::reuse::{Route, RouteTarget};
+use crate::write::WriteProgress;
 use rekindle_bolt::{Damage, Pair, Part, ReadAt, Visit};
 use rekindle_etcd::{
     Backend, Ended, HashKvHasher, HashRequest, KeyCount, RecordDamage, RecordFault, RecordKey,
@@ -16,9 +16,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 
 /// The visitor that walks a snapshot.
-pub(super) struct Walk<'a> {
-    to_work: &'a SyncSender<ToWork>,
-    progress: &'a Progress<'a>,
+pub(super) struct SnapshotWalker<'a> {
+    jobs: &'a SyncSender<BlockJob>,
+    progress: &'a WriteProgress<'a>,
     routes: &'a [Route],
     /// The index of the route of the block being filled.
     route: usize,
@@ -28,32 +28,32 @@ pub(super) struct Walk<'a> {
     hasher: Option<HashKvHasher>,
     /// The snapshot's last record.
     last: Option<RecordKey>,
-    pub(super) small: Small,
+    pub(super) totals: WalkTotals,
 }
 
 /// The status and HashKV of a completely walked snapshot.
-pub(super) struct Walked {
+pub(super) struct WalkResult {
     pub status: Status,
     pub hash: u32,
 }
 
 /// The frame and other totals collected during a walk.
 #[derive(Default)]
-pub(super) struct Small {
+pub(super) struct WalkTotals {
     pub(super) frame: Frame,
-    pub(super) kubernetes: bool,
+    pub(super) is_kubernetes: bool,
     /// The uncompressed size of the record blocks in bytes.
     pub(super) record_bytes: u64,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> SnapshotWalker<'a> {
     pub(super) fn new(
-        to_work: &'a SyncSender<ToWork>,
+        to_work: &'a SyncSender<BlockJob>,
         routes: &'a [Route],
-        progress: &'a Progress<'a>,
+        progress: &'a WriteProgress<'a>,
     ) -> Self {
         Self {
-            to_work,
+            jobs: to_work,
             progress,
             routes,
             route: 0,
@@ -62,91 +62,95 @@ impl<'a> Walk<'a> {
             bucket: Vec::new(),
             hasher: None,
             last: None,
-            small: Small::default(),
+            totals: WalkTotals::default(),
         }
     }
 
     /// Walks the whole snapshot, and computes its status and HashKV in the same pass.
-    pub(super) fn run<S: ReadAt>(&mut self, backend: &Backend<S>) -> Result<Walked, Error> {
+    pub(super) fn run<S: ReadAt>(&mut self, backend: &Backend<S>) -> Result<WalkResult, Error> {
         let facts = backend.facts()?;
         self.hasher = Some(HashKvHasher::new(&HashRequest::default(), &facts)?);
         self.last = facts.last_record;
         // Estimating the key count keeps memory use constant.
         let status = backend.status_along(KeyCount::Reckoned, self);
         let status = status.map_err(|ended| match ended {
-            Ended::Status(error) => Error::Source(error),
+            Ended::Status(error) => Error::InvalidSnapshot(error),
             Ended::Along(error) => error,
         })?;
-        self.hand_over()?;
+        self.submit_block()?;
         let hash = self.hasher.take().ok_or(Error::Panicked)?.finish().hash;
-        Ok(Walked { status, hash })
+        Ok(WalkResult { status, hash })
     }
 
-    fn record(&mut self, pair: Pair<'_>) -> Result<(), Error> {
+    fn add_record(&mut self, pair: Pair<'_>) -> Result<(), Error> {
         let (key, kv) =
-            read_record(pair).map_err(|fault| rekindle_etcd::Error::from(damage(pair, fault)))?;
-        self.small.kubernetes |= schema::is_kubernetes_record(&kv);
+            read_record(pair).map_err(|error| rekindle_etcd::Error::from(damage(pair, error)))?;
+        self.totals.is_kubernetes |= schema::is_kubernetes_record(&kv);
         if let Some(hasher) = &mut self.hasher {
             // No record is later than the last revision, so the hasher accepts all of them.
             let _ = hasher.add(pair)?;
         }
         let bytes = (pair.key.len() + pair.value.len()) as u64;
-        self.progress.walked.fetch_add(bytes, Ordering::Relaxed);
-        self.go_on_to(key)?;
-        if self.block.is_full_before(pair.value.len(), Packing::QUICK) && self.may_end_before(key) {
-            self.hand_over()?;
+        self.progress.bytes_done.fetch_add(bytes, Ordering::Relaxed);
+        self.advance_route(key)?;
+        if self.block.is_full_before(pair.value.len(), BlockSettings::FAST)
+            && self.may_end_before(key)
+        {
+            self.submit_block()?;
         }
         let added = self.block.add(key, pair.value, kv.key);
-        added.map_err(|fault| Error::Record { record: key.to_string(), fault })?;
+        added.map_err(|error| Error::Record { record: key.to_string(), fault: error })?;
         if Some(key) == self.last {
-            self.small.frame.set_last_record(pair.key, pair.value);
+            self.totals.frame.set_last_record(pair.key, pair.value);
         }
         Ok(())
     }
 
     /// Advances to the route of this record, and sends off the block of the previous route.
-    fn go_on_to(&mut self, key: RecordKey) -> Result<(), Error> {
-        let is_behind = |route: &Route| route.last.is_some_and(|last| last < key);
-        if self.routes.get(self.route).is_some_and(is_behind) {
-            self.hand_over()?;
+    fn advance_route(&mut self, key: RecordKey) -> Result<(), Error> {
+        let is_after = |route: &Route| route.last.is_some_and(|last| last < key);
+        if self.routes.get(self.route).is_some_and(is_after) {
+            self.submit_block()?;
             let rest = self.routes.get(self.route..).unwrap_or_default();
-            self.route += rest.iter().take_while(|route| is_behind(route)).count();
+            self.route += rest.iter().take_while(|route| is_after(route)).count();
         }
         Ok(())
     }
 
-    fn to(&self) -> To {
-        self.routes.get(self.route).map_or(To::Pack, |route| route.to)
+    fn target(&self) -> RouteTarget {
+        self.routes.get(self.route).map_or(RouteTarget::Pack, |route| route.target)
     }
 
     /// Whether a block may end before this record. Blocks of a segment never split a revision.
     fn may_end_before(&self, key: RecordKey) -> bool {
-        self.to() != To::Log || self.block.last().is_none_or(|last| last.revision < key.revision)
+        self.target() != RouteTarget::Log
+            || self.block.last().is_none_or(|last| last.revision < key.revision)
     }
 
-    fn hand_over(&mut self) -> Result<(), Error> {
+    fn submit_block(&mut self) -> Result<(), Error> {
         if self.progress.stop.load(Ordering::Relaxed) {
-            return Err(Error::Stopped);
+            return Err(Error::Interrupted);
         }
         let Some(block) = self.block.take() else { return Ok(()) };
-        self.small.record_bytes += block.bytes();
-        let work = ToWork { number: self.blocks, route: self.route, to: self.to(), block };
+        self.totals.record_bytes += block.bytes();
+        let work =
+            BlockJob { number: self.blocks, route: self.route, target: self.target(), block };
         self.blocks += 1;
         // The receiver exits only on failure, and its error is collected when its thread is joined.
-        self.to_work.send(work).map_err(|_| Error::Stopped)
+        self.jobs.send(work).map_err(|_| Error::Interrupted)
     }
 }
 
-fn damage(pair: Pair<'_>, fault: RecordFault) -> RecordDamage {
-    RecordDamage { key: pair.key.to_vec(), fault }
+fn damage(pair: Pair<'_>, error: RecordFault) -> RecordDamage {
+    RecordDamage { key: pair.key.to_vec(), fault: error }
 }
 
-impl Visit for Walk<'_> {
+impl Visit for SnapshotWalker<'_> {
     type Stop = Error;
 
     fn bucket(&mut self, name: &[u8]) -> Result<(), Error> {
         self.bucket = name.to_vec();
-        self.small.frame.bucket(name);
+        self.totals.frame.ensure_bucket(name);
         Ok(())
     }
 
@@ -155,12 +159,12 @@ impl Visit for Walk<'_> {
             return Err(rekindle_etcd::Error::from(damage(pair, RecordFault::Bucket)).into());
         }
         if self.bucket == schema::KEY {
-            return self.record(pair);
+            return self.add_record(pair);
         }
-        self.small.frame.add(&self.bucket, pair)
+        self.totals.frame.add(&self.bucket, pair)
     }
 
     fn damage(&mut self, part: Part, damage: &Damage) -> Result<(), Error> {
-        frame::refuse(part, damage)
+        frame::reject_corruption(part, damage)
     }
 }

@@ -7,14 +7,14 @@ use crate::keyspaces::{
 use crate::{CANARY, HOUR, check_sound, is_anywhere, names, plan_points, prune, some_history};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, ForgetPlan, ForgetRequest, Forgotten, GRACE, Policy, PruneRequest, Pruned,
-    VerifyProgress, plan_forget, plan_prune, read_base,
+    Archive, ForgetPlan, ForgetRequest, GRACE_PERIOD_MS, KeySelector, PruneRequest, PruneSummary,
+    RetentionPolicy, VerifyProgress, plan_forget, plan_prune, read_base,
 };
 use rekindle_etcd::Revision;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// One who is killed when he has created the new base: the old one is there still. Their names.
-fn cut_off(archive: &Archive, what: &Forgotten) -> (String, String) {
+fn cut_off(archive: &Archive, what: &KeySelector) -> (String, String) {
     let old = names(archive, ".base").remove(0);
     let bytes = archive.store().read(&old, 1 << 20).unwrap();
     forget(archive, what, &now).unwrap();
@@ -56,16 +56,16 @@ fn records(archive: &Archive) -> Vec<usize> {
     bases.iter().map(|it| read_back(archive, it).unwrap().len()).collect()
 }
 
-fn prune_after(archive: &Archive, grace: i64) -> Pruned {
-    let policy = Policy { last: 1, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace, now: now_is() };
-    plan_prune(archive, &request).unwrap().carry_out(archive).unwrap()
+fn prune_after(archive: &Archive, grace: i64) -> PruneSummary {
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: grace, now: now_is() };
+    plan_prune(archive, &request).unwrap().execute(archive).unwrap()
 }
 
 /// What one who was cut off had made once took the place of the base: more was gone than was to go.
 #[test]
-fn no_more_goes_than_the_plan_says() {
-    let key = |key: &str, to| Forgotten { key: key.into(), prefix: false, to };
+fn deletes_no_more_than_planned() {
+    let key = |key: &str, to| KeySelector { key: key.into(), is_prefix: false, max_revision: to };
     for (what, planned, left) in [
         (key("/secret/4", None), (11, 1, 1), 18),
         (key("/secret/x", Revision::new(5)), (11, 4, 0), 15),
@@ -84,16 +84,17 @@ fn no_more_goes_than_the_plan_says() {
 /// Two have made of one base what each was to erase, and each base was once taken for what stands for
 /// the other: none was left.
 #[test]
-fn two_bases_do_not_stand_for_each_other() {
+fn two_bases_do_not_replace_each_other() {
     let saving = of_two();
     let archive = &saving.archive;
     assert_eq!(records(archive), [2, 2]);
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let whats = [all_of("/a"), all_of("/b")];
-    let requests = whats.each_ref().map(|what| ForgetRequest { what, now: &now, progress });
+    let requests =
+        whats.each_ref().map(|what| ForgetRequest { selector: what, now: &now, progress });
     let plans: [ForgetPlan; 2] = requests.each_ref().map(|it| plan_forget(archive, it).unwrap());
     for (plan, request) in plans.into_iter().zip(&requests) {
-        plan.carry_out(archive, request).unwrap();
+        plan.execute(archive, request).unwrap();
     }
     check_sound(archive);
     assert!(records(archive).iter().all(|records| *records == 1), "{:?}", records(archive));
@@ -103,7 +104,7 @@ fn two_bases_do_not_stand_for_each_other() {
 
 /// The whole base once went for one whose pack was gone.
 #[test]
-fn what_is_not_whole_stands_for_nothing() {
+fn incomplete_base_is_not_a_replacement() {
     let saving = saved(1);
     let before = names(&saving.archive, ".pack");
     cut_off(&saving.archive, &all_of("/secret/"));
@@ -118,24 +119,24 @@ fn what_is_not_whole_stands_for_nothing() {
 /// Whoever was slow may take his base away again as long as the grace is not over: until then no prune
 /// takes the other one that is the same.
 #[test]
-fn one_of_two_that_are_the_same_goes_later() {
+fn duplicate_base_is_pruned_later() {
     let saving = saved(3);
     cut_off(&saving.archive, &all_of("/secret/"));
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
     assert_eq!(records(&saving.archive), [1, 1]);
-    assert_eq!(prune_after(&saving.archive, GRACE).bases, 0);
+    assert_eq!(prune_after(&saving.archive, GRACE_PERIOD_MS).bases, 0);
     // By our own clock the grace is over, and by the store's, which is the machine's here, it is not.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let minutes = |count: i64| count * 60_000;
     let request = PruneRequest {
-        policy: Policy { last: 1, ..Policy::default() },
-        bases_max: 10,
-        grace: minutes(30),
+        policy: RetentionPolicy { last: 1, ..RetentionPolicy::default() },
+        max_deletions: 10,
+        grace_ms: minutes(30),
         now: Moment(i64::try_from(now.as_millis()).unwrap() + minutes(45)),
     };
     let plan = plan_prune(&saving.archive, &request).unwrap();
-    assert_eq!(plan.going().count(), 1);
-    assert_eq!(plan.carry_out(&saving.archive).unwrap().bases, 0);
+    assert_eq!(plan.bases_to_delete().count(), 1);
+    assert_eq!(plan.execute(&saving.archive).unwrap().bases, 0);
     assert_eq!(prune_after(&saving.archive, 0).bases, 1);
     assert_eq!(records(&saving.archive), [1]);
     check_sound(&saving.archive);
@@ -143,7 +144,7 @@ fn one_of_two_that_are_the_same_goes_later() {
 
 /// Bases of the same moment, as long, of as many records and keys; but not the same.
 #[test]
-fn what_only_looks_the_same_stays() {
+fn base_with_equal_header_but_other_data_is_kept() {
     let saving = of_two();
     assert_eq!(prune_after(&saving.archive, 0).bases, 0);
     assert_eq!(records(&saving.archive), [2, 2]);
@@ -152,7 +153,7 @@ fn what_only_looks_the_same_stays() {
 /// A save that was slow needs one object of a mark. Once that mark was written anew without what made it
 /// one of erased data, and the kept log kept these.
 #[test]
-fn marks_of_erased_data_stay_what_they_are() {
+fn erasure_marks_keep_their_flag() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     let key = |n: u64| format!("/key/{n}");
@@ -169,12 +170,16 @@ fn marks_of_erased_data_stay_what_they_are() {
         forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
     });
     late.unwrap();
-    let policy = Policy { log: Some(30 * 24 * HOUR), last: 1, ..Policy::default() };
+    let policy = RetentionPolicy {
+        pitr_window: Some(30 * 24 * HOUR),
+        last: 1,
+        ..RetentionPolicy::default()
+    };
     for _ in 0..3 {
         advance(25 * HOUR);
         let request =
-            PruneRequest { policy: policy.clone(), bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&saving.archive, &request).unwrap().carry_out(&saving.archive).unwrap();
+            PruneRequest { policy: policy.clone(), max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&saving.archive, &request).unwrap().execute(&saving.archive).unwrap();
     }
     assert!(!is_anywhere(&saving.archive, CANARY.as_bytes()), "three days later it is in the log");
     check_sound(&saving.archive);
@@ -182,7 +187,7 @@ fn marks_of_erased_data_stay_what_they_are() {
 
 /// What was erased from a base is counted, however often.
 #[test]
-fn what_was_erased_adds_up() {
+fn erased_counts_accumulate() {
     let saving = Saving::new();
     let (_, points) = some_history(&saving);
     let prefixes = ["/key/1", "/secretly", "/secret/"];
@@ -202,7 +207,7 @@ fn what_was_erased_adds_up() {
 /// What was written for one restore point serves the next one, but not for ever: a prune that knows of no base that names it
 /// may have begun to take it away.
 #[test]
-fn who_takes_hours_for_a_restore_point_writes_anew_for_the_next() {
+fn slow_erasure_does_not_reuse_old_packs() {
     let packs = |pause: i64| {
         let saving = Saving::new();
         let mut keyspace = Keyspace::new();

@@ -9,9 +9,9 @@ use keyspaces::{
     Keyspace, Pairs, Saving, advance, all_of, forget, forget_in, now, now_is, read_back, verdict,
 };
 use rekindle_archive::{
-    Archive, Comparison, ForgetRequest, Forgot, Forgotten, GRACE, Identity, Level, Policy,
-    Protection, PruneRequest, Sealing, Store, Transfer, VerifyProgress, VerifyRequest, Word,
-    plan_forget, plan_prune, read_base,
+    Archive, BaseComparison, EncryptionMode, FindingKind, ForgetRequest, ForgetSummary,
+    GRACE_PERIOD_MS, Identity, KeySelector, Protection, PruneRequest, RetentionPolicy, Store,
+    Transfer, VerificationLevel, VerifyProgress, VerifyRequest, plan_forget, plan_prune, read_base,
 };
 use rekindle_etcd::{KeyValue, Revision};
 use std::collections::BTreeMap;
@@ -58,24 +58,29 @@ fn check_points(archive: &Archive, points: &BTreeMap<i64, Pairs>, forgotten: &st
         };
         let erased = whole.iter().filter(is_erased).count() as u64;
         assert_eq!(read_base(archive, entry).unwrap().erased, erased);
-        assert_eq!(facts.erased, erased > 0);
+        assert_eq!(facts.has_erased, erased > 0);
         assert_eq!(facts.records, want.len() as u64);
         let bytes: usize = want.iter().map(|(_, value)| value.len()).sum();
         assert!(facts.logical_bytes >= bytes as u64);
     }
     let verdict = verdict(archive, now_is()).unwrap();
-    let harmless = |word: &Word| matches!(word, Word::Uploading | Word::Orphan);
-    assert!(verdict.findings.iter().all(|it| harmless(&it.word)), "{:?}", verdict.findings);
-    let proven = |level: &Option<Level>| *level == Some(Level::Proven);
+    let harmless =
+        |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
+    assert!(verdict.findings.iter().all(|it| harmless(&it.kind)), "{:?}", verdict.findings);
+    let proven =
+        |level: &Option<VerificationLevel>| *level == Some(VerificationLevel::HashVerified);
     assert!(verdict.points.iter().all(|point| proven(&point.level)), "{:?}", verdict.points);
 }
 
 /// Lets everything go that nobody needs.
 fn prune(archive: &Archive) {
-    let policy = Policy { last: 1000, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 1000, grace: 0, now: now_is() };
+    let policy = RetentionPolicy { last: 1000, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 1000, grace_ms: 0, now: now_is() };
     for _ in 0..2 {
-        assert_eq!(plan_prune(archive, &request).unwrap().carry_out(archive).unwrap().held, []);
+        assert_eq!(
+            plan_prune(archive, &request).unwrap().execute(archive).unwrap().undeletable,
+            []
+        );
     }
 }
 
@@ -87,9 +92,10 @@ fn is_anywhere(archive: &Archive, bytes: &[u8]) -> bool {
     objects.any(|object| object.windows(bytes.len()).any(|window| window == bytes))
 }
 
-fn plan_points(archive: &Archive, what: &Forgotten) -> Vec<(i64, u64, u64)> {
+fn plan_points(archive: &Archive, what: &KeySelector) -> Vec<(i64, u64, u64)> {
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let plan = plan_forget(archive, &ForgetRequest { what, now: &now, progress }).unwrap();
+    let plan =
+        plan_forget(archive, &ForgetRequest { selector: what, now: &now, progress }).unwrap();
     let point = |it: &rekindle_archive::ForgetPoint| {
         (it.entry.header.facts.last.get(), it.records, it.keys)
     };
@@ -97,13 +103,13 @@ fn plan_points(archive: &Archive, what: &Forgotten) -> Vec<(i64, u64, u64)> {
 }
 
 #[test]
-fn what_is_forgotten_is_gone_everywhere() {
+fn erased_records_are_removed_everywhere() {
     let saving = Saving::new();
     let (mut keyspace, points) = some_history(&saving);
     assert!(is_anywhere(&saving.archive, CANARY.as_bytes()), "the test sees what is there");
     let what = all_of("/secret/");
     let done = forget(&saving.archive, &what, &now).unwrap();
-    assert_eq!((done.bases, done.held.len()), (9, 0));
+    assert_eq!((done.bases, done.undeletable.len()), (9, 0));
     assert!(done.packs > 0 && done.marked > 4, "{done:?}");
     check_points(&saving.archive, &points, "/secret/");
     assert!(is_anywhere(&saving.archive, CANARY.as_bytes()), "until the grace is over");
@@ -114,12 +120,12 @@ fn what_is_forgotten_is_gone_everywhere() {
 
     // Once more there is nothing to do.
     assert_eq!(plan_points(&saving.archive, &what), []);
-    assert_eq!(forget(&saving.archive, &what, &now).unwrap(), Forgot::default());
+    assert_eq!(forget(&saving.archive, &what, &now).unwrap(), ForgetSummary::default());
 
     // The host's table is of a base that is gone. What the cluster still has comes back with the next.
     keyspace.write(&[("/late", false)], 10);
     let full = saving.save(&keyspace);
-    assert!(matches!(full.comparison, Comparison::Unknown { .. }), "{:?}", full.comparison);
+    assert!(matches!(full.comparison, BaseComparison::Unknown { .. }), "{:?}", full.comparison);
     assert!(saving.read(&full) == keyspace.pairs());
     keyspace.write(&[("/later", false)], 10);
     saving.save_agrees(&keyspace);
@@ -128,7 +134,7 @@ fn what_is_forgotten_is_gone_everywhere() {
 
 /// Of a cluster that was restored with a raised revision nothing could be erased, for there is an empty record in it.
 #[test]
-fn what_a_restore_has_raised_the_revision_with_stays() {
+fn revision_bump_record_is_kept() {
     let saving = Saving::new();
     let (mut keyspace, mut points) = (Keyspace::new(), BTreeMap::new());
     keyspace.write(&[("/key", false), (CANARY, false)], 50);
@@ -145,7 +151,7 @@ fn what_a_restore_has_raised_the_revision_with_stays() {
 
 /// One thing after another, and what is left of the first is not brought back by the second.
 #[test]
-fn forgetting_again() {
+fn repeated_erasure() {
     let saving = Saving::new();
     let (_, mut points) = some_history(&saving);
     for (prefix, objects) in [("/key/1", true), ("/secretly", true), ("/nothing", false)] {
@@ -165,7 +171,7 @@ fn forgetting_again() {
 
 /// Old versions of a key may go, and the one that is in use stay.
 #[test]
-fn versions_up_to_a_revision() {
+fn erases_versions_up_to_a_revision() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     for value in 0..4 {
@@ -175,7 +181,7 @@ fn versions_up_to_a_revision() {
     }
     // Revisions 2 to 5, one a base.
     let to = Revision::new(3);
-    let what = Forgotten { key: b"/password".to_vec(), prefix: false, to };
+    let what = KeySelector { key: b"/password".to_vec(), is_prefix: false, max_revision: to };
     assert_eq!(plan_points(&saving.archive, &what), [(2, 1, 1), (3, 2, 1), (4, 2, 0), (5, 2, 0)]);
     forget(&saving.archive, &what, &now).unwrap();
     let keys = |pairs: Pairs| -> Vec<(Vec<u8>, i64)> {
@@ -212,7 +218,7 @@ fn the_last_record_keeps_its_revision() {
 
 /// All of it.
 #[test]
-fn nothing_is_left_but_the_last_record() {
+fn erasing_all_keys_leaves_only_the_last_record() {
     let saving = Saving::new();
     let (_, points) = some_history(&saving);
     forget(&saving.archive, &all_of("/"), &now).unwrap();
@@ -221,7 +227,7 @@ fn nothing_is_left_but_the_last_record() {
 }
 
 #[test]
-fn somebody_saves_meanwhile() {
+fn erases_from_concurrently_saved_base() {
     let saving = Saving::new();
     let (mut keyspace, _) = some_history(&saving);
     keyspace.write(&[("/late", false)], 10);
@@ -240,9 +246,12 @@ fn somebody_saves_meanwhile() {
 }
 
 #[test]
-fn what_is_sealed_is_forgotten_by_its_owners() {
+fn recipients_can_erase_from_encrypted_archive() {
     let owner = Identity::generate();
-    let protection = Protection { sealing: Sealing::To(vec![owner.public()]), signers: Vec::new() };
+    let protection = Protection {
+        encryption: EncryptionMode::Recipients(vec![owner.public()]),
+        signers: Vec::new(),
+    };
     let archive = Archive::init(Store::memory().unwrap(), now_is(), &protection).unwrap();
     let mut saving = Saving::new();
     saving.archive = archive;
@@ -251,9 +260,9 @@ fn what_is_sealed_is_forgotten_by_its_owners() {
     saving.save(&keyspace);
     let what = all_of("/secret/");
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let request = ForgetRequest { what: &what, now: &now, progress };
+    let request = ForgetRequest { selector: &what, now: &now, progress };
     let refused = plan_forget(&saving.archive, &request).unwrap_err();
-    assert!(matches!(refused, rekindle_archive::Error::Closed { .. }), "{refused}");
+    assert!(matches!(refused, rekindle_archive::Error::KeyUnavailable { .. }), "{refused}");
     let archive = saving.archive.clone().with_identities(&[owner]).unwrap();
     forget(&archive, &what, &now).unwrap();
     check_points(&archive, &BTreeMap::from([(2, keyspace.pairs())]), "/secret/");
@@ -261,27 +270,27 @@ fn what_is_sealed_is_forgotten_by_its_owners() {
 
 /// A copy that comes every night does not bring back what was erased in the place of the copy.
 #[test]
-fn a_copy_does_not_bring_back_what_was_forgotten() {
+fn copy_does_not_reintroduce_erased_records() {
     let saving = Saving::new();
     let (mut keyspace, _) = some_history(&saving);
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let copied = saving.archive.begin_copy(Store::memory().unwrap()).unwrap();
+    let copied = saving.archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
     let copy = || {
-        let request = VerifyRequest { level: Level::Listed, only: None, now: now_is() };
+        let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() };
         let transfer = Transfer::copy(&saving.archive, copied.store(), &request).unwrap();
         transfer.run(progress).unwrap()
     };
-    assert_eq!(copy().left, []);
+    assert_eq!(copy().skipped, []);
     forget(&copied, &all_of("/secret/"), &now).unwrap();
     prune(&copied);
-    let left = copy().left;
+    let left = copy().skipped;
     assert_eq!(left.len(), 9, "{left:?}");
     assert!(left.iter().all(|it| it.reason.contains("erase them from the source")), "{left:?}");
     assert!(!is_anywhere(&copied, CANARY.as_bytes()));
     // What is new comes over, if it has none of it.
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
     // Once it was asked for on and on, though it was erased in both.
-    assert_eq!(copy().left, []);
+    assert_eq!(copy().skipped, []);
     keyspace.records.retain(|_, (name, _)| !name.starts_with("/secret/"));
     keyspace.write(&[("/new", false)], 10);
     saving.save(&keyspace);
@@ -299,14 +308,17 @@ fn names(archive: &Archive, end: &str) -> Vec<String> {
 
 fn check_sound(archive: &Archive) {
     let verdict = verdict(archive, now_is()).unwrap();
-    assert!(verdict.points.iter().all(|it| it.level == Some(Level::Proven)), "{verdict:?}");
-    assert!(!verdict.has(Word::Lost), "{verdict:?}");
+    assert!(
+        verdict.points.iter().all(|it| it.level == Some(VerificationLevel::HashVerified)),
+        "{verdict:?}"
+    );
+    assert!(!verdict.has(FindingKind::Lost), "{verdict:?}");
 }
 
 /// Two hosts: a segment of one reaches over those of the other, and a base that takes none of the
 /// secret takes part of that segment.
 #[test]
-fn segments_that_reach_over_others() {
+fn erases_from_overlapping_segments() {
     let (saving, other) = (Saving::new(), keyspaces::a_spool());
     let mut keyspace = Keyspace::new();
     keyspace.write(&[("/key", false)], 50);
@@ -327,17 +339,20 @@ fn segments_that_reach_over_others() {
     saving.save(&keyspace);
     advance(HOUR);
     let done = forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
-    assert!(done.held.is_empty());
+    assert!(done.undeletable.is_empty());
     check_sound(&saving.archive);
     prune(&saving.archive);
     check_sound(&saving.archive);
     assert!(!is_anywhere(&saving.archive, CANARY.as_bytes()));
-    assert_eq!(forget(&saving.archive, &all_of("/secret/"), &now).unwrap(), Forgot::default());
+    assert_eq!(
+        forget(&saving.archive, &all_of("/secret/"), &now).unwrap(),
+        ForgetSummary::default()
+    );
 }
 
 /// A range of the log in several segments, and the secret at both ends of each.
 #[test]
-fn a_range_of_several_segments() {
+fn erases_from_range_of_several_segments() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     keyspace.write(&[("/key", false)], 50);
@@ -374,7 +389,7 @@ fn a_range_of_several_segments() {
 
 /// Whoever came too late needs what was marked; it waits for its whole grace again.
 #[test]
-fn marks_begin_anew_when_somebody_needed_what_they_name() {
+fn grace_period_restarts_when_marked_object_was_reused() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     (0..20).for_each(|n| keyspace.write(&[(&*format!("/key/{n}"), false), (CANARY, false)], 100));
@@ -390,8 +405,9 @@ fn marks_begin_anew_when_somebody_needed_what_they_name() {
     assert!(saving.read(&late.unwrap()) == keyspace.pairs());
     forget(&saving.archive, &what, &now).unwrap();
     advance(2 * HOUR);
-    let policy = Policy { last: 1000, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 1000, grace: GRACE, now: now_is() };
+    let policy = RetentionPolicy { last: 1000, ..RetentionPolicy::default() };
+    let request =
+        PruneRequest { policy, max_deletions: 1000, grace_ms: GRACE_PERIOD_MS, now: now_is() };
     let plan = plan_prune(&saving.archive, &request).unwrap();
     assert_eq!(plan.collected, [], "two hours after a base needed it");
     advance(23 * HOUR);
@@ -401,7 +417,7 @@ fn marks_begin_anew_when_somebody_needed_what_they_name() {
 
 /// What a prune has still to take has it, too, and so has what a killed save has left.
 #[test]
-fn what_no_base_needs_is_looked_through() {
+fn unreferenced_objects_are_searched() {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     (0..20).for_each(|n| keyspace.write(&[(&*format!("/key/{n}"), false), (CANARY, false)], 100));
@@ -412,9 +428,10 @@ fn what_no_base_needs_is_looked_through() {
     saving.try_save(&other, None).unwrap();
     // Until then the history that was left has its last one.
     advance(8 * 24 * HOUR);
-    let policy = Policy { last: 1, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 1000, grace: GRACE, now: now_is() };
-    plan_prune(&saving.archive, &request).unwrap().carry_out(&saving.archive).unwrap();
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request =
+        PruneRequest { policy, max_deletions: 1000, grace_ms: GRACE_PERIOD_MS, now: now_is() };
+    plan_prune(&saving.archive, &request).unwrap().execute(&saving.archive).unwrap();
     let truncated = names(&saving.archive, ".pack")[0].replace(".pack", "0.pack");
     saving.archive.store().create(&truncated, b"rekindle".to_vec()).unwrap();
     let done = forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
@@ -426,8 +443,8 @@ fn what_no_base_needs_is_looked_through() {
 
 /// A base whose HashKV is not that of its records does not become a good one.
 #[test]
-fn what_was_wrong_is_not_made_to_seem_right() {
-    use rekindle_archive::format::{Domain, header};
+fn erasure_does_not_mask_corruption() {
+    use rekindle_archive::format::{DigestDomain, header};
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     keyspace.write(&[("/key", false), (CANARY, false)], 50);
@@ -438,7 +455,7 @@ fn what_was_wrong_is_not_made_to_seem_right() {
     base.hash ^= 1;
     let (facts, generation) = (&entry.header.facts, entry.header.generation);
     let body = [&facts.digest(0, generation)[..], &base.encode().unwrap()].concat();
-    let digest = Domain::Body.digest(&[&body]);
+    let digest = DigestDomain::Body.digest(&[&body]);
     let mut bytes = header::encode(facts, 0, generation, body.len() as u64, &digest);
     bytes.extend_from_slice(&body);
     saving.archive.store().remove(&entry.name).unwrap();
@@ -446,12 +463,12 @@ fn what_was_wrong_is_not_made_to_seem_right() {
     let refused = forget(&saving.archive, &all_of("/secret/"), &now).unwrap_err();
     assert!(refused.to_string().contains(&entry.name), "{refused}");
     assert_eq!(names(&saving.archive, ".base"), [entry.name]);
-    assert!(verdict(&saving.archive, now_is()).unwrap().has(Word::Lost));
+    assert!(verdict(&saving.archive, now_is()).unwrap().has(FindingKind::Lost));
 }
 
 /// Two at once: none of what either was to erase is left, and nothing else is gone.
 #[test]
-fn two_who_forget_at_once() {
+fn concurrent_erasures() {
     let saving = Saving::new();
     let (_, points) = some_history(&saving);
     let calls = std::cell::Cell::new(0);
@@ -483,7 +500,7 @@ fn two_who_forget_at_once() {
 /// One who erases has made another base of it, and has still to remove the old one: a prune that keeps
 /// one base must not keep the old one and remove the other.
 #[test]
-fn a_prune_keeps_what_stands_for_another() {
+fn prune_keeps_replacement_base() {
     // In one case only the last record is erased, which stays in its place.
     for prefix in ["/secret/2", "/secret/4"] {
         let saving = Saving::new();
@@ -497,9 +514,14 @@ fn a_prune_keeps_what_stands_for_another() {
         let erased = names(&saving.archive, ".base");
         store.create(&old, bytes.to_vec()).unwrap();
         let prune = |archive: &Archive| {
-            let policy = Policy { last: 1, ..Policy::default() };
-            let request = PruneRequest { policy, bases_max: 10, grace: GRACE, now: now_is() };
-            plan_prune(archive, &request).unwrap().carry_out(archive).unwrap().bases
+            let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+            let request = PruneRequest {
+                policy,
+                max_deletions: 10,
+                grace_ms: GRACE_PERIOD_MS,
+                now: now_is(),
+            };
+            plan_prune(archive, &request).unwrap().execute(archive).unwrap().bases
         };
         // Nor may it remove the old one: then whoever erases takes the new one away again.
         assert_eq!(prune(&saving.archive), 0);
@@ -517,9 +539,9 @@ fn a_prune_keeps_what_stands_for_another() {
 /// One key in several blocks of a pack, old versions of it beside those that stay; and where it was, no
 /// filter knows it any more.
 #[test]
-fn some_versions_in_a_pack_of_several_blocks() {
-    use rekindle_archive::format::filter::{KeyHash, may_hold};
-    use rekindle_archive::format::{DIGEST, Header, run::Run};
+fn erases_some_versions_in_multi_block_pack() {
+    use rekindle_archive::format::filter::{KeyHash, may_contain};
+    use rekindle_archive::format::{DIGEST_LEN, Header, run::RunIndex};
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
     for n in 0..12 {
@@ -529,8 +551,12 @@ fn some_versions_in_a_pack_of_several_blocks() {
     saving.save(&keyspace);
     let mut want = keyspace.pairs();
     let to = Revision::new(8);
-    forget(&saving.archive, &Forgotten { key: b"/password".to_vec(), prefix: false, to }, &now)
-        .unwrap();
+    forget(
+        &saving.archive,
+        &KeySelector { key: b"/password".to_vec(), is_prefix: false, max_revision: to },
+        &now,
+    )
+    .unwrap();
     want.retain(|(_, value)| {
         let kv = KeyValue::parse(value).unwrap();
         kv.key != b"/password" || kv.mod_revision > 8
@@ -542,11 +568,11 @@ fn some_versions_in_a_pack_of_several_blocks() {
     let name = names(&saving.archive, ".pack").remove(0);
     let bytes = saving.archive.store().read(&name, 64 << 20).unwrap();
     let header = Header::parse(&bytes).unwrap();
-    let content = &header.body(&bytes).unwrap()[DIGEST..];
-    let run = Run::parse(content, &header.facts).unwrap();
-    let last = |entry: &rekindle_archive::format::block::Entry| entry.last.revision.get();
-    let holds = |entry: &rekindle_archive::format::block::Entry| {
-        may_hold(&entry.filter, KeyHash::of(b"/password"))
+    let content = &header.body(&bytes).unwrap()[DIGEST_LEN..];
+    let run = RunIndex::parse(content, &header.facts).unwrap();
+    let last = |entry: &rekindle_archive::format::block::BlockEntry| entry.last.revision.get();
+    let holds = |entry: &rekindle_archive::format::block::BlockEntry| {
+        may_contain(&entry.filter, KeyHash::of(b"/password"))
     };
     let blocks: Vec<_> = run.blocks().map(|(_, entry)| (last(entry), holds(entry))).collect();
     assert!(blocks.len() > 4, "{blocks:?}");

@@ -4,12 +4,13 @@
 use crate::keyspaces::{Keyspace, Saving, advance, all_of, forget, now, now_is};
 use crate::{HOUR, names};
 use rekindle_archive::{
-    Archive, Error, Forgotten, Identity, Policy, Protection, PruneRequest, RekeyRequest, Sealing,
-    Signer, SigningKey, Store, plan_prune,
+    Archive, EncryptionMode, Error, Identity, KeySelector, Protection, PruneRequest, RekeyRequest,
+    RetentionPolicy, Signer, SigningKey, Store, plan_prune,
 };
 
 fn sealed_to(owner: &Identity, signers: Vec<Signer>) -> Archive {
-    let protection = Protection { sealing: Sealing::To(vec![owner.public()]), signers };
+    let protection =
+        Protection { encryption: EncryptionMode::Recipients(vec![owner.public()]), signers };
     Archive::init(Store::memory().unwrap(), now_is(), &protection).unwrap()
 }
 
@@ -19,7 +20,7 @@ fn all_objects(archive: &Archive) -> Vec<(String, u64)> {
 }
 
 #[track_caller]
-fn check_refused(archive: &Archive, what: &Forgotten, want: &str) -> Error {
+fn check_refused(archive: &Archive, what: &KeySelector, want: &str) -> Error {
     let before = all_objects(archive);
     let refused = forget(archive, what, &now).unwrap_err();
     assert!(refused.to_string().contains(want), "{refused}");
@@ -29,7 +30,7 @@ fn check_refused(archive: &Archive, what: &Forgotten, want: &str) -> Error {
 
 /// A segment that is sealed to keys that are not at hand once counted as damaged, and went.
 #[test]
-fn what_another_identity_opens_is_not_damaged() {
+fn object_for_another_identity_is_not_corrupt() {
     let (one, two) = (Identity::generate(), Identity::generate());
     let mut saving = Saving::new();
     saving.archive = sealed_to(&one, Vec::new());
@@ -47,12 +48,16 @@ fn what_another_identity_opens_is_not_damaged() {
     keyspace.write(&[("/key", false)], 40);
     saving.try_save(&keyspace, None).unwrap();
     // The older bases go, and the log stays.
-    let policy = Policy { log: Some(30 * 24 * HOUR), last: 1, ..Policy::default() };
+    let policy = RetentionPolicy {
+        pitr_window: Some(30 * 24 * HOUR),
+        last: 1,
+        ..RetentionPolicy::default()
+    };
     let owned = saving.archive.clone().with_identities(&[one, two.clone()]).unwrap();
     for _ in 0..3 {
         let policy = policy.clone();
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&owned, &request).unwrap().carry_out(&owned).unwrap();
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&owned, &request).unwrap().execute(&owned).unwrap();
         advance(25 * HOUR);
     }
     for key in saving.archive.store().list("keys").unwrap() {
@@ -66,7 +71,7 @@ fn what_another_identity_opens_is_not_damaged() {
 }
 
 #[test]
-fn what_cannot_be_read_and_is_needed() {
+fn fails_on_unreadable_required_object() {
     for end in [".base", ".pack"] {
         let saving = Saving::new();
         let mut keyspace = Keyspace::new();
@@ -80,7 +85,7 @@ fn what_cannot_be_read_and_is_needed() {
 }
 
 #[test]
-fn without_what_it_needs_to_write() {
+fn fails_without_keys_to_write() {
     let (owner, key) = (Identity::generate(), SigningKey::generate().unwrap());
     let mut saving = Saving::new();
     let archive = sealed_to(&owner, vec![key.public()]);
@@ -98,5 +103,5 @@ fn without_what_it_needs_to_write() {
         open.store().remove(&key.name).unwrap();
     }
     let refused = check_refused(&open, &all_of("/secret"), "missing encryption key");
-    assert!(matches!(refused, Error::KeysGone { .. }));
+    assert!(matches!(refused, Error::KeyFileMissing { .. }));
 }

@@ -5,9 +5,10 @@
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseEntry, BaseRecords, BaseRequest, BaseWritten, Change, Comparison, Cut, Cutter,
-    Error, ForgetRequest, Forgot, Forgotten, Level, Origin, PreparedBase, Progress, Store, Verdict,
-    Verification, VerifyProgress, VerifyRequest, Witness, plan_forget, prepare_base, read_base,
+    Archive, BaseComparison, BaseEntry, BaseRecords, BaseRequest, Change, Error, ForgetRequest,
+    ForgetSummary, KeySelector, PendingSegment, PreparedBase, PublishedBase, SegmentBuilder,
+    SnapshotOrigin, SourceMember, Store, Verdict, Verification, VerificationLevel, VerifyProgress,
+    VerifyRequest, WriteProgress, plan_forget, prepare_base, read_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::restore::Records;
@@ -28,12 +29,12 @@ pub fn revision(number: i64) -> Revision {
     Revision::new(number).unwrap()
 }
 
-pub fn witness() -> Witness {
-    Witness { cluster: CLUSTER, member: MemberId(2), term: RaftTerm(5) }
+pub fn witness() -> SourceMember {
+    SourceMember { cluster: CLUSTER, member: MemberId(2), term: RaftTerm(5) }
 }
 
 /// What came of a keyspace from one revision to another, as it was told.
-pub fn cut(keyspace: &Keyspace, first: i64, last: i64) -> Cut {
+pub fn cut(keyspace: &Keyspace, first: i64, last: i64) -> PendingSegment {
     cut_at(keyspace, first, last, |_| now())
 }
 
@@ -43,8 +44,8 @@ pub fn cut_at(
     first: i64,
     last: i64,
     mut at: impl FnMut(i64) -> Moment,
-) -> Cut {
-    let mut cutter = Cutter::new(revision(first));
+) -> PendingSegment {
+    let mut cutter = SegmentBuilder::new(revision(first));
     for number in first..=last {
         let records = keyspace.records.range((number, 0, false)..(number + 1, 0, false));
         let changes: Vec<_> = records
@@ -60,7 +61,7 @@ pub fn cut_at(
         cutter.add(&changes, at(number)).unwrap();
     }
     let end = at(last);
-    cutter.cut(witness(), end).unwrap()
+    cutter.take_segment(witness(), end).unwrap()
 }
 
 thread_local! {
@@ -207,15 +208,16 @@ pub fn prepare<T>(
     now: &(dyn Fn() -> Moment + Sync),
     then: impl FnOnce(PreparedBase<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let origin = Origin {
+    let origin = SnapshotOrigin {
         cluster: ClusterId(1),
         member: MemberId(2),
-        etcd: "3.6.16".to_owned(),
-        state: now(),
-        current: true,
+        etcd_version: "3.6.16".to_owned(),
+        state_at: now(),
+        is_linearizable: true,
     };
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let request = BaseRequest { tables, ..BaseRequest::new(archive, &origin, now, progress) };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let request =
+        BaseRequest { table_dir: tables, ..BaseRequest::new(archive, &origin, now, progress) };
     then(prepare_base(&request, &keyspace.backend())?)
 }
 
@@ -227,8 +229,8 @@ pub fn read_back(archive: &Archive, entry: &BaseEntry) -> Result<Pairs, Error> {
 
 /// The records that a base brings back with what the log has behind it, up to a revision.
 pub fn read_up_to(archive: &Archive, entry: &BaseEntry, last: i64) -> Result<Pairs, Error> {
-    let following = archive.following(entry)?;
-    let (base, tail) = following.up_to(read_base(archive, entry)?, revision(last))?;
+    let following = archive.log_after(entry)?;
+    let (base, tail) = following.plan_restore(read_base(archive, entry)?, revision(last))?;
     all_pairs(BaseRecords::with_tail(archive, entry, &base, Some(&tail))?)
 }
 
@@ -263,18 +265,18 @@ pub fn told(archive: &Archive) -> Result<String, Error> {
 /// HashKV; and a line for each file of a host.
 pub fn told_followed(archive: &Archive) -> Result<String, Error> {
     let entry = archive.list()?.bases.pop().expect("a base");
-    let following = archive.following(&entry)?;
+    let following = archive.log_after(&entry)?;
     let mut told = Vec::new();
     for number in entry.header.facts.last.get() + 1..=following.last().get() {
-        let (base, tail) = following.up_to(read_base(archive, &entry)?, revision(number))?;
+        let (base, tail) = following.plan_restore(read_base(archive, &entry)?, revision(number))?;
         let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail))?;
         let backend = Backend::open(base.frame.as_slice())?;
         let hash = backend.hash_kv_of(&mut records, &HashRequest::default()).expect("a hash").hash;
         told.push(format!("revision {number} of {} hashkv {hash}", tail.at.0));
     }
-    for found in archive.files()?.0 {
-        let files = archive.read_files(&found)?;
-        told.push(format!("host {} of {}: {:?}", files.host, found.at.0, files.left_out));
+    for found in archive.list_host_files()?.0 {
+        let files = archive.read_host_files(&found)?;
+        told.push(format!("host {} of {}: {:?}", files.host, found.saved_at.0, files.skipped));
         told.extend(files.entries.iter().map(|entry| format!("{entry:?}")));
     }
     Ok(told.join("\n") + "\n")
@@ -289,14 +291,14 @@ pub fn unwatched() -> VerifyProgress<'static> {
 
 /// What a verification of everything, to the last record, says.
 pub fn verdict(archive: &Archive, now: Moment) -> Result<Verdict, Error> {
-    let request = VerifyRequest { level: Level::Proven, only: None, now };
+    let request = VerifyRequest { level: VerificationLevel::HashVerified, only: None, now };
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     Verification::begin(archive, &request)?.run(progress)
 }
 
 /// All keys that begin so.
-pub fn all_of(prefix: &str) -> Forgotten {
-    Forgotten { key: prefix.as_bytes().to_vec(), prefix: true, to: None }
+pub fn all_of(prefix: &str) -> KeySelector {
+    KeySelector { key: prefix.as_bytes().to_vec(), is_prefix: true, max_revision: None }
 }
 
 /// What is left of records when all keys that begin so are forgotten: of the last record that it was
@@ -316,12 +318,12 @@ pub fn forget_in(pairs: &mut Pairs, prefix: &str) {
 /// Erases records from an archive.
 pub fn forget(
     archive: &Archive,
-    what: &Forgotten,
+    what: &KeySelector,
     now: &dyn Fn() -> Moment,
-) -> Result<Forgot, Error> {
+) -> Result<ForgetSummary, Error> {
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let request = ForgetRequest { what, now, progress };
-    plan_forget(archive, &request)?.carry_out(archive, &request)
+    let request = ForgetRequest { selector: what, now, progress };
+    plan_forget(archive, &request)?.execute(archive, &request)
 }
 
 /// A directory for a spool, in memory where the machine has such a one: tables are synced.
@@ -349,7 +351,7 @@ impl Saving {
         Self { archive, spool: a_spool() }
     }
 
-    pub fn save(&self, keyspace: &Keyspace) -> BaseWritten {
+    pub fn save(&self, keyspace: &Keyspace) -> PublishedBase {
         self.try_save(keyspace, Some(self.spool.path())).unwrap()
     }
 
@@ -357,7 +359,7 @@ impl Saving {
         &self,
         keyspace: &Keyspace,
         tables: Option<&Path>,
-    ) -> Result<BaseWritten, Error> {
+    ) -> Result<PublishedBase, Error> {
         self.prepare(keyspace, tables, |prepared| prepared.publish(now()))
     }
 
@@ -366,7 +368,7 @@ impl Saving {
         &self,
         keyspace: &Keyspace,
         meanwhile: impl FnOnce(),
-    ) -> Result<BaseWritten, Error> {
+    ) -> Result<PublishedBase, Error> {
         self.prepare(keyspace, Some(self.spool.path()), |prepared| {
             meanwhile();
             prepared.publish(now())
@@ -389,23 +391,23 @@ impl Saving {
         std::fs::read_dir(self.spool.path()).unwrap().next().unwrap().unwrap().path()
     }
 
-    pub fn save_agrees(&self, keyspace: &Keyspace) -> BaseWritten {
+    pub fn save_agrees(&self, keyspace: &Keyspace) -> PublishedBase {
         let written = self.save(keyspace);
-        let agreed = matches!(written.comparison, Comparison::Agreed { .. });
+        let agreed = matches!(written.comparison, BaseComparison::Agreed { .. });
         assert!(agreed, "{:?}", written.comparison);
         written
     }
 
     /// The records that the base of that name brings back.
-    pub fn read(&self, written: &BaseWritten) -> Pairs {
+    pub fn read(&self, written: &PublishedBase) -> Pairs {
         let listing = self.archive.list().unwrap();
         let entry = listing.bases.iter().find(|entry| entry.name == written.name).unwrap();
         read_back(&self.archive, entry).unwrap()
     }
 
-    pub fn check_agrees(&self, keyspace: &Keyspace, want: &str) -> BaseWritten {
+    pub fn check_agrees(&self, keyspace: &Keyspace, want: &str) -> PublishedBase {
         let written = self.save(keyspace);
-        let Comparison::Agreed { counts, .. } = written.comparison else {
+        let BaseComparison::Agreed { counts, .. } = written.comparison else {
             panic!("{:?}", written.comparison)
         };
         let got = format!(

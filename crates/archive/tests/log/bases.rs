@@ -5,13 +5,14 @@ use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
 use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdict};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, Comparison, Cut, Cutter, Identity, Journal, Level, Origin, Progress,
-    Protection, Sealing, Store, Witness, Word, prepare_base,
+    Archive, BaseComparison, BaseRequest, EncryptionMode, FindingKind, Identity, Journal,
+    PendingSegment, Protection, SegmentBuilder, SnapshotOrigin, SourceMember, Store,
+    VerificationLevel, WriteProgress, prepare_base,
 };
 use rekindle_etcd::{ClusterId, RaftTerm};
 
 #[test]
-fn a_base_is_compared_with_what_was_followed_and_writes_nothing_of_it() {
+fn base_verifies_and_reuses_captured_log() {
     for seed in seeds(20) {
         let mut following = Following::new();
         following.write(10 + seed.cast_signed() % 7);
@@ -39,13 +40,15 @@ fn a_base_is_compared_with_what_was_followed_and_writes_nothing_of_it() {
         }
         let verdict = verdict(&following.saving.archive, now_is()).unwrap();
         assert!(verdict.findings.is_empty(), "{:?}", verdict.findings);
-        assert!(verdict.points.iter().all(|point| point.level == Some(Level::Proven)));
+        assert!(
+            verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified))
+        );
     }
 }
 
 /// Where the snapshot is ahead of what was written, the rest comes from the snapshot.
 #[test]
-fn what_was_not_followed_yet_comes_from_the_snapshot() {
+fn uncaptured_revisions_come_from_snapshot() {
     let mut following = Following::new();
     following.write(10);
     following.follow();
@@ -65,7 +68,7 @@ fn what_was_not_followed_yet_comes_from_the_snapshot() {
 
 /// Any record of the log that the snapshot has otherwise, or not at all, is an alarm.
 #[test]
-fn a_log_that_differs_from_the_snapshot_is_an_alarm() {
+fn log_that_differs_from_snapshot_is_a_contradiction() {
     let mut following = Following::new();
     following.write(12);
     following.follow();
@@ -77,14 +80,14 @@ fn a_log_that_differs_from_the_snapshot_is_an_alarm() {
         let is_last_of_all = *whole.records.keys().next_back().unwrap() == place;
         if !is_last_of_all {
             let base = following.try_save(&changed, Some(&following.view())).unwrap();
-            let contradicted = matches!(base.comparison, Comparison::Contradicted { .. });
+            let contradicted = matches!(base.comparison, BaseComparison::Contradicted { .. });
             assert!(contradicted, "{place:?} is gone: {:?}", base.comparison);
             following = again(&whole);
         }
         value.push(b'!');
         changed.records.insert(place, (name + "?", value));
         let base = following.try_save(&changed, Some(&following.view())).unwrap();
-        let contradicted = matches!(base.comparison, Comparison::Contradicted { .. });
+        let contradicted = matches!(base.comparison, BaseComparison::Contradicted { .. });
         assert!(contradicted, "{place:?} is changed: {:?}", base.comparison);
         following = again(&whole);
     }
@@ -94,11 +97,11 @@ fn a_log_that_differs_from_the_snapshot_is_an_alarm() {
 /// the archive's log has. Once a base was made of the journal that named the archive's: it could not be
 /// brought back.
 #[test]
-fn a_base_names_no_log_that_is_not_its_own() {
+fn base_does_not_refer_to_foreign_log() {
     let owner = Identity::generate();
-    let sealing = Sealing::To(vec![owner.public()]);
-    let sealed = Protection { sealing, signers: Vec::new() };
-    let open = Protection { sealing: Sealing::Unencrypted, signers: Vec::new() };
+    let sealing = EncryptionMode::Recipients(vec![owner.public()]);
+    let sealed = Protection { encryption: sealing, signers: Vec::new() };
+    let open = Protection { encryption: EncryptionMode::Unencrypted, signers: Vec::new() };
     for (protection, followed) in [(&open, false), (&open, true), (&sealed, false), (&sealed, true)]
     {
         let mut saving = Saving::new();
@@ -106,7 +109,8 @@ fn a_base_names_no_log_that_is_not_its_own() {
         let mut following = Following::into(saving);
         following.write(2);
         following.follow();
-        let case = format!("sealed {}, followed {followed}", following.saving.archive.is_sealed());
+        let case =
+            format!("sealed {}, followed {followed}", following.saving.archive.is_encrypted());
         // What the journal was fed from is what it goes on from, be it sealed or not.
         let (archive, spool) = (&following.saving.archive, following.saving.spool.path());
         let view = following.view();
@@ -130,7 +134,7 @@ fn a_base_names_no_log_that_is_not_its_own() {
         let view = journal.view(timeline, revision(other.revision));
         let (archive, spool) = (&following.saving.archive, following.saving.spool.path());
         let base = save_as(archive, &other, spool, (Some(&view), followed)).unwrap();
-        let goes_on = archive.is_sealed() && followed;
+        let goes_on = archive.is_encrypted() && followed;
         assert_eq!(base.facts.timeline == timeline, goes_on, "{case}");
         let archive = archive.clone().with_identities(std::slice::from_ref(&owner)).unwrap();
         let entry = archive.list().unwrap().bases.into_iter().find(|it| it.name == base.name);
@@ -138,14 +142,18 @@ fn a_base_names_no_log_that_is_not_its_own() {
         assert!(back == other.pairs(), "{case}");
         let found = verdict(&archive, now_is()).unwrap().findings;
         // A writer that wrongly claims to have watched the cluster cannot be stopped, but verification finds it out.
-        let words: Vec<_> = found.iter().map(|finding| finding.word).collect();
-        assert_eq!(words, Vec::from_iter(goes_on.then_some(Word::Forked)), "{case}: {found:?}");
+        let words: Vec<_> = found.iter().map(|finding| finding.kind).collect();
+        assert_eq!(
+            words,
+            Vec::from_iter(goes_on.then_some(FindingKind::Forked)),
+            "{case}: {found:?}"
+        );
     }
 }
 
 /// The archive's log goes on beyond the snapshot: it came while that was taken, or the cluster went back.
 #[test]
-fn a_snapshot_that_is_behind_the_log() {
+fn snapshot_older_than_the_log() {
     for followed in [true, false] {
         let mut following = Following::new();
         following.write(1);
@@ -164,11 +172,11 @@ fn a_snapshot_that_is_behind_the_log() {
 /// A machine went back to an older disk, and was saved before it had come as far as the log of a sealed archive: the base went
 /// into the old history, and what the log had behind it was restored as if it went on from there.
 #[test]
-fn a_save_of_a_cluster_that_went_back_begins_a_history() {
+fn save_after_rollback_starts_new_timeline() {
     let owner = Identity::generate();
-    let sealing = Sealing::To(vec![owner.public()]);
+    let sealing = EncryptionMode::Recipients(vec![owner.public()]);
     for went_back in [true, false] {
-        let protection = Protection { sealing: sealing.clone(), signers: Vec::new() };
+        let protection = Protection { encryption: sealing.clone(), signers: Vec::new() };
         let mut saving = Saving::new();
         saving.archive = Archive::init(Store::memory().unwrap(), now_is(), &protection).unwrap();
         let mut following = Following::into(saving);
@@ -190,11 +198,11 @@ fn a_save_of_a_cluster_that_went_back_begins_a_history() {
 /// Whoever takes over on another host has no digests of the last base. What he can read shows whether the
 /// cluster is the same; otherwise a history begins.
 #[test]
-fn whoever_takes_over_looks_at_the_log() {
+fn new_writer_compares_the_log() {
     let owner = Identity::generate();
-    let sealing = Sealing::To(vec![owner.public()]);
-    let sealed = Protection { sealing, signers: Vec::new() };
-    let open = Protection { sealing: Sealing::Unencrypted, signers: Vec::new() };
+    let sealing = EncryptionMode::Recipients(vec![owner.public()]);
+    let sealed = Protection { encryption: sealing, signers: Vec::new() };
+    let open = Protection { encryption: EncryptionMode::Unencrypted, signers: Vec::new() };
     for (protection, is_same) in [(&open, true), (&open, false), (&sealed, true), (&sealed, false)]
     {
         let mut saving = Saving::new();
@@ -226,9 +234,9 @@ fn whoever_takes_over_looks_at_the_log() {
             }
             let before = archive.list().unwrap().bases.len();
             let base = save_as(archive, now, elsewhere.path(), (None, false)).unwrap();
-            let goes_on = is_same && !archive.is_sealed() && compacted < following.end;
+            let goes_on = is_same && !archive.is_encrypted() && compacted < following.end;
             let timeline = following.writer.timeline();
-            let case = format!("{}, {is_same}, {compacted}", archive.is_sealed());
+            let case = format!("{}, {is_same}, {compacted}", archive.is_encrypted());
             assert_eq!(base.facts.timeline == timeline, goes_on, "{case}");
             assert_eq!(archive.list().unwrap().bases.len(), before + 1);
             archive.store().remove(&base.name).unwrap();
@@ -259,7 +267,7 @@ fn check_is_disputed(archive: &Archive, first: i64) {
 
 /// A stand-by had no digests of the last base, and its first base compared nothing: a wrong value was restored without a word.
 #[test]
-fn whoever_takes_over_finds_a_lie_in_the_log() {
+fn new_writer_detects_log_mismatch() {
     for is_compacted in [false, true] {
         let (following, wrong, mut cluster) = a_log_with_a_lie();
         if is_compacted {
@@ -275,7 +283,7 @@ fn whoever_takes_over_finds_a_lie_in_the_log() {
 
 /// All before the newest base passed for compared, though that was a save of a host that had compared nothing.
 #[test]
-fn a_save_of_another_host_hides_no_lie_in_the_log() {
+fn save_by_another_host_does_not_hide_log_mismatch() {
     let (mut following, wrong, mut cluster) = a_log_with_a_lie();
     save_plainly(&following.saving.archive, &cluster, a_spool().path()).unwrap();
     for keyspace in [&mut following.keyspace, &mut cluster] {
@@ -288,7 +296,7 @@ fn a_save_of_another_host_hides_no_lie_in_the_log() {
 
 /// A save on the host of a capture took a later snapshot and was done first: the capture's base blamed a healthy member.
 #[test]
-fn a_base_that_a_later_one_has_overtaken_contradicts_nothing() {
+fn concurrent_older_base_is_not_a_contradiction() {
     let mut following = Following::new();
     following.write(2);
     let (earlier, state) = (following.keyspace.clone(), now());
@@ -297,19 +305,26 @@ fn a_base_that_a_later_one_has_overtaken_contradicts_nothing() {
     let (archive, tables) = (&following.saving.archive, following.saving.spool.path());
     save_plainly(archive, &following.keyspace, tables).unwrap();
     let (member, etcd) = (witness().member, "3.6.16".to_owned());
-    let origin = Origin { cluster: CLUSTER, member, etcd, state, current: true };
-    let progress = Progress { walked: &0.into(), stop: &false.into() };
+    let origin = SnapshotOrigin {
+        cluster: CLUSTER,
+        member,
+        etcd_version: etcd,
+        state_at: state,
+        is_linearizable: true,
+    };
+    let progress = WriteProgress { bytes_done: &0.into(), stop: &false.into() };
     let (view, at) = (following.view(), now());
     let clock = move || at;
     let plain = BaseRequest::new(archive, &origin, &clock, progress);
-    let request = BaseRequest { tables: Some(tables), log: Some(&view), forks: false, ..plain };
+    let request =
+        BaseRequest { table_dir: Some(tables), journal: Some(&view), allows_fork: false, ..plain };
     let base = prepare_base(&request, &earlier.backend()).unwrap().publish(now()).unwrap();
     assert_eq!(base.facts.timeline, following.writer.timeline());
 }
 
 /// What cannot be read of the log is said, and the base needs none of it.
 #[test]
-fn a_damaged_log_ends_no_base() {
+fn corrupt_log_does_not_fail_base_backup() {
     let mut following = Following::new();
     following.write(4);
     following.follow();
@@ -335,7 +350,7 @@ fn a_damaged_log_ends_no_base() {
 
 /// The clock of whoever began the newest history may be behind: it is the newest nevertheless.
 #[test]
-fn a_clock_that_went_back_does_not_bring_the_old_history_back() {
+fn clock_set_back_does_not_revive_old_timeline() {
     let following = Following::new();
     let (archive, spool) = (following.saving.archive.clone(), following.saving.spool.path());
     let first = following.writer.timeline();
@@ -352,8 +367,8 @@ fn a_clock_that_went_back_does_not_bring_the_old_history_back() {
 }
 
 fn sealed_for(owner: &Identity) -> Following {
-    let sealing = Sealing::To(vec![owner.public()]);
-    let sealed = Protection { sealing, signers: Vec::new() };
+    let sealing = EncryptionMode::Recipients(vec![owner.public()]);
+    let sealed = Protection { encryption: sealing, signers: Vec::new() };
     let mut saving = Saving::new();
     saving.archive = Archive::init(Store::memory().unwrap(), now_is(), &sealed).unwrap();
     Following::into(saving)
@@ -362,8 +377,12 @@ fn sealed_for(owner: &Identity) -> Following {
 /// Whoever takes over a sealed log cannot read it. Where his journal has the same revisions, told of at the same moments, he
 /// goes on in it; once each take-over began a history and wrote everything anew.
 #[test]
-fn who_has_seen_the_same_together_goes_on() {
-    let check = |case: &str, want: bool, step: i64, change: fn(Cut, usize) -> Cut, shift: i64| {
+fn host_with_same_observations_continues_timeline() {
+    let check = |case: &str,
+                 want: bool,
+                 step: i64,
+                 change: fn(PendingSegment, usize) -> PendingSegment,
+                 shift: i64| {
         let owner = Identity::generate();
         let mut following = sealed_for(&owner);
         let first = following.end + 1;
@@ -399,26 +418,29 @@ fn who_has_seen_the_same_together_goes_on() {
     check("clocks apart", true, 3000, same, -1900);
     check("told of later", false, 3000, same, 2100);
     check("all within a blink", false, 400, same, 0);
-    let term = |cut: Cut, number| match number {
+    let term = |cut: PendingSegment, number| match number {
         0 => cut,
-        _ => Cut { witness: Witness { term: RaftTerm(6), ..witness() }, ..cut },
+        _ => PendingSegment { source: SourceMember { term: RaftTerm(6), ..witness() }, ..cut },
     };
     // Once every other failover began a history.
     check("one has cut before an election, the other behind it", true, 3000, term, 0);
-    let cluster =
-        |cut: Cut, _| Cut { witness: Witness { cluster: ClusterId(7), ..witness() }, ..cut };
+    let cluster = |cut: PendingSegment, _| PendingSegment {
+        source: SourceMember { cluster: ClusterId(7), ..witness() },
+        ..cut
+    };
     check("of another cluster", false, 3000, cluster, 0);
 }
 
 /// It began a timeline, and what only its journal had was lost.
 #[test]
-fn a_stand_by_goes_on_after_a_quiet_spell() {
+fn standby_continues_timeline_after_idle_period() {
     let check = |quiet_until: i64, went_on: i64, want| {
         let mut following = sealed_for(&Identity::generate());
         let (first, began) = (following.end + 1, now_is().0);
         following.write(2);
         let burst = cut_at(&following.keyspace, first, first, |_| Moment(began));
-        let beat = Cutter::new(revision(first + 1)).cut(witness(), Moment(began + quiet_until));
+        let beat = SegmentBuilder::new(revision(first + 1))
+            .take_segment(witness(), Moment(began + quiet_until));
         let later = cut_at(&following.keyspace, first + 1, first + 1, |_| Moment(began + went_on));
         following.writer.append(&burst, now()).unwrap();
         following.writer.append(&beat.unwrap(), now()).unwrap();
@@ -430,7 +452,11 @@ fn a_stand_by_goes_on_after_a_quiet_spell() {
         // A base looks at the journal as far as the archive goes, a takeover at all of it.
         for last in [first, first + 1] {
             let view = journal.view(following.writer.timeline(), revision(last));
-            assert_eq!(following.saving.archive.has_seen(&view).unwrap(), want, "{went_on}");
+            assert_eq!(
+                following.saving.archive.has_observed_log_end(&view).unwrap(),
+                want,
+                "{went_on}"
+            );
         }
     };
     check(10_000, 12_000, true);
@@ -440,7 +466,7 @@ fn a_stand_by_goes_on_after_a_quiet_spell() {
 
 /// As many revisions at the same moments, but not as many records.
 #[test]
-fn who_has_seen_something_else_begins_a_history() {
+fn host_with_other_observations_starts_new_timeline() {
     let owner = Identity::generate();
     let mut following = sealed_for(&owner);
     let (first, mut other) = (following.end + 1, following.keyspace.clone());
@@ -465,7 +491,7 @@ fn who_has_seen_something_else_begins_a_history() {
 
 /// It was there, and its making was called a failure: another one was made in its place.
 #[test]
-fn a_base_whose_table_cannot_be_kept_is_one() {
+fn base_succeeds_if_digest_table_cannot_be_saved() {
     let (saving, mut keyspace) = (Saving::new(), Keyspace::new());
     keyspace.write(&[("/a", false)], 10);
     let spool = saving.spool.path().to_owned();

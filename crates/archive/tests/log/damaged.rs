@@ -5,8 +5,9 @@ use crate::keyspaces::HOST;
 use crate::keyspaces::{Keyspace, Pairs, a_spool, advance, all_of, forget, forget_in, now, now_is};
 use crate::keyspaces::{cut, read_back, revision, unwatched};
 use rekindle_archive::{
-    Archive, BaseEntry, BaseRecords, Error, Level, Policy, PruneRequest, Store, Tail, Transfer,
-    Verdict, Verification, VerifyProgress, VerifyRequest, Word, plan_prune, read_base,
+    Archive, BaseEntry, BaseRecords, Error, FindingKind, PruneRequest, RetentionPolicy, Store,
+    Tail, Transfer, Verdict, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
+    plan_prune, read_base,
 };
 use rekindle_etcd::restore::Records;
 use std::collections::BTreeSet;
@@ -21,7 +22,7 @@ fn planned(
     entry: &BaseEntry,
     number: i64,
 ) -> Result<(rekindle_archive::format::base::Base, Tail), Error> {
-    archive.following(entry)?.up_to(read_base(archive, entry)?, revision(number))
+    archive.log_after(entry)?.plan_restore(read_base(archive, entry)?, revision(number))
 }
 
 /// What a base and the log bring back at a revision.
@@ -61,7 +62,7 @@ fn a_secret_that_was_deleted() -> (Following, BaseEntry, i64) {
 /// A restore is planned, somebody is asked, and meanwhile something is erased: it was once read of the base from
 /// before and of the log from after that, in which the secret is not deleted.
 #[test]
-fn what_was_planned_before_an_erasure_is_not_read_after_it() {
+fn tail_planned_before_erasure_is_not_read() {
     let (following, entry, to) = a_secret_that_was_deleted();
     let archive = &following.saving.archive;
     let (base, tail) = planned(archive, &entry, to).unwrap();
@@ -81,7 +82,7 @@ fn what_was_planned_before_an_erasure_is_not_read_after_it() {
 /// The store does not let a base go from which something was erased: together with the log it would be what the cluster
 /// never was.
 #[test]
-fn a_base_for_which_another_stands_goes_with_no_log_that_has_less() {
+fn replaced_base_is_not_combined_with_erased_log() {
     let (following, entry, to) = a_secret_that_was_deleted();
     let archive = &following.saving.archive;
     let bytes = archive.store().read(&entry.name, entry.bytes).unwrap().to_vec();
@@ -110,17 +111,17 @@ fn damage_merged(archive: &Archive, place: &Path) {
 
 /// What a damaged segment was merged of is whole, and went with it when something was erased.
 #[test]
-fn what_a_damaged_segment_was_merged_of_is_written_anew() {
+fn inputs_of_corrupt_merged_segment_are_rewritten() {
     let (_directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     let archive = following.saving.archive.clone();
     following.keyspace.write(&[(SECRET, false)], 40);
     follow_and_merge(&mut following, 1);
     let entry = archive.list().unwrap().bases.remove(0);
-    let before = archive.log().unwrap();
+    let before = archive.log_ranges().unwrap();
     damage_merged(&archive, &place);
     forget(&archive, &all_of(SECRET), &now).unwrap();
-    assert_eq!(archive.log().unwrap(), before);
+    assert_eq!(archive.log_ranges().unwrap(), before);
     let mut want = following.keyspace.pairs();
     forget_in(&mut want, SECRET);
     assert!(at(&archive, &entry, following.end).unwrap() == want);
@@ -128,7 +129,7 @@ fn what_a_damaged_segment_was_merged_of_is_written_anew() {
 
 /// A gap within the kept log: the base behind it once went, and the log from there on could not be brought back.
 #[test]
-fn the_base_behind_a_gap_stays_with_the_log_that_is_kept() {
+fn base_after_gap_is_kept_with_retained_log() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     advance(HOUR);
@@ -151,18 +152,18 @@ fn the_base_behind_a_gap_stays_with_the_log_that_is_kept() {
     following.follow();
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
     let prune = |log| {
-        let policy = Policy { log: Some(log), ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+        let policy = RetentionPolicy { pitr_window: Some(log), ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
         plan_prune(&archive, &request).unwrap()
     };
     // Of a plan that takes it away it is said.
-    let policy = Policy { last: 1, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
     let told = plan_prune(&archive, &request).unwrap().log;
     assert!(told.iter().any(|range| range.last.get() >= to), "{told:?}");
     let plan = prune(24 * HOUR);
     assert_eq!(plan.log, []);
-    plan.carry_out(&archive).unwrap();
+    plan.execute(&archive).unwrap();
     let bases = archive.list().unwrap().bases;
     let entry = bases.iter().find(|it| it.header.facts.last.get() == behind_gap).unwrap();
     assert!(at(&archive, entry, to).unwrap() == want);
@@ -170,7 +171,7 @@ fn the_base_behind_a_gap_stays_with_the_log_that_is_kept() {
 
 /// Log older than what is kept leads from the base to it: it once went, and with it all up to the next base.
 #[test]
-fn log_that_leads_from_the_base_to_what_is_kept_stays() {
+fn log_between_base_and_retained_log_is_kept() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let mut states = Vec::new();
@@ -182,10 +183,10 @@ fn log_that_leads_from_the_base_to_what_is_kept_stays() {
     }
     advance(HOUR);
     save(&archive, &following.keyspace, a_spool().path(), Some(&following.view())).unwrap();
-    let policy = Policy { log: Some(3 * HOUR), ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+    let policy = RetentionPolicy { pitr_window: Some(3 * HOUR), ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
     for _ in 0..2 {
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
     }
     let entry = archive.list().unwrap().bases.remove(0);
     for (to, want) in &states[3..] {
@@ -195,7 +196,7 @@ fn log_that_leads_from_the_base_to_what_is_kept_stays() {
 
 /// A later base has all of it, and no plan said that nobody would find a second between both any more.
 #[test]
-fn what_stays_without_its_times_is_told() {
+fn prune_reports_revisions_that_lose_timestamps() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let first = following.end + 1;
@@ -203,8 +204,8 @@ fn what_stays_without_its_times_is_told() {
     following.follow();
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
     let plan = |last| {
-        let policy = Policy { last, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+        let policy = RetentionPolicy { last, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
         plan_prune(&archive, &request).unwrap()
     };
     let told = plan(1);
@@ -216,13 +217,13 @@ fn what_stays_without_its_times_is_told() {
 /// Of a history that was left long ago a base of a month stays. What its log had far behind that was called lost for months,
 /// and nothing was pruned any more.
 #[test]
-fn what_a_history_that_was_left_has_behind_a_gap_goes() {
+fn abandoned_timeline_log_after_gap_is_pruned() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
-    let prune = |policy: Policy| {
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+    let prune = |policy: RetentionPolicy| {
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
         for _ in 0..2 {
-            plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+            plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         }
     };
     advance(40 * 24 * HOUR);
@@ -230,7 +231,7 @@ fn what_a_history_that_was_left_has_behind_a_gap_goes() {
     following.follow();
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
     // The log between both bases goes.
-    prune(Policy { last: 10, ..Policy::default() });
+    prune(RetentionPolicy { last: 10, ..RetentionPolicy::default() });
     following.write(5);
     following.follow();
     assert_eq!(segments(&archive).len(), 1);
@@ -243,16 +244,16 @@ fn what_a_history_that_was_left_has_behind_a_gap_goes() {
     let fork = save(&archive, &other, spool, None).unwrap();
     assert_ne!(left.facts.timeline, fork.facts.timeline);
     advance(8 * 24 * HOUR);
-    prune(Policy { monthly: 2, ..Policy::default() });
+    prune(RetentionPolicy { monthly: 2, ..RetentionPolicy::default() });
     let bases = archive.list().unwrap().bases;
     assert_eq!(bases.len(), 2, "the first one, and that of the new history");
     assert_eq!(segments(&archive), BTreeSet::new());
-    assert_eq!(verdict_at(&archive, Level::Listed).findings, []);
+    assert_eq!(verdict_at(&archive, VerificationLevel::Listed).findings, []);
 }
 
 /// Two have written a fork; that something else was erased from one of both hides nothing.
 #[test]
-fn a_fork_is_seen_behind_an_erasure() {
+fn fork_is_detected_after_erasure() {
     let mut following = Following::new();
     let (start, before) = (following.end, following.keyspace.clone());
     let begin = |following: &mut Following, len| {
@@ -280,7 +281,7 @@ fn a_fork_is_seen_behind_an_erasure() {
 
 /// A time before a damaged segment is found all the same.
 #[test]
-fn a_time_before_a_damaged_segment() {
+fn resolves_time_before_corrupt_segment() {
     let (_directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     let archive = following.saving.archive.clone();
@@ -294,24 +295,24 @@ fn a_time_before_a_damaged_segment() {
     let entry = archive.list().unwrap().bases.remove(0);
     let mut all: Vec<_> = segments(&archive).into_iter().collect();
     all.sort();
-    let time = |place: usize| archive.following(&entry).unwrap().at(ends[place].0);
+    let time = |place: usize| archive.log_after(&entry).unwrap().revision_at(ends[place].0);
     let (first, last) = (place.join(&all[0]), place.join(all.last().unwrap()));
     let bytes = std::fs::read(&last).unwrap();
     std::fs::write(&last, b"x").unwrap();
-    assert_eq!(time(0).unwrap().seen.unwrap().revision.get(), ends[0].1);
-    assert_eq!(time(1).unwrap().seen.unwrap().revision.get(), ends[1].1);
+    assert_eq!(time(0).unwrap().certain.unwrap().revision.get(), ends[0].1);
+    assert_eq!(time(1).unwrap().certain.unwrap().revision.get(), ends[1].1);
     assert!(time(3).is_err(), "it may be in the one that is damaged");
     // One from long before says nothing of it.
     std::fs::write(&last, bytes).unwrap();
     std::fs::write(&first, b"x").unwrap();
-    assert_eq!(time(2).unwrap().seen.unwrap().revision.get(), ends[2].1);
+    assert_eq!(time(2).unwrap().certain.unwrap().revision.get(), ends[2].1);
     assert!(time(0).is_err());
 }
 
 /// The originals of a damaged segment are there until a prune, and after it where the merged one is damaged: restores
 /// once refused although everything was there.
 #[test]
-fn what_a_damaged_segment_was_merged_of_stands_in_for_it() {
+fn inputs_substitute_for_corrupt_merged_segment() {
     let damages: [fn(&mut Vec<u8>); 3] = [
         |bytes| bytes.truncate(bytes.len() - 1),
         |bytes| bytes.fill(0),
@@ -339,7 +340,8 @@ fn what_a_damaged_segment_was_merged_of_stands_in_for_it() {
             let mut then = following.keyspace.clone();
             then.records.retain(|(revision, ..), _| revision <= number);
             assert!(at(&archive, &first, *number).unwrap() == then.pairs(), "{number}");
-            let found = archive.following(&first).unwrap().at(*moment).unwrap().seen.unwrap();
+            let found =
+                archive.log_after(&first).unwrap().revision_at(*moment).unwrap().certain.unwrap();
             assert_eq!(found.revision.get(), *number);
         }
         // The later base is made of the log, and so is what it has of earlier revisions.
@@ -347,16 +349,25 @@ fn what_a_damaged_segment_was_merged_of_stands_in_for_it() {
         assert!(read_back(&archive, &later).unwrap() == following.keyspace.pairs());
         let before = revision(following.end - 7);
         let base = read_base(&archive, &later).unwrap();
-        let earlier = archive.as_of(&later, base, before, Some(&first)).unwrap();
+        let earlier = archive.truncate_base(&later, base, before, Some(&first)).unwrap();
         assert_eq!(earlier.entry.header.facts.last, before);
-        for level in [Level::Listed, Level::Read, Level::Proven] {
+        for level in
+            [VerificationLevel::Listed, VerificationLevel::Read, VerificationLevel::HashVerified]
+        {
             let verdict = verdict_at(&archive, level);
             assert!(verdict.points.iter().all(|point| point.level == Some(level)), "{level:?}");
             let found = &verdict.findings;
-            assert!(found.iter().all(|it| it.word == Word::Lost && it.takes.is_empty()));
+            assert!(
+                found.iter().all(|it| it.kind == FindingKind::Lost && it.affected_bases.is_empty())
+            );
             let names: BTreeSet<_> = found.iter().map(|it| it.object.clone()).collect();
             let is_seen = names.len() == merged.len() && merged.iter().all(|it| names.contains(it));
-            assert!(is_seen || level == Level::Listed, "{} of {}", names.len(), merged.len());
+            assert!(
+                is_seen || level == VerificationLevel::Listed,
+                "{} of {}",
+                names.len(),
+                merged.len()
+            );
         }
         // Without these it is lost, and nothing else is given for it.
         for name in segments(&archive).iter().filter(|it| it.contains("/log/0/")) {
@@ -367,7 +378,7 @@ fn what_a_damaged_segment_was_merged_of_stands_in_for_it() {
     }
 }
 
-fn verdict_at(archive: &Archive, level: Level) -> Verdict {
+fn verdict_at(archive: &Archive, level: VerificationLevel) -> Verdict {
     let (done, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let request = VerifyRequest { level, only: None, now: now_is() };
     let verification = Verification::begin(archive, &request).unwrap();
@@ -391,15 +402,16 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
             save(&archive, &following.keyspace, a_spool().path(), Some(&following.view())).unwrap();
         }
     }
-    let copy = archive.begin_copy(Store::memory().unwrap()).unwrap();
-    let everything = || VerifyRequest { level: Level::Listed, only: None, now: now_is() };
+    let copy = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
+    let everything =
+        || VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() };
     let carry_out = |transfer: Transfer<'_>| {
         let (done, stop) = (AtomicU64::new(0), AtomicBool::new(false));
         transfer.run(VerifyProgress { done: &done, stop: &stop }).unwrap()
     };
     carry_out(Transfer::copy(&archive, copy.store(), &everything()).unwrap());
     let repair = || {
-        let verdict = verdict_at(&archive, Level::Read);
+        let verdict = verdict_at(&archive, VerificationLevel::Read);
         Transfer::repair(&archive, &verdict, &copy, &everything(), unwatched()).unwrap()
     };
     assert_eq!(repair().items(), []);
@@ -410,14 +422,15 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
         lost.iter().for_each(|name| archive.store().remove(name).unwrap());
         let brought: Vec<_> = repair().items().iter().map(|item| item.name.clone()).collect();
         assert_eq!(brought, lost);
-        assert_eq!(carry_out(repair()).left, []);
+        assert_eq!(carry_out(repair()).skipped, []);
         assert_eq!(segments(&archive), whole);
     }
     // The log of the last hours is kept, with the last base: what was before it is no loss.
     for _ in 0..2 {
-        let policy = Policy { log: Some(2 * HOUR), last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        let policy =
+            RetentionPolicy { pitr_window: Some(2 * HOUR), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         advance(1000);
     }
     let left = segments(&archive);
@@ -432,15 +445,17 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
     anew.for_each(|name| archive.store().remove(&name).unwrap());
     let transfer = repair();
     assert_eq!(transfer.items(), [], "the secret would come back");
-    assert!(!transfer.left().is_empty() && transfer.left().iter().all(|left| left.is_meant));
+    assert!(
+        !transfer.skipped().is_empty() && transfer.skipped().iter().all(|left| left.is_expected)
+    );
     // Only who has erased it there, too, knows that it would not.
-    let (left, told) = (transfer.left().len(), transfer.erased_there());
-    assert_eq!((told.items().len(), told.left().len()), (left, 0));
+    let (left, told) = (transfer.skipped().len(), transfer.assume_source_erased());
+    assert_eq!((told.items().len(), told.skipped().len()), (left, 0));
 }
 
 /// Two turns have written what a base is made of, and a segment of either is damaged: the other one has it.
 #[test]
-fn a_base_is_read_of_any_turn_that_has_its_records() {
+fn base_is_read_from_any_epoch_with_its_records() {
     let (_directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     let archive = following.saving.archive.clone();
@@ -463,10 +478,10 @@ fn a_base_is_read_of_any_turn_that_has_its_records() {
         bytes[whole.len() / 2] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert!(read_back(&archive, &entry).unwrap() == want, "{name}");
-        for level in [Level::Read, Level::Proven] {
+        for level in [VerificationLevel::Read, VerificationLevel::HashVerified] {
             let found = verdict_at(&archive, level).findings;
             assert_eq!(found.len(), 1, "{found:?}");
-            assert!(found[0].object == *name && found[0].takes.is_empty(), "{found:?}");
+            assert!(found[0].object == *name && found[0].affected_bases.is_empty(), "{found:?}");
         }
         std::fs::write(&path, whole).unwrap();
     }
@@ -474,17 +489,17 @@ fn a_base_is_read_of_any_turn_that_has_its_records() {
 
 /// A restore point that came back here came into no copy.
 #[test]
-fn a_copy_has_what_a_damaged_segment_was_merged_of() {
+fn copy_includes_inputs_of_corrupt_merged_segment() {
     let (_directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     let archive = following.saving.archive.clone();
     follow_and_merge(&mut following, 1);
     let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     damage_merged(&archive, &place);
-    let copy = archive.begin_copy(Store::memory().unwrap()).unwrap();
-    let request = VerifyRequest { level: Level::Listed, only: None, now: now_is() };
+    let copy = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
+    let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() };
     let transfer = Transfer::copy(&archive, copy.store(), &request).unwrap();
-    assert!(!transfer.run(unwatched()).unwrap().left.is_empty());
+    assert!(!transfer.run(unwatched()).unwrap().skipped.is_empty());
     let entry = copy.list().unwrap().bases.into_iter().find(|it| it.name == base.name).unwrap();
     assert!(read_back(&copy, &entry).unwrap() == following.keyspace.pairs());
 }

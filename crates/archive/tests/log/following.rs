@@ -5,8 +5,9 @@ use crate::keyspaces::{
 };
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, BaseWritten, Comparison, Error, Journal, LogRange, LogView, LogWriter,
-    Merging, Origin, Progress, Store, Written, prepare_base,
+    Archive, BaseComparison, BaseRequest, Error, Journal, JournalView, LogRange, LogWriter,
+    MergeScheduler, PublishedBase, SnapshotOrigin, Store, WriteProgress, WrittenSegment,
+    prepare_base,
 };
 use rekindle_etcd::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +55,7 @@ impl Following {
     }
 
     /// Writes what has come into the log.
-    pub fn follow(&mut self) -> Written {
+    pub fn follow(&mut self) -> WrittenSegment {
         let cut = cut(&self.keyspace, self.end + 1, self.keyspace.revision);
         self.end = self.keyspace.revision;
         self.journal.add(&cut).unwrap();
@@ -72,15 +73,15 @@ impl Following {
         Self { saving, keyspace, journal, writer, end }
     }
 
-    pub fn view(&self) -> LogView {
+    pub fn view(&self) -> JournalView {
         self.journal.view(self.writer.timeline(), revision(self.end))
     }
 
     pub fn try_save(
         &self,
         keyspace: &Keyspace,
-        log: Option<&LogView>,
-    ) -> Result<BaseWritten, Error> {
+        log: Option<&JournalView>,
+    ) -> Result<PublishedBase, Error> {
         save(&self.saving.archive, keyspace, self.saving.spool.path(), log)
     }
 }
@@ -89,8 +90,8 @@ pub fn save(
     archive: &Archive,
     keyspace: &Keyspace,
     tables: &Path,
-    log: Option<&LogView>,
-) -> Result<BaseWritten, Error> {
+    log: Option<&JournalView>,
+) -> Result<PublishedBase, Error> {
     save_as(archive, keyspace, tables, (log, true))
 }
 
@@ -99,7 +100,7 @@ pub fn save_first(
     archive: &Archive,
     keyspace: &Keyspace,
     tables: &Path,
-) -> Result<BaseWritten, Error> {
+) -> Result<PublishedBase, Error> {
     save_knowing(archive, keyspace, tables, (None, false, true), &[])
 }
 
@@ -108,8 +109,8 @@ pub fn save_plainly(
     archive: &Archive,
     keyspace: &Keyspace,
     tables: &Path,
-) -> Result<BaseWritten, Error> {
-    save_knowing(archive, keyspace, tables, (None, true, false), &archive.log()?)
+) -> Result<PublishedBase, Error> {
+    save_knowing(archive, keyspace, tables, (None, true, false), &archive.log_ranges()?)
 }
 
 /// With what is known of the archive's log: what a journal has, and whether it is said to be of this history.
@@ -117,8 +118,8 @@ pub fn save_as(
     archive: &Archive,
     keyspace: &Keyspace,
     tables: &Path,
-    (log, followed): (Option<&LogView>, bool),
-) -> Result<BaseWritten, Error> {
+    (log, followed): (Option<&JournalView>, bool),
+) -> Result<PublishedBase, Error> {
     save_knowing(archive, keyspace, tables, (log, followed, false), &[])
 }
 
@@ -126,23 +127,36 @@ fn save_knowing(
     archive: &Archive,
     keyspace: &Keyspace,
     tables: &Path,
-    (log, followed, first): (Option<&LogView>, bool, bool),
+    (log, followed, first): (Option<&JournalView>, bool, bool),
     logged: &[LogRange],
-) -> Result<BaseWritten, Error> {
+) -> Result<PublishedBase, Error> {
     let (cluster, member) = (CLUSTER, MemberId(2));
     let (etcd, state) = ("3.6.16".to_owned(), now());
-    let origin = Origin { cluster, member, etcd, state, current: true };
-    let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let origin = SnapshotOrigin {
+        cluster,
+        member,
+        etcd_version: etcd,
+        state_at: state,
+        is_linearizable: true,
+    };
+    let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     let at = now();
     let clock = move || at;
     let plain = BaseRequest::new(archive, &origin, &clock, progress);
-    let request = BaseRequest { tables: Some(tables), log, followed, logged, first, ..plain };
+    let request = BaseRequest {
+        table_dir: Some(tables),
+        journal: log,
+        is_continuous: followed,
+        prior_log: logged,
+        expects_first: first,
+        ..plain
+    };
     prepare_base(&request, &keyspace.backend())?.publish(now())
 }
 
-pub fn agreed(base: &BaseWritten) -> rekindle_archive::Counts {
+pub fn agreed(base: &PublishedBase) -> rekindle_archive::RecordCounts {
     match &base.comparison {
-        Comparison::Agreed { counts, .. } => *counts,
+        BaseComparison::Agreed { counts, .. } => *counts,
         other => panic!("{other:?}"),
     }
 }
@@ -157,14 +171,14 @@ pub fn again(keyspace: &Keyspace) -> Following {
 
 /// Follows for some hours, merging what is due. When each revision came.
 pub fn follow_and_merge(following: &mut Following, hours: i64) -> BTreeMap<i64, Moment> {
-    let (mut merging, mut came) = (Merging::default(), BTreeMap::new());
-    merging.find_left(&following.writer.merger(), &following.view()).unwrap();
+    let (mut merging, mut came) = (MergeScheduler::default(), BTreeMap::new());
+    merging.load_unmerged(&following.writer.merger(), &following.view()).unwrap();
     for _ in 0..hours * 60 {
         following.write(1);
         let written = following.follow();
         let kept = following.journal.newest().unwrap().clone();
-        came.insert(kept.last.get(), kept.state);
-        merging.wrote(kept, written);
+        came.insert(kept.last.get(), kept.state_at);
+        merging.record_segment(kept, written);
         advance(60_000);
         merge_due(following, &mut merging);
     }
@@ -172,10 +186,10 @@ pub fn follow_and_merge(following: &mut Following, hours: i64) -> BTreeMap<i64, 
 }
 
 /// Merges all that is due.
-pub fn merge_due(following: &Following, merging: &mut Merging) {
-    while let Some(merge) = merging.due(now_is()) {
+pub fn merge_due(following: &Following, merging: &mut MergeScheduler) {
+    while let Some(merge) = merging.next_due(now_is()) {
         let merged = following.writer.merger().merge(&merge, now);
-        merging.done(&merge, merged, now_is());
+        merging.record_result(&merge, merged, now_is());
     }
 }
 

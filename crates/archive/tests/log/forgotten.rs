@@ -4,8 +4,9 @@ use crate::following::{Following, merge_due, segments};
 use crate::keyspaces::{Keyspace, Pairs, advance, all_of, forget, forget_in, now, now_is, verdict};
 use crate::keyspaces::{Saving, a_spool, revision, unwatched};
 use rekindle_archive::{
-    Archive, BaseRecords, Error, Left, Level, Merging, Policy, PruneRequest, Store, Transfer,
-    VerifyProgress, VerifyRequest, Word, plan_prune, read_base,
+    Archive, BaseRecords, Error, FindingKind, MergeScheduler, PruneRequest, RetentionPolicy,
+    SkippedObject, Store, Transfer, VerificationLevel, VerifyProgress, VerifyRequest, plan_prune,
+    read_base,
 };
 use rekindle_etcd::restore::Records;
 use rekindle_etcd::{KeyValue, RecordKey};
@@ -18,9 +19,9 @@ const SECRET: &str = "/secret";
 /// What an archive brings back at a revision, of its first base and the log.
 fn at(archive: &Archive, number: i64) -> Pairs {
     let entry = archive.list().unwrap().bases.remove(0);
-    let behind = archive.following(&entry).unwrap();
+    let behind = archive.log_after(&entry).unwrap();
     let base = read_base(archive, &entry).unwrap();
-    let (base, tail) = behind.up_to(base, revision(number)).unwrap();
+    let (base, tail) = behind.plan_restore(base, revision(number)).unwrap();
     let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail)).unwrap();
     let mut pairs = Vec::new();
     while let Some(pair) = records.next_record().unwrap() {
@@ -30,14 +31,18 @@ fn at(archive: &Archive, number: i64) -> Pairs {
 }
 
 fn prune(archive: &Archive) {
-    let policy = Policy { log: Some(30 * 24 * HOUR), last: 10, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-    plan_prune(archive, &request).unwrap().carry_out(archive).unwrap();
+    let policy = RetentionPolicy {
+        pitr_window: Some(30 * 24 * HOUR),
+        last: 10,
+        ..RetentionPolicy::default()
+    };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+    plan_prune(archive, &request).unwrap().execute(archive).unwrap();
 }
 
 /// Every segment that had any of it was dropped, and all that came behind it was no restore point any more.
 #[test]
-fn what_was_forgotten_takes_no_restore_point_of_the_log_away() {
+fn erasure_preserves_log_restore_points() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let mut states: Vec<Keyspace> = Vec::new();
@@ -59,14 +64,15 @@ fn what_was_forgotten_takes_no_restore_point_of_the_log_away() {
             forget_in(&mut want, SECRET);
             assert!(at(archive, keyspace.revision) == want, "revision {}", keyspace.revision);
         }
-        let harmless = |word: &Word| matches!(word, Word::Uploading | Word::Orphan);
+        let harmless =
+            |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
         let found = verdict(archive, now_is()).unwrap().findings;
-        assert!(found.iter().all(|it| harmless(&it.word)), "{found:?}");
+        assert!(found.iter().all(|it| harmless(&it.kind)), "{found:?}");
     };
-    let ranges = archive.log().unwrap();
+    let ranges = archive.log_ranges().unwrap();
     let forgot = forget(&archive, &all_of(SECRET), &now).unwrap();
     assert_eq!((forgot.bases, forgot.segments, forgot.marked), (0, 4, 4));
-    assert_eq!(archive.log().unwrap(), ranges);
+    assert_eq!(archive.log_ranges().unwrap(), ranges);
     check(&archive);
     assert_eq!(forget(&archive, &all_of(SECRET), &now).unwrap().segments, 0, "once is enough");
 
@@ -94,13 +100,13 @@ const SECRETS: [&str; 2] = ["/secret/1", "/secret/2"];
 fn deleted_secrets() -> (Following, Archive) {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
-    let (mut merging, mut copy) = (Merging::default(), None);
+    let (mut merging, mut copy) = (MergeScheduler::default(), None);
     let written = SECRETS.map(|secret| (secret, false));
     let deleted = SECRETS.map(|secret| (secret, true));
     for (changes, hours) in [(&written[..], 24), (&deleted, 1), (&[("/key/1", false)], 48)] {
         following.keyspace.write(changes, 40);
         let written = following.follow();
-        merging.wrote(following.journal.newest().unwrap().clone(), written);
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
         copy.get_or_insert_with(|| a_copy(&archive));
         advance(hours * HOUR);
     }
@@ -109,16 +115,16 @@ fn deleted_secrets() -> (Following, Archive) {
 }
 
 fn request() -> VerifyRequest {
-    VerifyRequest { level: Level::Listed, only: None, now: now_is() }
+    VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() }
 }
 
-fn carry_out(transfer: Transfer<'_>) -> Vec<Left> {
+fn carry_out(transfer: Transfer<'_>) -> Vec<SkippedObject> {
     let (done, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    transfer.run(VerifyProgress { done: &done, stop: &stop }).unwrap().left
+    transfer.run(VerifyProgress { done: &done, stop: &stop }).unwrap().skipped
 }
 
 fn a_copy(archive: &Archive) -> Archive {
-    let copy = archive.begin_copy(Store::memory().unwrap()).unwrap();
+    let copy = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
     carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
     copy
 }
@@ -138,7 +144,7 @@ fn check_deleted(archive: &Archive, end: i64) {
 /// The put came from the log as it was before an erasure, and the delete, empty, from the one after it: in a copy that went
 /// on, and while something was erased.
 #[test]
-fn a_secret_that_was_deleted_does_not_live_again() {
+fn erasure_does_not_revive_deleted_secret() {
     let (following, early) = deleted_secrets();
     let archive = &following.saving.archive;
     let copies = [early, a_copy(archive)];
@@ -158,7 +164,7 @@ fn a_secret_that_was_deleted_does_not_live_again() {
 
 /// What a copy had instead of a lost delete said nothing of the secret any more.
 #[test]
-fn a_repair_brings_nothing_that_was_erased_only_there() {
+fn repair_does_not_reintroduce_erased_records() {
     let (following, _) = deleted_secrets();
     let archive = &following.saving.archive;
     let copy = a_copy(archive);
@@ -172,7 +178,7 @@ fn a_repair_brings_nothing_that_was_erased_only_there() {
     };
     let refused = repair();
     assert_eq!(refused.items(), []);
-    assert!(!refused.left().is_empty() && refused.left().iter().all(|left| left.is_meant));
+    assert!(!refused.skipped().is_empty() && refused.skipped().iter().all(|left| left.is_expected));
     forget(archive, &all_of("/secret"), &now).unwrap();
     carry_out(repair());
     check_deleted(archive, following.end);
@@ -180,7 +186,7 @@ fn a_repair_brings_nothing_that_was_erased_only_there() {
 
 /// Behind the last base no base says that anything was erased: the copy of every night had it again.
 #[test]
-fn a_copy_does_not_bring_back_log_that_was_erased_there() {
+fn copy_does_not_reintroduce_erased_log() {
     let (following, _) = deleted_secrets();
     let archive = &following.saving.archive;
     let copy = a_copy(archive);
@@ -192,7 +198,7 @@ fn a_copy_does_not_bring_back_log_that_was_erased_there() {
     let before = segments(&copy);
     assert!(segments(archive).iter().any(|name| !before.contains(name)), "nothing was erased");
     let left = carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
-    assert!(!left.is_empty() && left.iter().all(|left| left.is_meant), "{left:?}");
+    assert!(!left.is_empty() && left.iter().all(|left| left.is_expected), "{left:?}");
     assert_eq!(segments(&copy), before);
     // What has come since comes over.
     forget(archive, &all_of("/secret"), &now).unwrap();
@@ -202,7 +208,7 @@ fn a_copy_does_not_bring_back_log_that_was_erased_there() {
 
 /// A base of a snapshot that still had a secret came after that was deleted and erased, and stood alone for it: it was alive again.
 #[test]
-fn no_base_comes_behind_which_something_was_erased_meanwhile() {
+fn base_is_withdrawn_if_later_log_was_erased() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     following.keyspace.write(&[(SECRET, false)], 40);

@@ -5,7 +5,8 @@ use crate::keyspaces::{
     HOST, Saving, a_spool, advance, cut, now, now_is, read_back, read_up_to, revision, verdict,
 };
 use rekindle_archive::{
-    Archive, Error, Identity, Merging, Protection, Sealing, SigningKey, Store, read_base,
+    Archive, EncryptionMode, Error, Identity, MergeScheduler, Protection, SigningKey, Store,
+    read_base,
 };
 use rekindle_testkit::fault_store::FaultStore;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ struct Day {
 impl Day {
     fn new(kept: Kept) -> Self {
         let objects = FaultStore::in_memory();
-        let archive = an_archive(Store::from_objects(objects.clone(), "store").unwrap(), kept);
+        let archive = an_archive(Store::from_backend(objects.clone(), "store").unwrap(), kept);
         let mut following = Following::into(Saving { archive, spool: a_spool() });
-        let (base, mut merging) = (following.end, Merging::default());
+        let (base, mut merging) = (following.end, MergeScheduler::default());
         for flush in 0..10 {
             (0..7).for_each(|key| {
                 following.keyspace.write(&[(&format!("/{flush}/{key}"), false)], VALUE);
@@ -43,7 +44,7 @@ impl Day {
                 continue;
             }
             let written = following.follow();
-            merging.wrote(following.journal.newest().unwrap().clone(), written);
+            merging.record_segment(following.journal.newest().unwrap().clone(), written);
             if flush == 0 {
                 following.try_save(&following.keyspace, Some(&following.view())).unwrap();
             }
@@ -98,14 +99,15 @@ fn an_archive(store: Store, kept: Kept) -> Archive {
     let owner = Identity::generate();
     let key = (kept == Kept::Signed).then(|| SigningKey::generate().unwrap());
     let signers = key.iter().map(SigningKey::public).collect();
-    let protection = Protection { sealing: Sealing::To(vec![owner.public()]), signers };
+    let protection =
+        Protection { encryption: EncryptionMode::Recipients(vec![owner.public()]), signers };
     let archive =
         Archive::init(store, now(), &protection).unwrap().with_identities(&[owner]).unwrap();
     key.into_iter().fold(archive, |archive, key| archive.with_signing_key(key).unwrap())
 }
 
 #[test]
-fn revisions_come_back_on_both_sides_of_blocks_and_slices() {
+fn restores_revisions_at_block_and_slice_boundaries() {
     for kept in [Kept::Plain, Kept::Sealed, Kept::Signed] {
         let day = Day::new(kept);
         day.remove_parts();
@@ -115,7 +117,7 @@ fn revisions_come_back_on_both_sides_of_blocks_and_slices() {
 }
 
 #[test]
-fn little_is_read_for_little() {
+fn small_range_reads_few_bytes() {
     for kept in [Kept::Plain, Kept::Sealed] {
         let day = Day::new(kept);
         day.remove_parts();
@@ -125,17 +127,17 @@ fn little_is_read_for_little() {
         assert!(day.megabytes_of(|| drop(read_back(archive, &bases[1]).unwrap())) <= 4, "{kept:?}");
         let versions = || archive.versions(timeline, revision(i64::MAX), b"/5/1").unwrap().found;
         assert!(day.megabytes_of(|| assert_eq!(versions().len(), 1)) <= 2, "{kept:?}");
-        let behind = archive.following(&bases[0]).unwrap();
+        let behind = archive.log_after(&bases[0]).unwrap();
         let base = read_base(archive, &bases[0]).unwrap();
-        let (_, tail) = behind.up_to(base, revision(day.base + 2)).unwrap();
+        let (_, tail) = behind.plan_restore(base, revision(day.base + 2)).unwrap();
         assert_eq!(tail.records, 3, "room is wanted for one block");
-        assert!(behind.changed_behind(revision(day.base + 68), 2 << 20).unwrap().is_some());
+        assert!(behind.changes_after(revision(day.base + 68), 2 << 20).unwrap().is_some());
     }
 }
 
 /// In the header, the times or age's head, a block, the index, and at the very end.
 #[test]
-fn damage_anywhere_is_noticed_and_others_stand_in() {
+fn corruption_is_detected_and_substitutes_are_used() {
     let places = [100, 297, 15_000_000, -100, -1];
     for kept in [Kept::Plain, Kept::Sealed] {
         let day = Day::new(kept);
@@ -152,7 +154,7 @@ fn damage_anywhere_is_noticed_and_others_stand_in() {
 
 /// The proof of a base reads only its beginning.
 #[test]
-fn a_verification_reads_what_no_base_needs_of_it() {
+fn verification_reads_unreferenced_slices() {
     let day = Day::new(Kept::Plain);
     day.remove_parts();
     day.flip(15_000_000);
@@ -163,7 +165,7 @@ fn a_verification_reads_what_no_base_needs_of_it() {
 
 /// Anybody can seal a body, and only the digest of all of it is signed.
 #[test]
-fn nothing_is_taken_of_a_signed_one_before_all_was_compared() {
+fn signed_segment_is_fully_verified_before_use() {
     let day = Day::new(Kept::Signed);
     day.remove_parts();
     day.flip(15_000_000);
@@ -172,7 +174,7 @@ fn nothing_is_taken_of_a_signed_one_before_all_was_compared() {
 
 /// Its good slices come back, so they have to be compared, too.
 #[test]
-fn damage_elsewhere_hides_no_fork() {
+fn corrupt_slice_does_not_hide_fork() {
     let day = Day::new(Kept::Plain);
     day.remove_parts();
     day.flip(15_000_000);

@@ -2,17 +2,17 @@
 
 use crate::following::{Following, segments};
 use crate::keyspaces::{all_of, forget, now, now_is, revision, verdict, witness};
-use rekindle_archive::{Archive, Cutter, Word};
+use rekindle_archive::{Archive, FindingKind, SegmentBuilder};
 
 /// What is lost, by its name.
 fn lost(archive: &Archive) -> Vec<String> {
     let found = verdict(archive, now_is()).unwrap().findings.into_iter();
-    found.filter(|it| it.word == Word::Lost).map(|it| it.object).collect()
+    found.filter(|it| it.kind == FindingKind::Lost).map(|it| it.object).collect()
 }
 
 /// The newest restore points were gone, and verifying found nothing wrong.
 #[test]
-fn a_segment_behind_the_last_base_is_missed() {
+fn missing_segment_after_last_base_is_reported() {
     let mut following = Following::new();
     for _ in 0..3 {
         following.write(3);
@@ -36,19 +36,20 @@ fn a_heartbeat_shows_that_the_last_segment_is_gone() {
     following.follow();
     let archive = following.saving.archive.clone();
     let last = segments(&archive).pop_first().unwrap();
-    let beat = Cutter::new(revision(following.end + 1)).cut(witness(), now()).unwrap();
+    let beat =
+        SegmentBuilder::new(revision(following.end + 1)).take_segment(witness(), now()).unwrap();
     following.writer.append(&beat, now()).unwrap();
     assert_eq!(lost(&archive), [""; 0]);
     archive.store().remove(&last).unwrap();
     assert_eq!(lost(&archive).len(), 1);
     let base = archive.list().unwrap().bases.remove(0);
-    let had = archive.missing_behind(&base, base.header.facts.last).unwrap();
+    let had = archive.lost_revision_after(&base, base.header.facts.last).unwrap();
     assert_eq!(had, Some(revision(following.end)));
 }
 
 /// `restore --latest` called an archive damaged whenever its capture flushed between two listings.
 #[test]
-fn what_was_flushed_since_a_point_was_chosen_is_not_missing() {
+fn segments_flushed_after_planning_are_not_missing() {
     let mut following = Following::new();
     following.write(3);
     following.follow();
@@ -57,12 +58,12 @@ fn what_was_flushed_since_a_point_was_chosen_is_not_missing() {
     following.follow();
     let archive = &following.saving.archive;
     let base = archive.list().unwrap().bases.remove(0);
-    assert_eq!(archive.missing_behind(&base, chosen).unwrap(), None);
+    assert_eq!(archive.lost_revision_after(&base, chosen).unwrap(), None);
 }
 
 /// A damaged note of a prune hid the whole log, or let live again what it said was erased.
 #[test]
-fn a_damaged_mark_is_found() {
+fn corrupt_deletion_mark_is_reported() {
     let mut following = Following::new();
     following.keyspace.write(&[("/secret", false)], 40);
     following.follow();
@@ -77,6 +78,6 @@ fn a_damaged_mark_is_found() {
         store.create(&mark, damaged.into_bytes()).unwrap();
         assert_eq!(lost(&archive), std::slice::from_ref(&mark));
         let entry = archive.list().unwrap().bases.remove(0);
-        assert_eq!(archive.following(&entry).unwrap().last(), entry.header.facts.last);
+        assert_eq!(archive.log_after(&entry).unwrap().last(), entry.header.facts.last);
     }
 }

@@ -8,8 +8,9 @@ use crate::keyspaces::{a_spool, advance, all_of, forget, now, now_is, verdict};
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    BaseRecords, Error, ForgetRequest, Forgotten, GRACE, Journal, Level, Merging, Policy,
-    PruneRequest, VerifyProgress, plan_forget, plan_prune, read_base,
+    BaseRecords, Error, ForgetRequest, GRACE_PERIOD_MS, Journal, KeySelector, MergeScheduler,
+    PruneRequest, RetentionPolicy, VerificationLevel, VerifyProgress, plan_forget, plan_prune,
+    read_base,
 };
 use rekindle_etcd::Records as _;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// The newest of all that can be brought back once went, for no base needed it: what was followed behind
 /// the last base, before the disaster.
 #[test]
-fn what_follows_the_last_base_is_not_pruned() {
+fn log_after_last_base_is_not_pruned() {
     let mut following = Following::new();
     following.write(5);
     following.follow();
@@ -31,17 +32,17 @@ fn what_follows_the_last_base_is_not_pruned() {
     assert_eq!(end(), last);
     for _ in 0..3 {
         advance(72 * 3_600_000);
-        let policy = Policy { last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         assert_eq!(end(), last);
     }
     // A later base that was made in full needs it no more.
     following.keyspace.compact(last);
     following.write(1);
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
-    let policy = Policy { last: 1, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
     assert!(!plan_prune(&archive, &request).unwrap().marked.is_empty());
 }
 
@@ -49,12 +50,12 @@ fn what_follows_the_last_base_is_not_pruned() {
 fn compare(following: &Following, came: &BTreeMap<i64, Moment>) {
     let archive = &following.saving.archive;
     let entry = archive.list().unwrap().bases.remove(0);
-    let behind = archive.following(&entry).unwrap();
+    let behind = archive.log_after(&entry).unwrap();
     assert_eq!(behind.last().get(), following.end);
     for (number, at) in came.iter().step_by(97).chain(came.last_key_value()) {
         let base = read_base(archive, &entry).unwrap();
-        let (base, tail) = behind.up_to(base, revision(*number)).unwrap();
-        assert_eq!((tail.at, tail.reckoned), (*at, false), "{number}");
+        let (base, tail) = behind.plan_restore(base, revision(*number)).unwrap();
+        assert_eq!((tail.at, tail.is_estimated), (*at, false), "{number}");
         let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail)).unwrap();
         let mut then = following.keyspace.clone();
         then.records.retain(|(revision, ..), _| revision <= number);
@@ -63,7 +64,7 @@ fn compare(following: &Following, came: &BTreeMap<i64, Moment>) {
             assert_eq!((pair.key, pair.value), (&key[..], &value[..]), "{number}");
         }
         assert!(records.next_record().unwrap().is_none(), "{number}");
-        let found = behind.at(*at).unwrap().seen.unwrap();
+        let found = behind.revision_at(*at).unwrap().certain.unwrap();
         assert_eq!((found.revision.get(), found.at), (*number, *at));
     }
 }
@@ -85,9 +86,10 @@ fn a_log_is_merged() {
     compare(&following, &came);
     for log in [Some(30 * 24 * 3_600_000), None] {
         for _ in 0..2 {
-            let policy = Policy { log, last: 10, ..Policy::default() };
-            let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-            plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+            let policy =
+                RetentionPolicy { pitr_window: log, last: 10, ..RetentionPolicy::default() };
+            let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+            plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
             advance(2000);
         }
         let left = segments(&archive);
@@ -101,28 +103,31 @@ fn a_log_is_merged() {
         }
         let verdict = verdict(&archive, now_is()).unwrap();
         assert!(verdict.findings.is_empty(), "{:?}", verdict.findings);
-        assert!(verdict.points.iter().all(|point| point.level == Some(Level::Proven)));
+        assert!(
+            verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified))
+        );
     }
 }
 
 /// Whoever began anew once knew of nothing that was written before: some ninety segments stayed for ever, each time.
 #[test]
-fn what_was_written_before_a_restart_is_merged() {
+fn segments_from_before_restart_are_merged() {
     let (mut following, mut came) = (Following::new(), BTreeMap::new());
     for _ in 0..5 {
         came.append(&mut follow_and_merge(&mut following, 1));
         following = following.restart();
     }
     advance(24 * 3_600_000);
-    let mut merging = Merging::default();
-    merging.find_left(&following.writer.merger(), &following.view()).unwrap();
+    let mut merging = MergeScheduler::default();
+    merging.load_unmerged(&following.writer.merger(), &following.view()).unwrap();
     merge_due(&following, &mut merging);
     compare(&following, &came);
     let archive = &following.saving.archive;
     for _ in 0..2 {
-        let policy = Policy { log: Some(i64::MAX), last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(archive, &request).unwrap().carry_out(archive).unwrap();
+        let policy =
+            RetentionPolicy { pitr_window: Some(i64::MAX), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(archive, &request).unwrap().execute(archive).unwrap();
         advance(1);
     }
     // Each turn's are its own, and none has any of another's.
@@ -137,7 +142,7 @@ fn what_was_written_before_a_restart_is_merged() {
 
 /// Another host's journal has the same revisions, cut at the same places: they may be of another history.
 #[test]
-fn what_another_host_has_written_is_not_merged_from_this_journal() {
+fn segments_of_another_host_are_not_merged() {
     let mut following = Following::new();
     let (archive, timeline) = (following.saving.archive.clone(), following.writer.timeline());
     let directory = following.saving.spool.path().join("ours");
@@ -150,19 +155,19 @@ fn what_another_host_has_written_is_not_merged_from_this_journal() {
     advance(600_000);
     let before = segments(&archive);
     let writer = archive.claim(timeline, ObjectId([8; 16]), "there", now()).unwrap();
-    let mut merging = Merging::default();
-    merging.find_left(&writer.merger(), &ours.view(timeline, revision(following.end))).unwrap();
-    let merge = merging.due(now_is()).unwrap();
+    let mut merging = MergeScheduler::default();
+    merging.load_unmerged(&writer.merger(), &ours.view(timeline, revision(following.end))).unwrap();
+    let merge = merging.next_due(now_is()).unwrap();
     let refused = writer.merger().merge(&merge, now).unwrap_err();
     assert!(matches!(refused, Error::Journal { .. }), "{refused}");
-    merging.done(&merge, Err(refused), now_is());
-    assert!(merging.due(now_is()).is_none(), "it is not tried again and again");
+    merging.record_result(&merge, Err(refused), now_is());
+    assert!(merging.next_due(now_is()).is_none(), "it is not tried again and again");
     assert_eq!(segments(&archive), before);
 }
 
 /// Where the journal has it no more, it stays as it was written.
 #[test]
-fn what_the_journal_has_lost_is_not_merged() {
+fn segments_missing_from_journal_are_not_merged() {
     let mut following = Following::new();
     let directory = following.saving.spool.path().join("small");
     following.journal = Journal::open(&directory, 2000, now_is()).unwrap();
@@ -177,33 +182,33 @@ fn what_the_journal_has_lost_is_not_merged() {
 /// What was erased from a log comes back by none of: a merge of what the journal has, the next base, whoever
 /// begins to write anew.
 #[test]
-fn what_was_erased_does_not_come_back_from_the_journal() {
+fn merge_does_not_reintroduce_erased_records() {
     let mut following = Following::new();
-    let mut merging = Merging::default();
+    let mut merging = MergeScheduler::default();
     for number in 0..4 {
         let key = if number == 1 { "/secret" } else { "/other" };
         following.keyspace.write(&[(key, false)], 300);
         let written = following.follow();
-        merging.wrote(following.journal.newest().unwrap().clone(), written);
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
     }
     let archive = following.saving.archive.clone();
-    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_hole);
-    let what = Forgotten { key: b"/secret".to_vec(), prefix: false, to: None };
+    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_gap);
+    let what = KeySelector { key: b"/secret".to_vec(), is_prefix: false, max_revision: None };
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let request = ForgetRequest { what: &what, now: &now, progress };
+    let request = ForgetRequest { selector: &what, now: &now, progress };
     let plan = || plan_forget(&archive, &request).unwrap();
-    plan().carry_out(&archive, &request).unwrap();
-    assert!(archive.log_end(CLUSTER).unwrap().unwrap().has_hole);
+    plan().execute(&archive, &request).unwrap();
+    assert!(archive.log_end(CLUSTER).unwrap().unwrap().has_gap);
 
     let before = segments(&archive);
     assert_eq!(of_level(&before, 0), 4);
     advance(600_000);
-    let merge = merging.due(now_is()).unwrap();
+    let merge = merging.next_due(now_is()).unwrap();
     let refused = following.writer.merger().merge(&merge, now).unwrap_err();
     assert!(matches!(refused, Error::Vanished { .. }), "{refused}");
-    merging.done(&merge, Err(refused), now_is());
+    merging.record_result(&merge, Err(refused), now_is());
     assert_eq!(segments(&archive), before);
-    assert!(merging.due(now_is()).is_none(), "it is not tried again and again");
+    assert!(merging.next_due(now_is()).is_none(), "it is not tried again and again");
 
     // The cluster has forgotten it, too.
     following.keyspace.write(&[("/secret", true)], 1);
@@ -218,11 +223,12 @@ fn what_was_erased_does_not_come_back_from_the_journal() {
     let plan = plan();
     let points: Vec<_> = plan.points().collect();
     assert!(plan.is_empty(), "{points:?}");
-    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_hole, "the base stands behind it");
+    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_gap, "the base stands behind it");
     for _ in 0..2 {
-        let policy = Policy { log: Some(1 << 40), last: 10, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        let policy =
+            RetentionPolicy { pitr_window: Some(1 << 40), last: 10, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         advance(1);
     }
     let gone: Vec<_> = before.difference(&segments(&archive)).cloned().collect();
@@ -231,17 +237,17 @@ fn what_was_erased_does_not_come_back_from_the_journal() {
 
 /// Whoever erases does not see a merged segment that is only on its way.
 #[test]
-fn what_is_erased_while_it_is_merged_does_not_come_back() {
+fn records_erased_during_merge_stay_erased() {
     let mut following = Following::new();
-    let mut merging = Merging::default();
+    let mut merging = MergeScheduler::default();
     for key in ["/other", "/secret", "/other"] {
         following.keyspace.write(&[(key, false)], 300);
         let written = following.follow();
-        merging.wrote(following.journal.newest().unwrap().clone(), written);
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
     }
     let archive = following.saving.archive.clone();
     advance(600_000);
-    let merge = merging.due(now_is()).unwrap();
+    let merge = merging.next_due(now_is()).unwrap();
     let erase_first = || {
         assert_eq!(forget(&archive, &all_of("/secret"), &now).unwrap().segments, 1);
         now()
@@ -255,7 +261,7 @@ fn what_is_erased_while_it_is_merged_does_not_come_back() {
 
 /// What a damaged segment was merged of is all that there is.
 #[test]
-fn a_prune_keeps_what_a_damaged_merge_was_made_of() {
+fn prune_keeps_inputs_of_corrupt_merge() {
     let (_directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     follow_and_merge(&mut following, 1);
@@ -269,9 +275,9 @@ fn a_prune_keeps_what_a_damaged_merge_was_made_of() {
         std::fs::write(&path, bytes).unwrap();
     }
     for _ in 0..2 {
-        let policy = Policy { last: 10, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        let policy = RetentionPolicy { last: 10, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         advance(2000);
     }
     assert_eq!(of_level(&segments(&archive), 0), of_level(&before, 0));
@@ -279,13 +285,13 @@ fn a_prune_keeps_what_a_damaged_merge_was_made_of() {
 
 /// A segment of which two merged ones had a part each stayed for ever.
 #[test]
-fn what_is_merged_goes_into_one_as_a_whole() {
-    let (mut following, mut merging) = (Following::new(), Merging::default());
+fn merge_never_splits_a_segment() {
+    let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
     for number in 0..6 {
         let mut write = |name: &str, bytes| {
             following.keyspace.write(&[(name, false)], bytes);
             let written = following.follow();
-            merging.wrote(following.journal.newest().unwrap().clone(), written);
+            merging.record_segment(following.journal.newest().unwrap().clone(), written);
         };
         // Two of these are more than is merged into one of an hour.
         write(&format!("/large/{number}"), 7 << 20);
@@ -297,28 +303,29 @@ fn what_is_merged_goes_into_one_as_a_whole() {
     merge_due(&following, &mut merging);
     let archive = &following.saving.archive;
     for _ in 0..3 {
-        let policy = Policy { log: Some(i64::MAX), last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(archive, &request).unwrap().carry_out(archive).unwrap();
+        let policy =
+            RetentionPolicy { pitr_window: Some(i64::MAX), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(archive, &request).unwrap().execute(archive).unwrap();
     }
     let left = segments(archive);
     assert_eq!([0, 1].map(|level| of_level(&left, level)), [0, 0]);
     let entry = archive.list().unwrap().bases.remove(0);
-    assert_eq!(archive.following(&entry).unwrap().last(), revision(following.end));
+    assert_eq!(archive.log_after(&entry).unwrap().last(), revision(following.end));
 }
 
 /// A merged segment and the only one that it was made of went together: of two that have the same revisions a prune once
 /// kept the one, and took it away because of the other.
 #[test]
-fn a_prune_took_a_merged_segment_with_what_it_was_made_of() {
-    let (mut following, mut merging) = (Following::new(), Merging::default());
+fn prune_never_deletes_both_merge_and_inputs() {
+    let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
     for round in 0..9 {
         // No two of the first ones fit into one.
         let bytes = if round < 3 { 1 << 20 } else { 9 };
         for _ in 0..11 {
             following.keyspace.write(&[("/key", false)], bytes);
             let written = following.follow();
-            merging.wrote(following.journal.newest().unwrap().clone(), written);
+            merging.record_segment(following.journal.newest().unwrap().clone(), written);
         }
         advance(300_000);
         merge_due(&following, &mut merging);
@@ -340,17 +347,18 @@ fn a_prune_took_a_merged_segment_with_what_it_was_made_of() {
     following.write(1);
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
     for _ in 0..3 {
-        let policy = Policy { log: Some(3_600_000), last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
-        assert!(archive.following(&first).unwrap().last() >= revision(end));
+        let policy =
+            RetentionPolicy { pitr_window: Some(3_600_000), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        assert!(archive.log_after(&first).unwrap().last() >= revision(end));
     }
     assert_eq!(of_level(&segments(&archive), 1), 0, "what was merged is gone");
 }
 
 /// It stayed until its time came, with the base that it stands on.
 #[test]
-fn log_of_a_clock_that_was_ahead_goes_with_the_rest() {
+fn future_dated_log_is_pruned_with_the_rest() {
     const DAY: i64 = 24 * 3_600_000;
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
@@ -364,9 +372,9 @@ fn log_of_a_clock_that_was_ahead_goes_with_the_rest() {
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
     for _ in 0..4 {
         advance(20 * DAY);
-        let policy = Policy { log: Some(7 * DAY), ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace: 0, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap();
+        let policy = RetentionPolicy { pitr_window: Some(7 * DAY), ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
     }
     assert_eq!((segments(&archive).len(), archive.list().unwrap().bases.len()), (0, 1));
 }
@@ -374,24 +382,25 @@ fn log_of_a_clock_that_was_ahead_goes_with_the_rest() {
 /// A prune knew only by the names of its segments what log a base needs: the merged one was marked, and the log seemed to be
 /// gone.
 #[test]
-fn what_is_merged_between_a_plan_and_its_prune_is_needed() {
+fn segment_merged_after_prune_plan_is_kept() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
-    let mut merging = Merging::default();
+    let mut merging = MergeScheduler::default();
     for _ in 0..12 {
         following.write(1);
         let written = following.follow();
-        merging.wrote(following.journal.newest().unwrap().clone(), written);
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
         advance(10_000);
     }
     following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     advance(600_000);
-    let log = || archive.log_of(&archive.list().unwrap()).unwrap();
+    let log = || archive.restorable_log_ranges(&archive.list().unwrap()).unwrap();
     let before = log();
-    let policy = Policy { last: 10, ..Policy::default() };
-    let request = PruneRequest { policy, bases_max: 10, grace: GRACE, now: now_is() };
+    let policy = RetentionPolicy { last: 10, ..RetentionPolicy::default() };
+    let request =
+        PruneRequest { policy, max_deletions: 10, grace_ms: GRACE_PERIOD_MS, now: now_is() };
     let plan = plan_prune(&archive, &request).unwrap();
     merge_due(&following, &mut merging);
-    plan.carry_out(&archive).unwrap();
+    plan.execute(&archive).unwrap();
     assert_eq!(log(), before);
 }

@@ -6,8 +6,9 @@ use crate::keyspaces::{
 };
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, BaseWritten, Comparison, Continuity, ContinuityNotice, Cutter, Identity,
-    Origin, Progress, Protection, Sealing, Store, Word, prepare_base,
+    Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, EncryptionMode,
+    FindingKind, Identity, Protection, PublishedBase, SegmentBuilder, SnapshotOrigin, Store,
+    WriteProgress, prepare_base,
 };
 use std::path::Path;
 use std::sync::Mutex;
@@ -42,7 +43,10 @@ fn restarted(mut keyspace: Keyspace) -> Keyspace {
 impl Scene {
     fn new() -> Self {
         let owner = Identity::generate();
-        let protection = Protection { sealing: Sealing::To(vec![owner.public()]), signers: vec![] };
+        let protection = Protection {
+            encryption: EncryptionMode::Recipients(vec![owner.public()]),
+            signers: vec![],
+        };
         let archive = Archive::init(Store::memory().unwrap(), now_is(), &protection).unwrap();
         let reader = archive.clone().with_identities(&[owner]).unwrap();
         let mut capture = Following::into(Saving { archive, spool: a_spool() });
@@ -69,7 +73,7 @@ impl Scene {
         keyspace
     }
 
-    fn is_same_timeline(&self, base: &BaseWritten) -> bool {
+    fn is_same_timeline(&self, base: &PublishedBase) -> bool {
         base.facts.timeline == self.capture.writer.timeline()
     }
 
@@ -82,8 +86,8 @@ impl Scene {
         !found.conflicts.is_empty()
     }
 
-    fn findings(&self) -> Vec<Word> {
-        verdict(&self.reader, now_is()).unwrap().findings.iter().map(|it| it.word).collect()
+    fn findings(&self) -> Vec<FindingKind> {
+        verdict(&self.reader, now_is()).unwrap().findings.iter().map(|it| it.kind).collect()
     }
 }
 
@@ -101,15 +105,22 @@ impl<'a> Save<'a> {
         Self { archive, reader: archive, spool, full: false, notify: &|_| {} }
     }
 
-    fn run(&self, keyspace: &Keyspace) -> BaseWritten {
+    fn run(&self, keyspace: &Keyspace) -> PublishedBase {
         let Self { archive, reader, spool, full, notify } = *self;
         let (member, etcd, state) = (witness().member, String::new(), now());
-        let origin = Origin { cluster: CLUSTER, member, etcd, state, current: true };
-        let progress = Progress { walked: &0.into(), stop: &false.into() };
-        let (clock, logged) = (move || state, &archive.log().unwrap());
-        let continuity = Some(Continuity { reader, wait: Duration::ZERO, notify });
+        let origin = SnapshotOrigin {
+            cluster: CLUSTER,
+            member,
+            etcd_version: etcd,
+            state_at: state,
+            is_linearizable: true,
+        };
+        let progress = WriteProgress { bytes_done: &0.into(), stop: &false.into() };
+        let (clock, logged) = (move || state, &archive.log_ranges().unwrap());
+        let continuity = Some(ContinuityOptions { reader, wait: Duration::ZERO, notify });
         let plain = BaseRequest::new(archive, &origin, &clock, progress);
-        let request = BaseRequest { tables: Some(spool), continuity, logged, full, ..plain };
+        let request =
+            BaseRequest { table_dir: Some(spool), continuity, prior_log: logged, full, ..plain };
         prepare_base(&request, &keyspace.backend()).unwrap().publish(now()).unwrap()
     }
 }
@@ -128,7 +139,7 @@ fn a_save_joins_a_timeline_only_if_the_log_agrees() {
                 let base = if has_journal { plain } else { with_key }.run(&cluster);
                 assert_eq!(scene.is_same_timeline(&base), !is_rolled_back, "{case}");
                 if has_journal && !full && !is_rolled_back {
-                    assert!(matches!(base.comparison, Comparison::Agreed { .. }), "{case}");
+                    assert!(matches!(base.comparison, BaseComparison::Agreed { .. }), "{case}");
                 }
                 assert_eq!(scene.findings(), [], "{case}");
             }
@@ -145,7 +156,11 @@ fn a_save_without_evidence_starts_one_timeline_and_stays_incremental() {
         let [first, second] =
             [44, 50].map(|last| save.run(&restarted(scene.cluster(is_rolled_back, last))));
         assert!(!scene.is_same_timeline(&first));
-        assert!(matches!(first.comparison, Comparison::Agreed { .. }), "{:?}", first.comparison);
+        assert!(
+            matches!(first.comparison, BaseComparison::Agreed { .. }),
+            "{:?}",
+            first.comparison
+        );
         assert_eq!(second.facts.timeline, first.facts.timeline);
         assert_eq!(scene.findings(), []);
     }
@@ -171,7 +186,8 @@ fn a_running_capture_confirms_the_timeline_but_its_backlog_does_not() {
         let (writer, at) = (Mutex::new(&mut scene.capture.writer), Moment(now_is().0 + offset));
         let notify = |notice| {
             if let ContinuityNotice::Waiting(_) = notice {
-                let heartbeat = Cutter::new(revision(LOGGED + 1)).cut(witness(), at).unwrap();
+                let heartbeat =
+                    SegmentBuilder::new(revision(LOGGED + 1)).take_segment(witness(), at).unwrap();
                 writer.lock().unwrap().append(&heartbeat, at).unwrap();
             }
         };
@@ -205,16 +221,20 @@ fn a_log_that_a_later_base_backup_contradicts_is_found() {
             cluster.compact(compact);
             let base = save_plainly(scene.archive(), &cluster, scene.spool()).unwrap();
             assert!(scene.is_same_timeline(&base));
-            assert_eq!(scene.findings(), Vec::from_iter(is_rolled_back.then_some(Word::Forked)));
+            assert_eq!(
+                scene.findings(),
+                Vec::from_iter(is_rolled_back.then_some(FindingKind::Forked))
+            );
             for to in BASE..=LOGGED {
                 assert_eq!(scene.is_contradicted(BASE, to), is_rolled_back && to > IMAGE, "{to}");
             }
             assert!(!scene.is_contradicted(44, 44));
             let (timeline, last) = (base.facts.timeline, revision(44));
-            let doubts = scene.reader.versions(timeline, last, b"/old/30").unwrap().doubts;
+            let doubts = scene.reader.versions(timeline, last, b"/old/30").unwrap().warnings;
             assert_eq!(doubts.len(), usize::from(is_rolled_back));
             let show = |_, _: &[u8]| Ok::<_, rekindle_archive::Error>(());
-            let shown = scene.reader.between(timeline, revision(BASE), revision(LOGGED), show);
+            let shown =
+                scene.reader.for_each_change(timeline, revision(BASE), revision(LOGGED), show);
             assert_eq!(shown.unwrap(), !is_rolled_back);
         }
     }
@@ -238,7 +258,7 @@ fn a_log_does_not_continue_a_base_backup_of_another_history() {
     save_as(scene.archive(), &scene.cluster(true, 30), scene.spool(), (None, true)).unwrap();
     assert!(scene.is_contradicted(30, LOGGED));
     assert!(!scene.is_contradicted(30, 30));
-    assert_eq!(scene.findings(), [Word::Forked]);
+    assert_eq!(scene.findings(), [FindingKind::Forked]);
 }
 
 #[test]
@@ -255,7 +275,7 @@ fn base_backups_of_two_histories_contradict_each_other() {
     let scene = Scene::new();
     scene.capture.try_save(&scene.capture.keyspace, Some(&scene.capture.view())).unwrap();
     save_plainly(scene.archive(), &scene.cluster(true, 44), a_spool().path()).unwrap();
-    assert_eq!(scene.findings(), [Word::Forked]);
+    assert_eq!(scene.findings(), [FindingKind::Forked]);
     for (base, to) in [(BASE, 30), (LOGGED, 30), (LOGGED, LOGGED)] {
         assert!(scene.is_contradicted(base, to), "{base} {to}");
     }

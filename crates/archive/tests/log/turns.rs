@@ -4,12 +4,13 @@ use crate::following::{Following, a_place, save, save_first, segments};
 use crate::keyspaces::{CLUSTER, HOST, cut, cut_at, revision, witness};
 use crate::keyspaces::{Keyspace, a_spool, advance, now, now_is, verdict};
 use object_store::memory::InMemory;
-use rekindle_archive::StoreFaultKind;
+use rekindle_archive::StoreErrorKind;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::LeaseGrant;
 use rekindle_archive::{
-    Archive, Change, Cutter, Error, Merging, Policy, PruneRequest, Store, plan_prune, read_base,
+    Archive, Change, Error, MergeScheduler, PruneRequest, RetentionPolicy, SegmentBuilder, Store,
+    plan_prune, read_base,
 };
 use rekindle_bolt::Db;
 use rekindle_etcd::{KeyValue, Lease, schema};
@@ -17,7 +18,7 @@ use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 use std::sync::Arc;
 
 #[test]
-fn the_turn_is_one_writers_at_a_time() {
+fn one_writer_holds_the_claim_at_a_time() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let timeline = following.writer.timeline();
@@ -38,7 +39,10 @@ fn the_turn_is_one_writers_at_a_time() {
     let second = cut(&following.keyspace, following.end + 3, following.end + 3);
     for _ in 0..2 {
         let refused = following.writer.append(&second, now()).unwrap_err();
-        assert!(matches!(&refused, Error::Overtaken { host, .. } if host == "there"), "{refused}");
+        assert!(
+            matches!(&refused, Error::WriterSuperseded { host, .. } if host == "there"),
+            "{refused}"
+        );
     }
     let end = archive.log_end(CLUSTER).unwrap().unwrap();
     assert!(end.last.get() >= following.end + 2, "what was called written is there");
@@ -53,7 +57,7 @@ fn the_turn_is_one_writers_at_a_time() {
 /// Two agents that begin at once: the second one's snapshot was taken while the first one's base and log came. It knew
 /// nothing of them, and once began a history of its own.
 #[test]
-fn two_that_begin_at_once_begin_one_history() {
+fn concurrent_first_writers_start_one_timeline() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let mut theirs = following.keyspace.clone();
@@ -63,7 +67,10 @@ fn two_that_begin_at_once_begin_one_history() {
     following.follow();
     let tables = a_spool();
     let refused = save_first(&archive, &theirs, tables.path()).unwrap_err();
-    assert!(matches!(&refused, Error::Overtaken { host, .. } if host == "here"), "{refused}");
+    assert!(
+        matches!(&refused, Error::WriterSuperseded { host, .. } if host == "here"),
+        "{refused}"
+    );
     let timelines = archive.store().list("timelines").unwrap();
     let timelines = timelines.iter().filter(|it| it.name.ends_with("/timeline.json"));
     assert_eq!(timelines.count(), 1);
@@ -74,18 +81,18 @@ fn two_that_begin_at_once_begin_one_history() {
 
 /// Once nobody could ever write that log again: each waited for whoever cannot be named.
 #[test]
-fn claims_of_which_one_cannot_be_read() {
+fn handles_unreadable_claim() {
     let following = Following::new();
     let (archive, timeline) = (&following.saving.archive, following.writer.timeline());
     let name = format!("timelines/{timeline}/writers/{:020}.json", 2);
     archive.store().create(&name, b"{}".to_vec()).unwrap();
     // Whoever it is: somebody has the turn.
-    let refused = following.writer.check_turn().unwrap_err();
-    assert!(matches!(refused, Error::Overtaken { .. }), "{refused}");
+    let refused = following.writer.check_claim().unwrap_err();
+    assert!(matches!(refused, Error::WriterSuperseded { .. }), "{refused}");
     let claim = archive.activity(timeline).unwrap().claim.unwrap();
     assert_ne!(claim.writer, HOST);
     let writer = archive.claim(timeline, HOST, "here", now()).unwrap();
-    writer.check_turn().unwrap();
+    writer.check_claim().unwrap();
 }
 
 /// What tells that nothing had come is kept as long as the log is, and is in nobody's way.
@@ -95,9 +102,9 @@ fn heartbeats() {
     following.write(5);
     following.follow();
     let archive = following.saving.archive.clone();
-    let mut idle = Cutter::new(revision(following.end + 1));
+    let mut idle = SegmentBuilder::new(revision(following.end + 1));
     for _ in 0..3 {
-        let beat = idle.cut(witness(), now()).unwrap();
+        let beat = idle.take_segment(witness(), now()).unwrap();
         following.writer.append(&beat, now()).unwrap();
     }
     let end = archive.log_end(CLUSTER).unwrap().unwrap();
@@ -111,9 +118,10 @@ fn heartbeats() {
     assert_eq!(segments(&archive), 2, "only the last one says anything");
     let grace = 1000;
     let prune = |log| {
-        let policy = Policy { log: Some(log), last: 1, ..Policy::default() };
-        let request = PruneRequest { policy, bases_max: 10, grace, now: now_is() };
-        plan_prune(&archive, &request).unwrap().carry_out(&archive).unwrap()
+        let policy =
+            RetentionPolicy { pitr_window: Some(log), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: grace, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap()
     };
     prune(3_600_000);
     assert_eq!(segments(&archive), 2, "the log is kept");
@@ -123,29 +131,29 @@ fn heartbeats() {
 }
 
 #[test]
-fn leases_of_the_log_come_back() {
+fn leases_are_restored_from_log() {
     let mut following = Following::new();
     following.write(2);
-    let mut cutter = Cutter::new(revision(following.end + 1));
+    let mut cutter = SegmentBuilder::new(revision(following.end + 1));
     let kv = KeyValue { key: b"leased", lease: 77, ..KeyValue::default() };
     cutter.add(&[Change { kv, is_delete: false }], now()).unwrap();
     cutter.add_lease(LeaseGrant { id: 77, ttl_s: 600 });
-    let mut merging = Merging::default();
+    let mut merging = MergeScheduler::default();
     let archive = following.saving.archive.clone();
-    for cut in [cutter.cut(witness(), now()).unwrap(), {
+    for cut in [cutter.take_segment(witness(), now()).unwrap(), {
         let kv = KeyValue { key: b"leased", lease: 77, ..KeyValue::default() };
         cutter.add(&[Change { kv, is_delete: false }], now()).unwrap();
-        cutter.cut(witness(), now()).unwrap()
+        cutter.take_segment(witness(), now()).unwrap()
     }] {
         following.journal.add(&cut).unwrap();
         let written = following.writer.append(&cut, now()).unwrap();
-        merging.wrote(following.journal.newest().unwrap().clone(), written);
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
     }
     let check = |archive: &Archive| {
         let entry = archive.list().unwrap().bases.pop().unwrap();
         let base = read_base(archive, &entry).unwrap();
-        let behind = archive.following(&entry).unwrap();
-        let (base, _) = behind.up_to(base, revision(following.end + 1)).unwrap();
+        let behind = archive.log_after(&entry).unwrap();
+        let (base, _) = behind.plan_restore(base, revision(following.end + 1)).unwrap();
         let frame = Db::open(base.frame.as_slice()).unwrap();
         let bucket = frame.bucket(&frame.root(), schema::LEASE).unwrap().unwrap();
         let lease = Lease { id: 77, ttl_s: 600 };
@@ -153,7 +161,7 @@ fn leases_of_the_log_come_back() {
     };
     check(&archive);
     advance(600_000);
-    let merge = merging.due(now_is()).unwrap();
+    let merge = merging.next_due(now_is()).unwrap();
     following.writer.merger().merge(&merge, now).unwrap();
     let small: Vec<_> = segments(&archive).into_iter().filter(|it| it.contains("/0/")).collect();
     assert_eq!(small.len(), 2);
@@ -164,10 +172,10 @@ fn leases_of_the_log_come_back() {
 /// It was created, and whether it was still this one's turn could not be asked: once it is asked again, it is that segment,
 /// and no second one.
 #[test]
-fn what_was_created_is_not_created_again() {
+fn retried_append_does_not_duplicate_segment() {
     let mut following = Following::new();
     let faulty = FaultStore::new(Arc::new(InMemory::new()));
-    let store = Store::from_objects(faulty.clone(), "place").unwrap();
+    let store = Store::from_backend(faulty.clone(), "place").unwrap();
     following.saving.archive = Archive::init_unencrypted(store, now()).unwrap();
     let base = following.saving.save(&following.keyspace);
     let archive = following.saving.archive.clone();
@@ -186,7 +194,7 @@ fn what_was_created_is_not_created_again() {
 /// A segment went into a directory that had the name of the archive while that was away; when it was back,
 /// the segment was called written, for it had been created.
 #[test]
-fn a_segment_that_went_elsewhere_is_not_called_written() {
+fn segment_written_to_other_storage_is_an_error() {
     let directory = a_spool();
     let place = directory.path().join("archive");
     std::fs::create_dir(&place).unwrap();
@@ -202,7 +210,7 @@ fn a_segment_that_went_elsewhere_is_not_called_written() {
     let cut = cut(&keyspace, 11, 11);
     let refused = writer.append(&cut, now()).unwrap_err();
     let is_unmounted =
-        matches!(&refused, Error::Store(fault) if fault.kind == StoreFaultKind::Unmounted);
+        matches!(&refused, Error::Store(fault) if fault.kind == StoreErrorKind::Unmounted);
     assert!(is_unmounted && !place.exists(), "{refused}");
     // One that has the name of the archive, and is not it.
     std::fs::create_dir(&place).unwrap();
@@ -216,7 +224,7 @@ fn a_segment_that_went_elsewhere_is_not_called_written() {
 
 /// Where a mount is gone, a directory takes its name, and once took bases, which were called written.
 #[test]
-fn a_base_that_went_elsewhere_is_not_called_written() {
+fn base_written_to_other_storage_is_an_error() {
     let (directory, place, saving) = a_place();
     let mut following = Following::into(saving);
     let away = directory.path().join("away");
@@ -232,7 +240,7 @@ fn a_base_that_went_elsewhere_is_not_called_written() {
             archive.claim(timeline, HOST, "here", now()),
             Err(Error::NoArchive { .. })
         ));
-        assert!(matches!(following.writer.check_turn(), Err(Error::ClaimGone { .. })));
+        assert!(matches!(following.writer.check_claim(), Err(Error::ClaimMissing { .. })));
         std::fs::create_dir_all(&place).unwrap();
     }
     // Another archive's directory is no better.
@@ -240,21 +248,22 @@ fn a_base_that_went_elsewhere_is_not_called_written() {
     std::fs::create_dir(&place).unwrap();
     Archive::init_unencrypted(Store::directory(&place).unwrap(), now()).unwrap();
     let refused = following.try_save(&following.keyspace, None).unwrap_err();
-    assert!(matches!(refused, Error::Stranger { .. }), "{refused}");
+    assert!(matches!(refused, Error::Misplaced { .. }), "{refused}");
     std::fs::remove_dir_all(&place).unwrap();
     std::fs::rename(&away, &place).unwrap();
-    following.writer.check_turn().unwrap();
+    following.writer.check_claim().unwrap();
     following.try_save(&following.keyspace, None).unwrap();
 }
 
 /// Whoever has the turn and nothing to write is not taken for silent, and leaves nothing behind.
 #[test]
-fn signs_of_life() {
+fn liveness_markers() {
     let following = Following::new();
     let (archive, timeline) = (following.saving.archive.clone(), following.writer.timeline());
-    let (mut signs, mut seen) = (following.writer.signs(), archive.activity(timeline).unwrap());
+    let (mut signs, mut seen) =
+        (following.writer.liveness_writer(), archive.activity(timeline).unwrap());
     for _ in 0..3 {
-        signs.show().unwrap();
+        signs.write_marker().unwrap();
         let now = archive.activity_since(&seen).unwrap();
         assert_ne!(now, seen);
         seen = now;
@@ -264,12 +273,12 @@ fn signs_of_life() {
     let verdict = verdict(&archive, now_is()).unwrap();
     assert!(verdict.findings.is_empty(), "{:?}", verdict.findings);
     archive.claim(timeline, ObjectId([8; 16]), "there", now()).unwrap();
-    assert!(matches!(signs.show(), Err(Error::Overtaken { .. })));
+    assert!(matches!(signs.write_marker(), Err(Error::WriterSuperseded { .. })));
 }
 
 /// Each start of a capture left one for ever, and each look at whose turn it is listed them all.
 #[test]
-fn claims_of_long_ago_go() {
+fn old_claims_are_deleted() {
     let mut following = Following::new();
     for _ in 0..50 {
         following = following.restart();
@@ -289,7 +298,7 @@ fn a_late_segment_of_a_replaced_writer_hides_no_times() {
     let (first, began) = (following.end + 1, now().0);
     following.write(6);
     let keyspace = &following.keyspace;
-    let mut late = Cutter::new(revision(first));
+    let mut late = SegmentBuilder::new(revision(first));
     for number in first..first + 6 {
         let records = keyspace.records.range((number, 0, false)..(number + 1, 0, false));
         let changes: Vec<_> = records
@@ -304,9 +313,9 @@ fn a_late_segment_of_a_replaced_writer_hides_no_times() {
             })
             .collect();
         late.add(&changes, Moment(began + 60_000)).unwrap();
-        late.last_was_there();
+        late.mark_last_unobserved();
     }
-    following.writer.append(&late.cut(witness(), now()).unwrap(), now()).unwrap();
+    following.writer.append(&late.take_segment(witness(), now()).unwrap(), now()).unwrap();
     let archive = &following.saving.archive;
     let mut next =
         archive.claim(following.writer.timeline(), ObjectId([9; 16]), "next", now()).unwrap();
@@ -316,9 +325,9 @@ fn a_late_segment_of_a_replaced_writer_hides_no_times() {
         next.append(&seen, now()).unwrap();
     }
     let base = archive.list().unwrap().bases.remove(0);
-    let found = archive.following(&base).unwrap().at(Moment(began + 4500)).unwrap();
+    let found = archive.log_after(&base).unwrap().revision_at(Moment(began + 4500)).unwrap();
     assert_eq!(
-        (found.seen.map(|it| it.revision), found.perhaps),
+        (found.certain.map(|it| it.revision), found.possible),
         (Some(revision(first + 4)), None)
     );
 }

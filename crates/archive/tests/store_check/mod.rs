@@ -1,13 +1,13 @@
 //! What every store must do, whoever keeps it.
 
-use rekindle_archive::{Probe, Store, StoreFaultKind};
+use rekindle_archive::{Probe, Store, StoreErrorKind};
 
 /// Does everything once, in an empty store.
 #[track_caller]
 pub fn check(store: &Store) {
     assert_eq!(store.is_empty(), Ok(true));
     let probe = Probe::run_with_snapshots(store, "unique").unwrap();
-    assert!(probe.is_good(), "{probe:?}");
+    assert!(probe.is_ok(), "{probe:?}");
     assert_eq!(store.is_empty(), Ok(true), "the probe leaves nothing");
 
     let names = ["a/2", "a/10", "b/1", "aa/1"];
@@ -21,18 +21,18 @@ pub fn check(store: &Store) {
 
     store.create("a/2", b"a/2".to_vec()).expect("the same again: an answer was lost");
     let exists = store.create("a/2", b"other".to_vec()).unwrap_err();
-    assert_eq!(exists.kind, StoreFaultKind::Exists, "{exists}");
+    assert_eq!(exists.kind, StoreErrorKind::Exists, "{exists}");
     assert_eq!(store.read("a/2", 100).unwrap(), "a/2", "never changed");
 
     let missing = store.read("a/3", 100).unwrap_err();
-    assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
+    assert_eq!(missing.kind, StoreErrorKind::NotFound, "{missing}");
     assert!(missing.object.ends_with("/a/3"), "{missing}");
 
     let missing = store.modified("a/3").unwrap_err();
-    assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
+    assert_eq!(missing.kind, StoreErrorKind::NotFound, "{missing}");
 
     let large = store.read("a/10", 3).unwrap_err();
-    assert_eq!(large.kind, StoreFaultKind::TooLarge, "{large}");
+    assert_eq!(large.kind, StoreErrorKind::TooLarge, "{large}");
     store.remove("aa/1").unwrap();
     store.remove("aa/1").expect("it is gone");
     assert!(store.list("aa").unwrap().is_empty());
@@ -61,5 +61,5 @@ fn uploads(store: &Store) {
     upload.write(vec![1; 17 << 20].into()).unwrap();
     drop(upload);
     let missing = store.read("a/given-up", 100).unwrap_err();
-    assert_eq!(missing.kind, StoreFaultKind::NotFound, "{missing}");
+    assert_eq!(missing.kind, StoreErrorKind::NotFound, "{missing}");
 }

@@ -4,15 +4,16 @@ use crate::fixture::{Fixture, Outcome, verify};
 use crate::keyspaces::{Keyspace, Saving, now_is, read_back};
 use rekindle_archive::format::header::{Moment, at};
 use rekindle_archive::{
-    BaseEntry, Error, Level, Verification, VerifyProgress, VerifyRequest, Word,
+    BaseEntry, Error, FindingKind, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-const LEVELS: [Level; 3] = [Level::Listed, Level::Read, Level::Proven];
+const LEVELS: [VerificationLevel; 3] =
+    [VerificationLevel::Listed, VerificationLevel::Read, VerificationLevel::HashVerified];
 
 #[test]
-fn what_is_whole_is_called_good() {
+fn intact_archive_passes() {
     let fixture = Fixture::new();
     for level in LEVELS {
         let verdict = fixture.verify(level).unwrap();
@@ -24,14 +25,14 @@ fn what_is_whole_is_called_good() {
 
 /// Every bit of every object; and what that takes away.
 #[test]
-fn no_bit_changes_unnoticed() {
+fn any_flipped_bit_is_detected() {
     let fixture = Fixture::new();
     let (pack, segment) = (fixture.object(".pack"), fixture.object(".seg"));
     for (path, remains, level) in [
-        (pack, &[][..], Level::Read),
-        (segment, &[5], Level::Read),
-        (fixture.base(5), &[9], Level::Listed),
-        (fixture.base(9), &[5], Level::Listed),
+        (pack, &[][..], VerificationLevel::Read),
+        (segment, &[5], VerificationLevel::Read),
+        (fixture.base(5), &[9], VerificationLevel::Listed),
+        (fixture.base(9), &[5], VerificationLevel::Listed),
     ] {
         let whole = fixture.read(&path);
         for bit in 0..whole.len() * 8 {
@@ -43,7 +44,7 @@ fn no_bit_changes_unnoticed() {
             }
         }
     }
-    assert_eq!(Outcome::of(fixture.verify(Level::Proven)), Outcome::Good);
+    assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
 }
 
 /// It was taken for a base of a later rekindle, and nothing was saved or verified any more.
@@ -55,12 +56,12 @@ fn a_flipped_bit_of_one_version_does_not_stop_saves() {
     bytes[at::VERSION] ^= 2;
     fixture.put(&base, Some(&bytes));
     fixture.save(12);
-    assert_eq!(Outcome::of(fixture.verify(Level::Read)), Outcome::Remains(vec![9, 12]));
+    assert_eq!(Outcome::of(fixture.verify(VerificationLevel::Read)), Outcome::Remains(vec![9, 12]));
 }
 
 /// Of the JSON files, only what is told to people may be another.
 #[test]
-fn no_bit_of_what_counts_in_json_changes_unnoticed() {
+fn flipped_bit_in_significant_json_is_detected() {
     let fixture = Fixture::new();
     for (path, told_only) in [
         ("archive.json".to_owned(), &["created"][..]),
@@ -75,28 +76,32 @@ fn no_bit_of_what_counts_in_json_changes_unnoticed() {
         for bit in 0..whole.len() * 8 {
             let mut changed = whole.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            let outcome = fixture.with(&path, Some(&changed), Level::Read);
+            let outcome = fixture.with(&path, Some(&changed), VerificationLevel::Read);
             let harmless = parsed(&changed) == parsed(&whole);
             assert!(harmless || outcome != Outcome::Good, "{path:?}, bit {bit}");
         }
         for length in 0..whole.len() - 1 {
-            let outcome = fixture.with(&path, Some(&whole[..length]), Level::Read);
+            let outcome = fixture.with(&path, Some(&whole[..length]), VerificationLevel::Read);
             assert_ne!(outcome, Outcome::Good, "{path:?} cut to {length}");
         }
-        assert_ne!(fixture.with(&path, None, Level::Listed), Outcome::Good, "{path:?} is gone");
+        assert_ne!(
+            fixture.with(&path, None, VerificationLevel::Listed),
+            Outcome::Good,
+            "{path:?} is gone"
+        );
     }
 }
 
 /// What shows by sizes and names is found without reading packs.
 #[test]
-fn what_is_cut_longer_or_gone_is_found_by_listing() {
+fn listing_detects_truncated_extended_or_missing_objects() {
     let fixture = Fixture::new();
     for name in fixture.objects().iter().filter(|name| !name.ends_with(".json")) {
         let whole = fixture.read(name);
         let longer = [&whole[..], &[0]].concat();
         let cuts = (0..whole.len()).map(|length| &whole[..length]);
         for bytes in cuts.chain([&longer[..]]) {
-            let outcome = fixture.with(name, Some(bytes), Level::Listed);
+            let outcome = fixture.with(name, Some(bytes), VerificationLevel::Listed);
             let lost = matches!(&outcome, Outcome::Remains(remains) if remains.len() < 2);
             assert!(lost, "{name}, {} bytes: {outcome:?}", bytes.len());
         }
@@ -110,10 +115,10 @@ fn what_is_cut_longer_or_gone_is_found_by_listing() {
 
 /// Good objects in the wrong places.
 #[test]
-fn what_was_swapped_or_put_back_is_found() {
+fn swapped_or_replayed_objects_are_detected() {
     let (fixture, other) = (Fixture::new(), Fixture::new());
     let check = |name: &str, bytes: &[u8], remains: &[i64]| {
-        let outcome = fixture.with(name, Some(bytes), Level::Read);
+        let outcome = fixture.with(name, Some(bytes), VerificationLevel::Read);
         assert_eq!(outcome, Outcome::Remains(remains.to_vec()), "{name}");
     };
     let (pack, segment) = (fixture.object(".pack"), fixture.object(".seg"));
@@ -128,10 +133,10 @@ fn what_was_swapped_or_put_back_is_found() {
     let bytes = fixture.read(&segment);
     fixture.put(&segment, None);
     fixture.put(&longer, Some(&bytes));
-    assert_eq!(Outcome::of(fixture.verify(Level::Read)), Outcome::Remains(vec![5]));
+    assert_eq!(Outcome::of(fixture.verify(VerificationLevel::Read)), Outcome::Remains(vec![5]));
     fixture.put(&longer, None);
     fixture.put(&segment, Some(&bytes));
-    assert_eq!(Outcome::of(fixture.verify(Level::Proven)), Outcome::Good);
+    assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
 }
 
 /// Every object of another archive with the very same records, in the place of its counterpart.
@@ -140,17 +145,18 @@ fn objects_of_another_archive_are_found() {
     let (fixture, other) = (Fixture::new(), Fixture::new());
     for (part, remains) in [(".pack", &[][..]), (".seg", &[5])] {
         let (own, foreign) = (fixture.object(part), other.read(&other.object(part)));
-        let outcome = fixture.with(&own, Some(&foreign), Level::Read);
+        let outcome = fixture.with(&own, Some(&foreign), VerificationLevel::Read);
         assert_eq!(outcome, Outcome::Remains(remains.to_vec()), "{part}");
         check_refused(&fixture, &own, &foreign, remains);
     }
     for (revision, remains) in [(5, 9), (9, 5)] {
         let foreign = other.read(&other.base(revision));
-        let outcome = fixture.with(&fixture.base(revision), Some(&foreign), Level::Listed);
+        let outcome =
+            fixture.with(&fixture.base(revision), Some(&foreign), VerificationLevel::Listed);
         assert_eq!(outcome, Outcome::Remains(vec![remains]), "{revision}");
     }
     let foreign = other.read("archive.json");
-    let outcome = fixture.with("archive.json", Some(&foreign), Level::Listed);
+    let outcome = fixture.with("archive.json", Some(&foreign), VerificationLevel::Listed);
     assert_eq!(outcome, Outcome::Remains(Vec::new()), "all of it is of another archive then");
 }
 
@@ -184,7 +190,7 @@ fn objects_of_another_timeline_are_found() {
             for place in names(to).filter(is_so) {
                 let whole = store.read(&place, 1 << 20).unwrap();
                 let strange = store.read(&found, 1 << 20).unwrap();
-                check_found(&saving, &place, &strange, &whole, Level::Read);
+                check_found(&saving, &place, &strange, &whole, VerificationLevel::Read);
             }
         }
         // Under a name that says which it is, where nothing was.
@@ -192,21 +198,28 @@ fn objects_of_another_timeline_are_found() {
             let found = names(&format!("{from}/{kind}")).next_back().unwrap();
             let place = found.replace(from.as_str(), to);
             let strange = store.read(&found, 1 << 20).unwrap();
-            let level = if kind == "bases" { Level::Listed } else { Level::Read };
+            let level =
+                if kind == "bases" { VerificationLevel::Listed } else { VerificationLevel::Read };
             store.create(&place, strange.to_vec()).unwrap();
-            assert!(words(&saving, level).contains(&Word::Lost), "{place}");
+            assert!(words(&saving, level).contains(&FindingKind::Lost), "{place}");
             store.remove(&place).unwrap();
         }
     }
-    assert_eq!(words(&saving, Level::Proven), []);
+    assert_eq!(words(&saving, VerificationLevel::HashVerified), []);
 }
 
 /// With these bytes in the place of others that is lost; afterwards it is as it was.
-fn check_found(saving: &Saving, place: &str, strange: &[u8], whole: &[u8], level: Level) {
+fn check_found(
+    saving: &Saving,
+    place: &str,
+    strange: &[u8],
+    whole: &[u8],
+    level: VerificationLevel,
+) {
     let store = saving.archive.store();
     store.remove(place).unwrap();
     store.create(place, strange.to_vec()).unwrap();
-    assert!(words(saving, level).contains(&Word::Lost), "{place}");
+    assert!(words(saving, level).contains(&FindingKind::Lost), "{place}");
     let bases = saving.archive.list().unwrap().bases;
     let harmless = place.ends_with(".json");
     let restore = |entry: &BaseEntry| read_back(&saving.archive, entry);
@@ -215,10 +228,10 @@ fn check_found(saving: &Saving, place: &str, strange: &[u8], whole: &[u8], level
     store.create(place, whole.to_vec()).unwrap();
 }
 
-fn words(saving: &Saving, level: Level) -> Vec<Word> {
+fn words(saving: &Saving, level: VerificationLevel) -> Vec<FindingKind> {
     let request = VerifyRequest { level, only: None, now: now_is() };
     let verdict = verify(&saving.archive, request).unwrap();
-    verdict.findings.iter().map(|found| found.word).collect()
+    verdict.findings.iter().map(|found| found.kind).collect()
 }
 
 /// Each with a pack, and a range of the log behind it.
@@ -238,28 +251,29 @@ fn two_timelines() -> Saving {
 }
 
 #[test]
-fn what_no_base_names_is_told_and_harms_nothing() {
+fn unreferenced_objects_are_reported_and_harmless() {
     let fixture = Fixture::new();
     fixture.put(&fixture.base(5), None);
     fixture.put(&fixture.base(9), None);
     let words = |now| {
-        let verdict = fixture.verify_at(Level::Read, now).unwrap();
+        let verdict = fixture.verify_at(VerificationLevel::Read, now).unwrap();
         let packs = verdict.findings.iter().filter(|found| found.object.ends_with(".pack"));
-        packs.map(|found| found.word).collect::<Vec<_>>()
+        packs.map(|found| found.kind).collect::<Vec<_>>()
     };
-    assert_eq!(words(Moment(10_000)), [Word::Uploading]);
-    assert_eq!(words(Moment(10_000 + 24 * 3600 * 1000)), [Word::Orphan]);
+    assert_eq!(words(Moment(10_000)), [FindingKind::Uploading]);
+    assert_eq!(words(Moment(10_000 + 24 * 3600 * 1000)), [FindingKind::Orphan]);
 }
 
 #[test]
-fn a_verification_can_be_stopped_and_one_point_can_be_named() {
+fn verification_can_be_interrupted_or_limited_to_one_point() {
     let fixture = Fixture::new();
     let archive = &fixture.archive;
     fixture.put(&fixture.object(".seg"), None);
     let listing = archive.list().unwrap();
     let only = |index: usize| Some(vec![listing.bases[index].name.clone()]);
     let verify = |only, stop| {
-        let request = VerifyRequest { level: Level::Proven, only, now: Moment(10_000) };
+        let request =
+            VerifyRequest { level: VerificationLevel::HashVerified, only, now: Moment(10_000) };
         let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(stop) };
         Verification::begin(archive, &request).unwrap().run(progress)
     };
@@ -268,8 +282,8 @@ fn a_verification_can_be_stopped_and_one_point_can_be_named() {
     let second = verify(only(1), false).unwrap();
     let [found] = &second.findings[..] else { panic!("{second:?}") };
     let (from, to) = found.revisions.unwrap();
-    assert_eq!((found.word, from.get(), to.get()), (Word::Lost, 6, 9));
+    assert_eq!((found.kind, from.get(), to.get()), (FindingKind::Lost, 6, 9));
     assert!(found.reason.contains("revision 6 is missing"), "{found:?}");
     let stopped = verify(only(0), true).unwrap_err();
-    assert!(matches!(stopped, Error::Stopped), "{stopped}");
+    assert!(matches!(stopped, Error::Interrupted), "{stopped}");
 }

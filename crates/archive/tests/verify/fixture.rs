@@ -2,8 +2,8 @@
 
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseRequest, Error, Level, Origin, Progress, Store, Verdict, Verification,
-    VerifyProgress, VerifyRequest, Word, prepare_base,
+    Archive, BaseRequest, Error, FindingKind, SnapshotOrigin, Store, Verdict, Verification,
+    VerificationLevel, VerifyProgress, VerifyRequest, WriteProgress, prepare_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::{Backend, ClusterId, KeyValue, MemberId, RecordKey, Revision, schema};
@@ -52,32 +52,37 @@ impl Fixture {
 
     pub fn save(&self, revision: i64) {
         let archive = &self.archive;
-        let origin = Origin {
+        let origin = SnapshotOrigin {
             cluster: ClusterId(1),
             member: MemberId(2),
-            etcd: "3.6.16".to_owned(),
-            state: Moment(revision * 1000),
-            current: true,
+            etcd_version: "3.6.16".to_owned(),
+            state_at: Moment(revision * 1000),
+            is_linearizable: true,
         };
-        let progress = Progress { walked: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+        let progress =
+            WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
         let now = || Moment(revision * 1000);
         let tables = Some(self.spool.path());
-        let request = BaseRequest { tables, ..BaseRequest::new(archive, &origin, &now, progress) };
+        let request =
+            BaseRequest { table_dir: tables, ..BaseRequest::new(archive, &origin, &now, progress) };
         prepare_base(&request, &a_backend(revision)).unwrap().publish(now()).unwrap();
     }
 
-    pub fn verify(&self, level: Level) -> Result<Verdict, Error> {
+    pub fn verify(&self, level: VerificationLevel) -> Result<Verdict, Error> {
         self.verify_at(level, Moment(10_000))
     }
 
-    pub fn verify_at(&self, level: Level, now: Moment) -> Result<Verdict, Error> {
+    pub fn verify_at(&self, level: VerificationLevel, now: Moment) -> Result<Verdict, Error> {
         verify(&self.archive, VerifyRequest { level, only: None, now })
     }
 
     /// The same by somebody who opens it first.
     pub fn open_and_verify(&self) -> Result<Verdict, Error> {
         let archive = Archive::open(self.archive.store().clone())?;
-        verify(&archive, VerifyRequest { level: Level::Read, only: None, now: Moment(10_000) })
+        verify(
+            &archive,
+            VerifyRequest { level: VerificationLevel::Read, only: None, now: Moment(10_000) },
+        )
     }
 
     pub fn read(&self, name: &str) -> Vec<u8> {
@@ -108,7 +113,7 @@ impl Fixture {
     }
 
     /// Verifies with an object of these bytes, and puts it back.
-    pub fn with(&self, name: &str, bytes: Option<&[u8]>, level: Level) -> Outcome {
+    pub fn with(&self, name: &str, bytes: Option<&[u8]>, level: VerificationLevel) -> Outcome {
         let whole = self.read(name);
         self.put(name, bytes);
         let outcome = match name {
@@ -139,7 +144,7 @@ impl Outcome {
             Err(error) => Self::Refused(error.to_string()),
             Ok(verdict) if verdict.findings.is_empty() => Self::Good,
             Ok(verdict) => {
-                assert!(verdict.has(Word::Lost), "{verdict:?}");
+                assert!(verdict.has(FindingKind::Lost), "{verdict:?}");
                 let remaining = verdict.points.iter().filter(|point| point.level.is_some());
                 Self::Remains(remaining.map(|point| point.entry.header.facts.last.get()).collect())
             }

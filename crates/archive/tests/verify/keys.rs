@@ -5,7 +5,8 @@ use crate::fixture::{Fixture, Outcome, verify};
 use crate::keyspaces::unwatched;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Error, Identity, Protection, RekeyRequest, Sealing, Store, Transfer, Verdict, Word,
+    Archive, EncryptionMode, Error, FindingKind, Identity, Protection, RekeyRequest, Store,
+    Transfer, Verdict,
 };
 use std::slice::from_ref;
 
@@ -19,8 +20,8 @@ struct Sealed {
 impl Sealed {
     fn new() -> Self {
         let [owner, other] = [Identity::generate(), Identity::generate()];
-        let sealing = Sealing::To(vec![owner.public(), other.public()]);
-        let protection = Protection { sealing, signers: Vec::new() };
+        let sealing = EncryptionMode::Recipients(vec![owner.public(), other.public()]);
+        let protection = Protection { encryption: sealing, signers: Vec::new() };
         let archive = Archive::init(Store::memory().unwrap(), Moment(0), &protection).unwrap();
         let fixture = Fixture::of(archive.with_identities(from_ref(&owner)).unwrap());
         let mut this = Self { fixture, owner };
@@ -65,9 +66,9 @@ impl Sealed {
 
     fn copy(&self) -> Archive {
         let archive = &self.fixture.archive;
-        let to = archive.begin_copy(Store::memory().unwrap()).unwrap();
+        let to = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
         let transfer = Transfer::copy(archive, to.store(), &request(None)).unwrap();
-        assert_eq!(run(transfer, false).unwrap().left, []);
+        assert_eq!(run(transfer, false).unwrap().skipped, []);
         to
     }
 
@@ -81,14 +82,14 @@ impl Sealed {
         let transfer =
             Transfer::repair(&archive, &verdict, &copy, &request(None), unwatched()).unwrap();
         let names = transfer.items().iter().map(|item| item.name.clone()).collect();
-        assert_eq!(run(transfer, false).unwrap().left, []);
+        assert_eq!(run(transfer, false).unwrap().skipped, []);
         names
     }
 }
 
 /// Once there was no verdict at all then, and not even of what the newer keys open.
 #[test]
-fn a_lost_old_key_leaves_what_newer_ones_open() {
+fn lost_old_key_does_not_affect_newer_generations() {
     let sealed = Sealed::new();
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);
     let [key] = &sealed.keys(1)[..] else { panic!("one") };
@@ -108,7 +109,7 @@ fn a_lost_old_key_leaves_what_newer_ones_open() {
 
 /// The new owner was locked out, and a verification by another one called everything good.
 #[test]
-fn a_damaged_key_of_another_owner_is_found_and_comes_back() {
+fn corrupt_key_of_another_recipient_is_found_and_repaired() {
     let (mut sealed, third) = (Sealed::new(), Identity::generate());
     let before = sealed.keys(2);
     sealed.rekey(RekeyRequest { add: vec![third.public()], ..RekeyRequest::default() });
@@ -117,7 +118,10 @@ fn a_damaged_key_of_another_owner_is_found_and_comes_back() {
     sealed.damage(&added);
     let verdict = sealed.verify();
     let [found] = &verdict.findings[..] else { panic!("{verdict:?}") };
-    assert_eq!((found.word, &found.object, found.takes.len()), (Word::Lost, &added, 0));
+    assert_eq!(
+        (found.kind, &found.object, found.affected_bases.len()),
+        (FindingKind::Lost, &added, 0)
+    );
     assert_eq!(sealed.repair(&copy), [added]);
     let archive = sealed.opened_by(&third).unwrap();
     assert_eq!(Outcome::of(verify(&archive, request(None))), Outcome::Good);
@@ -125,26 +129,26 @@ fn a_damaged_key_of_another_owner_is_found_and_comes_back() {
 
 /// Nothing opened the archive, and so nothing could begin to repair it.
 #[test]
-fn an_archive_without_any_sealed_key_is_repaired() {
+fn archive_without_key_files_is_repaired() {
     let sealed = Sealed::new();
     let copy = sealed.copy();
     let keys = [sealed.keys(1), sealed.keys(2)].concat();
     keys.iter().for_each(|key| sealed.fixture.put(key, None));
     let gone = sealed.opened_by(&sealed.owner).unwrap_err();
-    assert!(matches!(gone, Error::KeysGone { .. }), "{gone}");
+    assert!(matches!(gone, Error::KeyFileMissing { .. }), "{gone}");
     assert_eq!(sealed.repair(&copy), keys);
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);
 }
 
 #[test]
-fn a_damaged_key_is_not_copied() {
+fn corrupt_key_is_not_copied() {
     let sealed = Sealed::new();
     let [key] = &sealed.keys(1)[..] else { panic!("one") };
     sealed.damage(key);
     let archive = &sealed.fixture.archive;
-    let to = archive.begin_copy(Store::memory().unwrap()).unwrap();
+    let to = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
     let transfer = Transfer::copy(archive, to.store(), &request(None)).unwrap();
-    let left = run(transfer, false).unwrap().left;
+    let left = run(transfer, false).unwrap().skipped;
     let left: Vec<_> = left.iter().map(|left| &left.name).collect();
     assert_eq!(left, [key]);
     let copied = to.store().list("keys").unwrap();

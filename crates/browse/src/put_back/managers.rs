@@ -1,7 +1,7 @@
 //! Finds the managers of an object's field from its `managedFields`.
 
-use super::{MANAGER, managed};
-use crate::changes::joined;
+use super::{FIELD_MANAGER, managed_fields};
+use crate::changes::join_path;
 use rekindle_k8s::Object;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -9,28 +9,28 @@ use std::collections::BTreeSet;
 /// Returns the managers, other than Rekindle, of the field at `path` or of any field below it.
 /// `path` has the format of a [`FieldChange`](crate::FieldChange).
 #[must_use]
-pub fn written_by(object: &Object, path: &str) -> BTreeSet<String> {
-    let mut all = managed(object);
-    all.retain(|entry| entry.get("fieldsV1").is_some_and(|fields| has(fields, "", path)));
+pub fn field_managers(object: &Object, path: &str) -> BTreeSet<String> {
+    let mut all = managed_fields(object);
+    all.retain(|entry| entry.get("fieldsV1").is_some_and(|fields| covers_path(fields, "", path)));
     let names = all.iter().filter_map(|entry| entry.get("manager")?.as_str());
-    names.filter(|name| *name != MANAGER).map(str::to_owned).collect()
+    names.filter(|name| *name != FIELD_MANAGER).map(str::to_owned).collect()
 }
 
 /// Whether the field set `fields`, rooted at `own`, covers `path`. Fields are `f:NAME`, list items
 /// are `k:{"name":"app"}`, and an entry without children is owned entirely (structured-merge-diff,
 /// `fieldpath/serialize-pe.go`).
-fn has(fields: &Value, own: &str, path: &str) -> bool {
+fn covers_path(fields: &Value, root: &str, path: &str) -> bool {
     let below = fields.as_object().filter(|below| !below.is_empty());
-    let Some(below) = below.filter(|_| own.is_empty() || !is_within(own, path)) else {
-        return is_within(own, path) || is_within(path, own);
+    let Some(below) = below.filter(|_| root.is_empty() || !is_within(root, path)) else {
+        return is_within(root, path) || is_within(path, root);
     };
-    is_within(path, own)
+    is_within(path, root)
         && below.iter().any(|(step, below)| match step.split_once(':') {
-            Some(("f", name)) => has(below, &joined(own, name), path),
+            Some(("f", name)) => covers_path(below, &join_path(root, name), path),
             Some(("k", key)) => match serde_json::from_str::<Value>(key) {
                 Ok(Value::Object(key)) if key.len() == 1 && key.contains_key("name") => {
                     let name = key.get("name").and_then(Value::as_str).unwrap_or_default();
-                    has(below, &format!("{own}[{name}]"), path)
+                    covers_path(below, &format!("{root}[{name}]"), path)
                 }
                 // The item's key is not its name, so assume that it matches.
                 _ => true,
@@ -51,14 +51,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fields_are_somebodys() {
+    fn finds_managers_of_a_field() {
         let container = json!({".": {}, "f:image": {}, "f:env": {".": {}, "k:{\"name\":\"A\"}": {"f:value": {}}}});
         let of_kubectl = json!({"f:spec": {"f:template": {"f:spec": {"f:containers": {"k:{\"name\":\"app\"}": container}}}}});
         let of_ci = json!({"f:metadata": {"f:labels": {"f:a.b/c": {}}}, "f:spec": {"f:ports": {"k:{\"port\":80}": {"f:port": {}}}}});
         let managed = json!([
             {"manager": "kubectl", "fieldsV1": of_kubectl},
             {"manager": "ci", "fieldsV1": of_ci},
-            {"manager": MANAGER, "fieldsV1": of_kubectl},
+            {"manager": FIELD_MANAGER, "fieldsV1": of_kubectl},
             {"manager": "nothing"},
         ]);
         let value = json!({"metadata": {"managedFields": managed}});
@@ -66,7 +66,7 @@ mod tests {
         let object = Object { api_version, kind, value, is_whole: true };
         let check = |path: &str, want: &str| {
             assert_eq!(
-                written_by(&object, path).into_iter().collect::<Vec<_>>().join(" "),
+                field_managers(&object, path).into_iter().collect::<Vec<_>>().join(" "),
                 want,
                 "{path}"
             );

@@ -1,50 +1,50 @@
 //! Rules for the objects that a restore skips.
 
-use super::Extent;
+use super::RestoreScope;
 use rekindle_k8s::{Object, Owner};
 use serde_json::{Map, Value};
 
 /// The reason why an object is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum SkipReason {
     /// A controller recreates the object.
-    MadeAnew,
+    Recreated,
     /// The pod or job had finished.
-    Ended,
+    Finished,
     /// The object is short-lived, such as an Event or a Lease.
-    Passing,
+    Transient,
     /// The object was being deleted at the restore point.
-    WasGoing,
+    WasTerminating,
     /// The object is being deleted now. It can be restored after the deletion.
-    IsGoing,
+    IsTerminating,
     /// The object cannot be fully decoded.
     Unreadable,
 }
 
 /// Returns the reason to skip `object`, or `None` if it should be restored.
 #[must_use]
-pub fn left_out(object: &Object, extent: Extent) -> Option<Reason> {
+pub fn skip_reason(object: &Object, extent: RestoreScope) -> Option<SkipReason> {
     if !object.is_whole {
-        return Some(Reason::Unreadable);
+        return Some(SkipReason::Unreadable);
     }
     // A terminating Namespace is still restored, because its objects need it.
     let is_going = object.value.pointer("/metadata/deletionTimestamp").is_some();
     if is_going && object.kind != "Namespace" {
-        return Some(Reason::WasGoing);
+        return Some(SkipReason::WasTerminating);
     }
-    if extent == Extent::All {
+    if extent == RestoreScope::All {
         return None;
     }
     if ["Event", "Lease", "LeaseCandidate"].contains(&object.kind.as_str()) {
-        return Some(Reason::Passing);
+        return Some(SkipReason::Transient);
     }
-    if has_ended(object) {
-        return Some(Reason::Ended);
+    if has_finished(object) {
+        return Some(SkipReason::Finished);
     }
-    is_made_anew(object).then_some(Reason::MadeAnew)
+    is_recreated(object).then_some(SkipReason::Recreated)
 }
 
-fn has_ended(object: &Object) -> bool {
+fn has_finished(object: &Object) -> bool {
     let status = |name: &str| object.value.get("status").and_then(|status| status.get(name));
     match object.kind.as_str() {
         "Pod" => status("phase").is_some_and(|phase| phase == "Succeeded" || phase == "Failed"),
@@ -60,7 +60,7 @@ fn has_ended(object: &Object) -> bool {
 
 /// Whether a built-in controller recreates `object`. Objects of third-party controllers are
 /// restored, because they may hold data that cannot be recreated.
-fn is_made_anew(object: &Object) -> bool {
+fn is_recreated(object: &Object) -> bool {
     const MAKERS: &[&str] = &[
         "Deployment",
         "ReplicaSet",
@@ -80,7 +80,7 @@ fn is_made_anew(object: &Object) -> bool {
         annotations.is_some_and(|all: &Map<String, Value>| all.contains_key(name))
     };
     match (object.kind.as_str(), object.name()) {
-        ("ServiceAccount", "default") => !has_any_of_its_own(object),
+        ("ServiceAccount", "default") => !has_custom_settings(object),
         ("ConfigMap", "kube-root-ca.crt") => true,
         ("Endpoints", _) => annotated("endpoints.kubernetes.io/last-change-trigger-time"),
         (kind, _) => MADE.contains(&kind) && object.owners().iter().any(is_made),
@@ -88,7 +88,7 @@ fn is_made_anew(object: &Object) -> bool {
 }
 
 /// Whether a ServiceAccount has any settings beyond the defaults.
-fn has_any_of_its_own(account: &Object) -> bool {
+fn has_custom_settings(account: &Object) -> bool {
     const OWN: [&str; 3] =
         ["/imagePullSecrets", "/automountServiceAccountToken", "/metadata/annotations"];
     OWN.iter().any(|pointer| account.value.pointer(pointer).is_some())
@@ -100,33 +100,38 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_comes_by_itself_is_left_out_unless_it_is_named() {
+    fn skips_recreated_objects_unless_named() {
         let of = |kind: &str, controller: bool| json!({"ownerReferences": [{"kind": kind, "name": "o", "controller": controller}]});
         let annotated = |name: &str| json!({"annotations": {name: "x"}});
-        let check = |kind: &str, metadata: Value, status: Value, want: Option<Reason>| {
+        let check = |kind: &str, metadata: Value, status: Value, want: Option<SkipReason>| {
             let object = Object {
                 api_version: "v1".to_owned(),
                 kind: kind.to_owned(),
                 value: json!({"metadata": metadata, "status": status}),
                 is_whole: true,
             };
-            assert_eq!(left_out(&object, Extent::Lasting), want, "{object:?}");
-            assert_eq!(left_out(&object, Extent::All), None);
+            assert_eq!(skip_reason(&object, RestoreScope::Durable), want, "{object:?}");
+            assert_eq!(skip_reason(&object, RestoreScope::All), None);
         };
-        check("Event", json!({}), json!({}), Some(Reason::Passing));
+        check("Event", json!({}), json!({}), Some(SkipReason::Transient));
         check("Namespace", json!({"deletionTimestamp": "2026-11-20T10:00:00Z"}), json!({}), None);
-        check("Pod", json!({}), json!({"phase": "Succeeded"}), Some(Reason::Ended));
+        check("Pod", json!({}), json!({"phase": "Succeeded"}), Some(SkipReason::Finished));
         check(
             "Job",
             json!({}),
             json!({"conditions": [{"type": "Complete", "status": "True"}]}),
-            Some(Reason::Ended),
+            Some(SkipReason::Finished),
         );
-        check("Pod", of("ReplicaSet", true), json!({"phase": "Running"}), Some(Reason::MadeAnew));
+        check(
+            "Pod",
+            of("ReplicaSet", true),
+            json!({"phase": "Running"}),
+            Some(SkipReason::Recreated),
+        );
         check("Pod", of("ReplicaSet", false), json!({}), None);
         check("StatefulSet", of("Database", true), json!({}), None);
         let default = json!({"name": "default"});
-        check("ServiceAccount", default, json!({}), Some(Reason::MadeAnew));
+        check("ServiceAccount", default, json!({}), Some(SkipReason::Recreated));
         let with_role =
             json!({"name": "default", "annotations": {"eks.amazonaws.com/role-arn": "x"}});
         check("ServiceAccount", with_role, json!({}), None);

@@ -4,7 +4,7 @@ mod check;
 
 pub(crate) use check::{check_dashboard, check_etcd};
 
-use crate::archive::{Pin, keep_to_ourselves, open_configured};
+use crate::archive::{KeyPin, open_configured, set_private_umask};
 use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::logging::{self, LogFormat, Mode};
@@ -13,10 +13,11 @@ use crate::terminal;
 use crate::time::parse_duration;
 use clap::{Args as ClapArgs, Subcommand};
 use jiff::{SignedDuration, Timestamp};
-use rekindle_agent::child::{Program, Stop};
+use rekindle_agent::child::{Program, StopSignal};
 use rekindle_agent::config::{self, Config};
 use rekindle_agent::guard::{
-    self, Agent, Error, Guard, Level, Log, LogLine, OpenArchive, Pause, Request, Shared, Signals,
+    self, AgentOptions, AgentSignals, Error, JobRequest, Level, Log, LogLine, OpenArchive, Pause,
+    SharedState, Supervisor,
 };
 use rekindle_agent::http;
 use rekindle_agent::records::{Outcome, Record};
@@ -29,11 +30,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// Default path of the configuration file.
-pub(crate) const CONFIG: &str = "/etc/rekindle/config.yaml";
+pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/rekindle/config.yaml";
 /// Interval between polls for the result of a backup request.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a command that reads a backup's contents for the dashboard.
-const LOOK_MAX: Duration = Duration::from_secs(60);
+const BROWSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run continuous backup, scheduled jobs and health checks as a service
 ///
@@ -115,32 +116,35 @@ pub(crate) fn run(
         return print(&format!("{}\n", schema.unwrap_or_default()));
     }
     if args.reference {
-        return print(&reference());
+        return print(&config_reference());
     }
-    let path = std::path::absolute(config.unwrap_or(Path::new(CONFIG)));
-    let path = path.map_err(|error| Failure::io("resolving", Path::new(CONFIG), &error))?;
+    let path = std::path::absolute(config.unwrap_or(Path::new(DEFAULT_CONFIG_PATH)));
+    let path =
+        path.map_err(|error| Failure::io("resolving", Path::new(DEFAULT_CONFIG_PATH), &error))?;
     match &args.command {
         _ if args.check => check::run(&path, &configured::read(&path)?, args.strict),
-        Some(AgentCommand::Pause(args)) => pause(&of_agent(&path)?, cluster, args),
-        Some(AgentCommand::Resume(_)) => resume(&of_agent(&path)?, cluster),
-        Some(AgentCommand::BackupNow(args)) => backup_now(&of_agent(&path)?, cluster, args),
-        None => guard(path.clone(), &configured::read(&path)?, args.log_format),
+        Some(AgentCommand::Pause(args)) => pause(&load_effective_config(&path)?, cluster, args),
+        Some(AgentCommand::Resume(_)) => resume(&load_effective_config(&path)?, cluster),
+        Some(AgentCommand::BackupNow(args)) => {
+            backup_now(&load_effective_config(&path)?, cluster, args)
+        }
+        None => run_daemon(path.clone(), &configured::read(&path)?, args.log_format),
     }
 }
 
 /// The text of `docs/configuration.md`.
-pub(crate) fn reference() -> String {
+pub(crate) fn config_reference() -> String {
     [config::reference(), rekindle_agent::alarms::reference(), rekindle_agent::metrics::reference()]
         .concat()
 }
 
 /// The configuration that the agent uses. If the file has become invalid while an agent runs, this
 /// is the agent's copy of the last valid one.
-fn of_agent(path: &Path) -> Result<Config, Failure> {
+fn load_effective_config(path: &Path) -> Result<Config, Failure> {
     configured::read(path).or_else(|failure| {
         let text = std::fs::read_to_string(path).unwrap_or_default();
-        let kept = guard::kept(&Config::state_in(&text));
-        let before = configured::read(&kept).ok().filter(is_guarded).ok_or(failure)?;
+        let kept = guard::saved_config_path(&Config::state_dir_from_text(&text));
+        let before = configured::read(&kept).ok().filter(is_agent_running).ok_or(failure)?;
         eprintln!(
             "warning: {} is invalid; the running agent still uses its previous configuration",
             path.display()
@@ -150,18 +154,18 @@ fn of_agent(path: &Path) -> Result<Config, Failure> {
 }
 
 /// The state directory of the named cluster, or the agent's own if no cluster is named.
-fn state_of(config: &Config, cluster: Option<&str>) -> Result<PathBuf, Failure> {
+fn state_dir_for(config: &Config, cluster: Option<&str>) -> Result<PathBuf, Failure> {
     let Some(name) = cluster else { return Ok(config.state.clone()) };
     let found = config.cluster(Some(name));
-    found.map(|cluster| config.state_of(cluster)).ok_or_else(|| no_cluster(name))
+    found.map(|cluster| config.state_dir_of(cluster)).ok_or_else(|| unknown_cluster_error(name))
 }
 
-fn no_cluster(name: &str) -> Failure {
+fn unknown_cluster_error(name: &str) -> Failure {
     Failure::usage(format!("cluster {name} is not in the configuration"))
 }
 
 fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(), Failure> {
-    let state = state_of(config, cluster)?;
+    let state = state_dir_for(config, cluster)?;
     if args.reason.trim().is_empty() {
         return Err(Failure::usage("the reason for the pause is empty")
             .remedy("describe the reason with --reason; the on-call engineer sees it in alerts"));
@@ -177,7 +181,7 @@ fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(),
     let pause = Pause { reason: args.reason.clone(), until };
     guard::pause(&state, &pause).map_err(|error| Failure::io("writing to", &state, &error))?;
     print(&format!("Paused scheduled jobs: {pause}\n"))?;
-    if !is_guarded(config) {
+    if !is_agent_running(config) {
         eprintln!(
             "warning: no agent is running with state directory {}; the pause takes effect when an \
              agent starts",
@@ -188,12 +192,12 @@ fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(),
 }
 
 fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
-    let state = state_of(config, cluster)?;
+    let state = state_dir_for(config, cluster)?;
     let resumed =
         guard::resume(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     let named = |it: &&config::Cluster| cluster.is_none_or(|name| it.name == name);
     for cluster in config.clusters.iter().filter(named) {
-        if let Some((why, remedy)) = paused(config, cluster) {
+        if let Some((why, remedy)) = pause_reason(config, cluster) {
             eprintln!(
                 "warning: cluster {} is still paused: {why}; to resume it: {remedy}",
                 cluster.name
@@ -204,12 +208,12 @@ fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
 }
 
 /// If a cluster's scheduled jobs are paused, returns the reason and how to resume them.
-fn paused(config: &Config, cluster: &config::Cluster) -> Option<(String, String)> {
+fn pause_reason(config: &Config, cluster: &config::Cluster) -> Option<(String, String)> {
     if let Some(why) = &cluster.paused {
         return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
     }
     let now = Timestamp::now();
-    let own = Pause::read(&config.state_of(cluster), now);
+    let own = Pause::read(&config.state_dir_of(cluster), now);
     let own =
         own.map(|it| (it, format!("rekindle agent resume --config-cluster={}", cluster.name)));
     let all = || Some((Pause::read(&config.state, now)?, "rekindle agent resume".to_owned()));
@@ -223,13 +227,14 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
                 Failure::usage("the configuration has several clusters")
                     .remedy("select a cluster with --config-cluster NAME")
             },
-            no_cluster,
+            unknown_cluster_error,
         ));
     };
-    let state = config.state_of(cluster);
-    check_guarded(config)?;
-    let request = Request { asked: Timestamp::now(), job: None };
-    let answer = request.ask(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
+    let state = config.state_dir_of(cluster);
+    ensure_agent_running(config)?;
+    let request = JobRequest { asked: Timestamp::now(), job: None };
+    let answer =
+        request.submit(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     if !args.wait {
         return print("Requested a backup from the agent.\n");
     }
@@ -243,49 +248,49 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
             ));
         }
         if Instant::now() >= until {
-            let what =
+            let message =
                 "timed out waiting for the backup; the agent has not finished it yet".to_owned();
-            return Err(Failure::new(Code::Transient, what)
+            return Err(Failure::new(Code::Transient, message)
                 .remedy("check the result later with rekindle records"));
         }
-        check_guarded(config)?;
-        std::thread::sleep(LOOK_EVERY);
+        ensure_agent_running(config)?;
+        std::thread::sleep(POLL_INTERVAL);
     }
     let read = std::fs::read(&answer).map_err(|error| Failure::io("reading", &answer, &error))?;
     let _ = std::fs::remove_file(&answer);
     let records: Vec<Record> = serde_json::from_slice(&read).unwrap_or_default();
-    told(&records)
+    report_backup_results(&records)
 }
 
 /// Fails unless an agent is running.
-fn check_guarded(config: &Config) -> Result<(), Failure> {
-    if is_guarded(config) {
+fn ensure_agent_running(config: &Config) -> Result<(), Failure> {
+    if is_agent_running(config) {
         return Ok(());
     }
-    let what = format!("no agent is running with state directory {}", config.state.display());
-    Err(Failure::new(Code::NotFound, what).remedy(
+    let message = format!("no agent is running with state directory {}", config.state.display());
+    Err(Failure::new(Code::NotFound, message).remedy(
         "start the agent with systemctl start rekindle, or take a backup directly with rekindle \
          save",
     ))
 }
 
-fn is_guarded(config: &Config) -> bool {
+fn is_agent_running(config: &Config) -> bool {
     let lock = std::fs::File::open(config.state.join("agent.lock"));
     matches!(lock.map(|lock| lock.try_lock_shared()), Ok(Err(_)))
 }
 
-fn told(records: &[Record]) -> Result<(), Failure> {
+fn report_backup_results(records: &[Record]) -> Result<(), Failure> {
     for record in records {
-        let made = record.made().unwrap_or_default();
+        let made = record.summary().unwrap_or_default();
         print(&format!("{}: {} {made}\n", record.job, record.outcome.name()))?;
     }
     let bad = records.iter().find(|record| record.outcome != Outcome::Done);
     match (bad, records.is_empty()) {
         (None, false) => Ok(()),
         (None, true) => {
-            let what = "no backup was taken: the cluster has no archives or snapshot jobs in the \
+            let message = "no backup was taken: the cluster has no archives or snapshot jobs in the \
                  configuration";
-            Err(Failure::new(Code::Failed, what))
+            Err(Failure::new(Code::Failed, message))
         }
         (Some(record), _) => {
             let why = record.reason.clone().unwrap_or_default();
@@ -298,9 +303,9 @@ fn told(records: &[Record]) -> Result<(), Failure> {
     }
 }
 
-fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failure> {
-    keep_to_ourselves();
-    let stop = terminal::stop_flag_but_hangup()?;
+fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failure> {
+    set_private_umask();
+    let stop = terminal::stop_flag_without_sighup()?;
     let reload = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGHUP, Arc::clone(&reload)).map_err(|error| {
         Failure::new(Code::Failed, format!("cannot install the SIGHUP handler: {error}"))
@@ -312,25 +317,41 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
     let log: Log = Arc::new(logging::log);
     let path = file.clone();
     let load = Box::new(move || {
-        let loaded = configured::read_text(&path).map_err(|failure| failure.what)?;
+        let loaded = configured::read_with_text(&path).map_err(|failure| failure.message)?;
         log_retention(&loaded.0);
         Ok(loaded)
     });
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let open: OpenArchive = Arc::new(open_pinned);
-    let own = Program { path: program.clone(), also: Vec::new() };
-    let run: http::Run = Arc::new(move |words| own.run(words, &Stop::default(), LOOK_MAX, |_| ()));
-    let agent = Agent { load, open, program, host: host.clone(), log: Arc::clone(&log) };
-    let guard = Guard::begin(agent)?;
+    let own = Program { path: program.clone(), extra_args: Vec::new() };
+    let run: http::CommandRunner =
+        Arc::new(move |words| own.run(words, &StopSignal::default(), BROWSE_TIMEOUT, |_| ()));
+    let agent = AgentOptions {
+        load_config: load,
+        open_archive: open,
+        program,
+        host: host.clone(),
+        log: Arc::clone(&log),
+    };
+    let guard = Supervisor::start(agent)?;
     if let Some(listen) = listen {
         let (state, tls, log) = (config.state.clone(), config.http.tls.clone(), Arc::clone(&log));
         let config = file;
-        let settings = http::Settings { listen, tls, config, state, host, log, run, others: None };
-        serve(settings, guard.shared())?;
+        let settings = http::ServerSettings {
+            listen,
+            tls,
+            config,
+            state,
+            host,
+            log,
+            run,
+            remote_agents: None,
+        };
+        start_http_server(settings, guard.shared())?;
     }
-    log(note("agent started".to_owned()));
+    log(info_line("agent started".to_owned()));
     let _ = sd_notify::notify(&[NotifyState::Ready]);
-    let signals = Signals { stop: &stop, reload: &reload };
+    let signals = AgentSignals { stop: &stop, reload: &reload };
     guard.run(signals, |alarms| {
         let status = match alarms.len() {
             0 => "running, no alerts".to_owned(),
@@ -339,7 +360,7 @@ fn guard(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), Failur
         };
         let _ = sd_notify::notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
     });
-    log(note("agent stopped".to_owned()));
+    log(info_line("agent stopped".to_owned()));
     Ok(())
 }
 
@@ -359,7 +380,7 @@ fn log_retention(config: &Config) {
 }
 
 /// Starts the HTTP server for the dashboard, the API and metrics.
-fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
+fn start_http_server(settings: http::ServerSettings, shared: SharedState) -> Result<(), Failure> {
     let (listen, log) = (settings.listen, Arc::clone(&settings.log));
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     let address = http::start(settings, shared).map_err(|error| {
@@ -369,8 +390,8 @@ fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
                  files in http.tls",
             )
     })?;
-    log(note(format!("the dashboard is at {scheme}://{address}/")));
-    log(note(format!("metrics are at {scheme}://{address}/metrics")));
+    log(info_line(format!("the dashboard is at {scheme}://{address}/")));
+    log(info_line(format!("metrics are at {scheme}://{address}/metrics")));
     Ok(())
 }
 
@@ -378,31 +399,31 @@ fn serve(settings: http::Settings, shared: Shared) -> Result<(), Failure> {
 /// has pinned at the location.
 fn open_pinned(archive: &config::Archive, spool: &Path) -> Result<Archive, String> {
     let opened = open_configured(archive).and_then(|opened| {
-        Pin::check(spool, &opened, archive.fingerprint)?;
+        KeyPin::check(spool, &opened, archive.fingerprint)?;
         Ok(opened)
     });
-    opened.map_err(|failure| failure.what.replace('\n', "; "))
+    opened.map_err(|failure| failure.message.replace('\n', "; "))
 }
 
-fn note(text: String) -> LogLine {
+fn info_line(text: String) -> LogLine {
     LogLine { level: Level::Info, cluster: None, job: None, text }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
-            Error::AtWork { .. } => Self::refused(what).remedy(
+            Error::StateLocked { .. } => Self::refused(message).remedy(
                 "run only one agent for each state directory; one agent can back up several \
                  clusters",
             ),
             Error::State { path, cause, .. } => {
                 let failure = Self::io("", Path::new(&path), &cause);
-                Self { what, ..failure }
+                Self { message, ..failure }
             }
             Error::Records(fault) => fault.into(),
-            Error::Configuration(_) => Self::usage(what),
-            _ => Self::new(Code::Failed, what),
+            Error::Configuration(_) => Self::usage(message),
+            _ => Self::new(Code::Failed, message),
         }
     }
 }
@@ -410,7 +431,7 @@ impl From<Error> for Failure {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_configuration_in_the_page_is_good() {
+    fn documented_config_is_valid() {
         let page = include_str!("../../../../docs/agent.md");
         let (_, rest) = page.split_once("```yaml\n").unwrap();
         let (yaml, _) = rest.split_once("```").unwrap();
@@ -429,10 +450,10 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_is_what_the_types_say() {
+    fn config_reference_is_up_to_date() {
         let kept = include_str!("../../../../docs/configuration.md");
         assert!(
-            kept == super::reference(),
+            kept == super::config_reference(),
             "regenerate docs/configuration.md with rekindle agent --reference"
         );
     }

@@ -4,12 +4,12 @@
 
 use crate::args::ExportArgs;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
-use crate::restore::{History, Keep, free_space, largest_size, layout};
-use crate::save::{missing_directories, replaceable};
-use crate::source::{Access, ArchivedBase, Kind, Source, Users};
+use crate::output::{self, Output, group_digits};
+use crate::restore::{CompactedSource, KeepHistory, free_space, max_database_size, page_layout};
+use crate::save::{ensure_replaceable, missing_directories};
+use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::terminal;
-use rekindle_archive::Place;
+use rekindle_archive::Location;
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
@@ -19,87 +19,96 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Read size in bytes for computing the checksum.
-const DIGEST_READ: usize = 1 << 20;
+const DIGEST_CHUNK_BYTES: usize = 1 << 20;
 
 pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
     let (store, keys, point) = (&args.store, &args.keys, Some(&args.point));
-    let accepted = args.accept_auth_from.map(|from| Users::Accepted(Some(from.into())));
-    let access = Access { store, spool: None, keys, point, users: accepted.unwrap_or(Users::Told) };
-    let source = Source::open_any(&store.source(Some(&args.source))?, None, &access)?;
-    let Kind::Base(base) = &source.kind else {
-        let what = format!("{} is not an archive", args.source.display());
-        return Err(Failure::usage(what).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT"));
+    let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
+    let access = SourceOptions {
+        store,
+        spool: None,
+        keys,
+        point,
+        auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
     };
-    let keep = Keep::from_flags(args.compact, None);
+    let source = Source::open_any(&store.source_path(Some(&args.source))?, None, &access)?;
+    let SourceKind::Base(base) = &source.kind else {
+        let message = format!("{} is not an archive", args.source.display());
+        return Err(
+            Failure::usage(message).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT")
+        );
+    };
+    let keep = KeepHistory::from_flags(args.compact, None);
     let history =
-        History::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
+        CompactedSource::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
     check_target(args, &history)?;
     for directory in missing_directories(&args.file) {
         eprintln!("creating directory {}", directory.display());
     }
     let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
     let exported = export(&history, base, &args.file, &progress);
-    let exported = exported.map_err(|failure| source.with_what_remains(failure))?;
+    let exported = exported.map_err(|failure| source.suggest_intact_point(failure))?;
     exported.output(base, &args.file).print(args.output.format())
 }
 
 /// Refuses a destination that must not be overwritten or has too little free space.
-fn check_target(args: &ExportArgs, history: &History<'_>) -> Result<(), Failure> {
+fn check_target(args: &ExportArgs, history: &CompactedSource<'_>) -> Result<(), Failure> {
     if args.file.to_string_lossy().contains("://") {
-        let what = format!(
+        let message = format!(
             "cannot export to {}: the destination must be a local file, not a URL",
             args.file.display()
         );
-        return Err(Failure::usage(what).remedy("export to a local file, then upload the file"));
+        return Err(Failure::usage(message).remedy("export to a local file, then upload the file"));
     }
-    Place::check_not_mistyped(&args.file.to_string_lossy())?;
+    Location::check_not_mistyped(&args.file.to_string_lossy())?;
     if args.file.is_dir() || args.file.file_name().is_none() {
-        let what = format!("{} is a directory", args.file.display());
-        return Err(Failure::usage(what).remedy("specify a file name inside the directory"));
+        let message = format!("{} is a directory", args.file.display());
+        return Err(Failure::usage(message).remedy("specify a file name inside the directory"));
     }
-    replaceable(&args.file)?;
+    ensure_replaceable(&args.file)?;
     if args.file.exists() && !args.force {
-        let what = format!("{} already exists", args.file.display());
-        return Err(Failure::refused(what)
+        let message = format!("{} already exists", args.file.display());
+        return Err(Failure::refused(message)
             .remedy("choose another file name, or add --force to overwrite the file"));
     }
     let file = std::path::absolute(&args.file)
         .map_err(|error| Failure::io("inspecting", &args.file, &error))?;
-    let there = file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
+    let existing_dir =
+        file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
     // Leaf pages are written densely, so half of a restore's estimate is enough.
-    let (free, mut need) = (free_space(there)?, largest_size(&history.source.backend()?) / 2);
+    let (free, mut need) =
+        (free_space(existing_dir)?, max_database_size(&history.source.backend()?) / 2);
     if free < need && history.compact_revision.is_some() {
         need = history.leaf_bytes()?;
     }
     if free < need {
-        let (free, need) = (output::bytes(free), output::bytes(need));
-        let what = format!(
+        let (free, need) = (output::format_bytes(free), output::format_bytes(need));
+        let message = format!(
             "not enough free space in {}: {free} is free, and the snapshot needs about {need}",
-            there.display()
+            existing_dir.display()
         );
-        return Err(
-            Failure::refused(what).remedy("free up disk space, or export to another file system")
-        );
+        return Err(Failure::refused(message)
+            .remedy("free up disk space, or export to another file system"));
     }
     Ok(())
 }
 
 /// A snapshot file that was written and verified.
-struct Exported {
+struct ExportedSnapshot {
     database: Database,
-    digest: Sha256Digest,
+    compute_digest: Sha256Digest,
     hash: HashKv,
     is_compacted: bool,
 }
 
 fn export(
-    history: &History<'_>,
-    base: &ArchivedBase,
+    history: &CompactedSource<'_>,
+    base: &ArchivePoint,
     path: &Path,
     progress: &Progress,
-) -> Result<Exported, Failure> {
+) -> Result<ExportedSnapshot, Failure> {
     let backend = history.source.backend()?;
-    let layout = layout(backend.db().page_size())?;
+    let layout = page_layout(backend.db().page_size())?;
     let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
     let write = || {
         history.write(&backend, &progress.stop, |content| {
@@ -113,8 +122,8 @@ fn export(
     let read = AtomicU64::new(0);
     let verify = || {
         std::thread::scope(|threads| {
-            let proven = threads.spawn(|| prove(&part, base, history));
-            let digest = digest(&part, &progress.stop, &read);
+            let proven = threads.spawn(|| verify_export(&part, base, history));
+            let digest = compute_digest(&part, &progress.stop, &read);
             let panicked = |_| {
                 Err(Failure::new(
                     Code::Failed,
@@ -129,14 +138,23 @@ fn export(
     let (digest, hash) = (digest?, hash?);
     snapshot.write(&[digest.0])?;
     snapshot.publish()?;
-    Ok(Exported { database, digest, hash, is_compacted: history.compact_revision.is_some() })
+    Ok(ExportedSnapshot {
+        database,
+        compute_digest: digest,
+        hash,
+        is_compacted: history.compact_revision.is_some(),
+    })
 }
 
 /// Computes the checksum by reading the file back. Stores the number of bytes read in `read`.
-fn digest(part: &Path, stop: &AtomicBool, read: &AtomicU64) -> Result<Sha256Digest, Failure> {
+fn compute_digest(
+    part: &Path,
+    stop: &AtomicBool,
+    read: &AtomicU64,
+) -> Result<Sha256Digest, Failure> {
     let failed = |error| Failure::io("reading", part, &error);
     let file = FileSource::open(part).map_err(failed)?;
-    let (mut digest, mut buffer, mut at) = (SnapshotDigest::new(), vec![0; DIGEST_READ], 0);
+    let (mut digest, mut buffer, mut at) = (SnapshotDigest::new(), vec![0; DIGEST_CHUNK_BYTES], 0);
     while at < file.size() {
         if stop.load(Ordering::Relaxed) {
             return Err(rekindle_datadir::Error::Interrupted.into());
@@ -153,7 +171,11 @@ fn digest(part: &Path, stop: &AtomicBool, read: &AtomicU64) -> Result<Sha256Dige
 
 /// Checks every page and key version of the written file, and compares its HashKV with the
 /// backup's.
-fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<HashKv, Failure> {
+fn verify_export(
+    part: &Path,
+    base: &ArchivePoint,
+    history: &CompactedSource<'_>,
+) -> Result<HashKv, Failure> {
     let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
     let backend = Backend::open(file)?;
     let status = backend.status(KeyCount::Reckoned)?;
@@ -161,50 +183,50 @@ fn prove(part: &Path, base: &ArchivedBase, history: &History<'_>) -> Result<Hash
     let known = match history.compact_revision {
         Some(_) => Some(history.expected_hash()?.hash),
         // If no hash was recorded at this revision, only the structure can be checked.
-        None => base.is_as_saved().then_some(base.base.hash),
+        None => base.is_exactly_base().then_some(base.base.hash),
     };
     match status.is_sound() && known.is_none_or(|known| known == hash.hash) {
         true => Ok(hash),
         false => {
-            let what = format!(
+            let message = format!(
                 "verification of the exported snapshot failed: it is corrupt or differs from the \
                  backup (HashKV {}{})",
                 hash.hash,
                 known.map_or_else(String::new, |known| format!(", expected {known}"))
             );
-            Err(Failure::new(Code::BadData, what)
+            Err(Failure::new(Code::BadData, message)
                 .remedy("run `rekindle archive verify` to find the problem in the archive"))
         }
     }
 }
 
-impl Exported {
-    fn output(&self, base: &ArchivedBase, path: &Path) -> Output {
+impl ExportedSnapshot {
+    fn output(&self, base: &ArchivePoint, path: &Path) -> Output {
         let path = path.display().to_string();
-        let (revision, time) = (base.revision().get(), super::shown(base.time()));
+        let (revision, time) = (base.revision().get(), super::format_time(base.time()));
         let simple = format!("Snapshot exported to {path}");
         let mut out = Output { simple, ..Output::default() };
         out.add("file", "File", path.clone());
         out.add("object", "Object", base.entry.name.clone());
         out.add("revision", "Revision", revision);
         out.add("time", "Time", time);
-        out.add("reckoned", "Reckoned", base.reckoned);
+        out.add("reckoned", "Reckoned", base.is_time_estimated);
         out.add("records", "Records", self.database.records);
         out.add("unknownLeases", "Unknown leases", self.database.unknown_leases);
         out.add("totalSize", "Size", self.database.size);
-        out.add("sha256", "SHA-256", self.digest.to_string());
+        out.add("sha256", "SHA-256", self.compute_digest.to_string());
         out.add("hash", "Hash", self.hash.hash);
         let compact = self.hash.compact_revision.map_or(-1, Revision::get);
         out.add("compactRevision", "Compact revision", compact);
         let mut lines = vec![
             ("exported", path),
-            ("revision", format!("{revision}, as of {}", base.when())),
-            ("records", grouped(self.database.records)),
-            ("size", output::bytes(self.database.size)),
-            ("SHA-256", self.digest.to_string()),
+            ("revision", format!("{revision}, as of {}", base.describe_time())),
+            ("records", group_digits(self.database.records)),
+            ("size", output::format_bytes(self.database.size)),
+            ("SHA-256", self.compute_digest.to_string()),
             (
                 "HashKV",
-                match base.is_as_saved() {
+                match base.is_exactly_base() {
                     _ if self.is_compacted => format!(
                         "{} (matches the restore point after compaction at revision {compact})",
                         self.hash.hash
@@ -225,14 +247,14 @@ impl Exported {
             ),
         ];
         if self.database.unknown_leases > 0 {
-            let leases = grouped(self.database.unknown_leases);
+            let leases = group_digits(self.database.unknown_leases);
             let text = format!(
                 "{leases} with an unknown TTL; they will expire {UNKNOWN_LEASE_S} s after etcd \
                  starts"
             );
             lines.push(("leases", text));
         }
-        out.text = output::lines(&lines);
+        out.text = output::key_value_lines(&lines);
         out
     }
 }

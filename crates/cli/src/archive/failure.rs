@@ -2,35 +2,35 @@
 
 use crate::failure::{Code, Failure};
 use rekindle_archive::format::Generation;
-use rekindle_archive::{Closed, Error, RekeyFault, StoreFault, StoreFaultKind};
+use rekindle_archive::{Error, KeyUnavailableReason, RekeyError, StoreError, StoreErrorKind};
 
-const NEWER_REKINDLE: &str = "upgrade rekindle; the archive is not corrupt";
-const ANOTHER_POINT: &str = "choose another restore point from `rekindle archive list`, or recover the object from a copy \
+const UPGRADE_REMEDY: &str = "upgrade rekindle; the archive is not corrupt";
+const OTHER_POINT_REMEDY: &str = "choose another restore point from `rekindle archive list`, or recover the object from a copy \
      of the archive";
 
-impl From<StoreFault> for Failure {
-    fn from(fault: StoreFault) -> Self {
-        let failure = Self::new(code(fault.kind), fault.to_string());
-        match remedy(fault.kind) {
+impl From<StoreError> for Failure {
+    fn from(fault: StoreError) -> Self {
+        let failure = Self::new(store_error_code(fault.kind), fault.to_string());
+        match store_error_remedy(fault.kind) {
             Some(remedy) => failure.remedy(remedy),
             None => failure,
         }
     }
 }
 
-fn code(kind: StoreFaultKind) -> Code {
-    use StoreFaultKind as K;
+fn store_error_code(kind: StoreErrorKind) -> Code {
+    use StoreErrorKind as K;
     match kind {
         K::NotFound | K::NoBucket | K::Unmounted => Code::NotFound,
         K::TooLarge => Code::BadData,
-        K::Place => Code::Usage,
+        K::InvalidLocation => Code::Usage,
         K::Throttled | K::Unavailable | K::Unreachable => Code::Transient,
         _ => Code::Failed,
     }
 }
 
-fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
-    use StoreFaultKind as K;
+fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
+    use StoreErrorKind as K;
     Some(match kind {
         K::NotFound => "check the path",
         K::NoBucket => {
@@ -41,13 +41,13 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
             "check that the file system is mounted; nothing was written to the mount point"
         }
         K::Exists => "check the existing file or object of that name; it was not overwritten",
-        K::TooLarge => ANOTHER_POINT,
+        K::TooLarge => OTHER_POINT_REMEDY,
         K::Full => "free up storage space; the partially written data was removed",
         K::Denied => {
             "grant this user permission to read, write, list and delete in the storage location, \
              or run as a user who has these permissions"
         }
-        K::Credentials => {
+        K::InvalidCredentials => {
             "check that the credentials are correct for this storage: AWS_ACCESS_KEY_ID and \
              AWS_SECRET_ACCESS_KEY (S3), GOOGLE_APPLICATION_CREDENTIALS (Google Cloud), or \
              AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure)"
@@ -57,13 +57,13 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
              (Google Cloud), or AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure). Profiles in \
              ~/.aws are not read"
         }
-        K::Expired => {
+        K::ExpiredCredentials => {
             "renew the credentials, session token or shared access signature, and try again"
         }
         K::ClockSkew => {
             "correct this host's clock; signed requests are valid for only a few minutes"
         }
-        K::Region => "set the bucket's region with --region or AWS_REGION",
+        K::WrongRegion => "set the bucket's region with --region or AWS_REGION",
         K::Certificate => {
             "specify the CA that signed the storage server's certificate with --store-cacert \
              FILE. If the certificate has expired or is for another host name, renew it or \
@@ -73,7 +73,7 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
             "check the scheme of --endpoint-url: use https:// if the storage server uses \
                    TLS, and http:// if it does not"
         }
-        K::NoStore => {
+        K::NotStorageApi => {
             "check --endpoint-url: the server at that address is not the expected type of object \
              storage"
         }
@@ -83,7 +83,7 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
         }
         K::Throttled => "try again later, or limit the transfer rate with --bandwidth",
         K::Unavailable => "check the status of the storage service and the network",
-        K::Place => {
+        K::InvalidLocation => {
             "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         }
         _ => return None,
@@ -92,58 +92,57 @@ fn remedy(kind: StoreFaultKind) -> Option<&'static str> {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if let Some(refused) = crate::host::refused(&error) {
+        if let Some(refused) = crate::host::host_files_failure(&error) {
             return refused;
         }
-        let what = error.to_string();
+        let message = error.to_string();
         match error {
             Error::Store(fault) => fault.into(),
-            Error::Source(error) => error.into(),
-            Error::Stopped => Self::interrupted(),
-            Error::NoArchive { place } => Self::new(Code::NotFound, what).remedy(format!(
+            Error::InvalidSnapshot(error) => error.into(),
+            Error::Interrupted => Self::interrupted(),
+            Error::NoArchive { place } => Self::new(Code::NotFound, message).remedy(format!(
                 "check the path, or create the archive with `rekindle archive init {place}`"
             )),
-            Error::IsArchive { .. } | Error::NotEmpty { .. } => {
-                Self::refused(what).remedy("choose a location that is empty or does not exist yet")
+            Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)
+                .remedy("choose a location that is empty or does not exist yet"),
+            Error::UnsupportedVersion { .. } | Error::UnsupportedFeature { .. } => {
+                Self::refused(message).remedy(UPGRADE_REMEDY)
             }
-            Error::TooNew { .. } | Error::Requires { .. } => {
-                Self::refused(what).remedy(NEWER_REKINDLE)
+            Error::Corrupt { fault, .. } if fault.is_too_new() => {
+                Self::refused(message).remedy(UPGRADE_REMEDY)
             }
-            Error::Damaged { fault, .. } if fault.is_too_new() => {
-                Self::refused(what).remedy(NEWER_REKINDLE)
+            Error::Missing { .. } | Error::LogMissing { .. } | Error::LogMismatch { .. } => {
+                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
             }
-            Error::Missing { .. } | Error::LogMissing { .. } | Error::Log { .. } => {
-                Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
-            }
-            Error::Replaced { .. } => Self::new(Code::Transient, what).remedy(
+            Error::Replaced { .. } => Self::new(Code::Transient, message).remedy(
                 "specify only a time or a revision, so that the replacement backup is selected \
                  automatically; or select the replacement by name",
             ),
             Error::Forked { revision, .. } => {
                 let before = revision.get().saturating_sub(1);
-                Self::new(Code::BadData, what).remedy(format!(
+                Self::new(Code::BadData, message).remedy(format!(
                     "restore the last revision before the conflict with --to-revision {before}. \
                      The archive does not show which of the conflicting versions is correct"
                 ))
             }
             Error::Json { ref object, .. } if object.ends_with("archive.json") => {
-                Self::new(Code::BadData, what).remedy(
+                Self::new(Code::BadData, message).remedy(
                     "copy archive.json from a copy of the archive (this file never changes). The \
                      rest of the archive was not checked",
                 )
             }
             Error::Json { ref object, .. } if object.contains("/keys/") => {
-                Self::new(Code::BadData, what).remedy(
+                Self::new(Code::BadData, message).remedy(
                     "recover the keys from a copy of the archive: `rekindle archive repair \
                      ARCHIVE --from OTHER`",
                 )
             }
-            Error::Damaged { .. } | Error::Json { .. } | Error::Stranger { .. } => {
-                Self::new(Code::BadData, what).remedy(ANOTHER_POINT)
+            Error::Corrupt { .. } | Error::Json { .. } | Error::Misplaced { .. } => {
+                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
             }
-            error => match of_writing(&error).or_else(|| of_keys(&error)) {
-                Some((code, remedy)) => Self::new(code, what).remedy(remedy),
-                None => Self::new(Code::Failed, what),
+            error => match of_writing(&error).or_else(|| explain_key_error(&error)) {
+                Some((code, remedy)) => Self::new(code, message).remedy(remedy),
+                None => Self::new(Code::Failed, message),
             },
         }
     }
@@ -157,7 +156,7 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
             "list all members in --endpoints so that an up-to-date member can be used, and \
              try again",
         ),
-        Error::TooLate | Error::Vanished { .. } => {
+        Error::TimeLimitExceeded | Error::Vanished { .. } => {
             (Code::Transient, "run the command again; it will then write a full base backup")
         }
         Error::ClockAhead { .. } => (
@@ -165,12 +164,12 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
             "correct the clock that is wrong; otherwise recent restore points may be treated \
              as old",
         ),
-        Error::Overtaken { .. } => (
+        Error::WriterSuperseded { .. } => (
             Code::Refused,
             "stop either this process or the other process that writes to the archive; an archive \
              allows only one writer at a time",
         ),
-        Error::ClaimGone { .. } => (
+        Error::ClaimMissing { .. } => (
             Code::NotFound,
             "check that the archive's file system is mounted, and never delete files from an \
              archive manually",
@@ -185,16 +184,16 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
 }
 
 /// The exit code and remedy for an error about encryption or signing keys.
-fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
+fn explain_key_error(error: &Error) -> Option<(Code, &'static str)> {
     Some(match error {
-        Error::Closed { why, generation, .. } => closed(why, *generation),
+        Error::KeyUnavailable { why, generation, .. } => explain_decrypt_error(why, *generation),
         Error::WrongIdentity { .. } => (
             Code::Refused,
             "use --identity with a private key that matches one of the archive's recipients. \
              `rekindle archive init` printed their public keys, and each identity file contains \
              its own public key",
         ),
-        Error::KeysGone { .. } => (
+        Error::KeyFileMissing { .. } => (
             Code::BadData,
             "recover the encrypted keys from a copy of the archive: `rekindle archive repair \
              ARCHIVE --from OTHER`. Without them, the archive cannot be decrypted",
@@ -203,18 +202,18 @@ fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
             Code::Transient,
             "run the command again with --fingerprint set to the fingerprint of the new keys",
         ),
-        Error::KeyObject { .. } => (
+        Error::InvalidKeyFile { .. } => (
             Code::BadData,
             "recover the key object from a copy of the archive with `rekindle archive repair \
              ARCHIVE --from OTHER`, or use another recipient's private key",
         ),
-        Error::SwappedKey { .. } | Error::Unendorsed { .. } => (
+        Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
             Code::Refused,
             "check who has write access to the storage, and compare the fingerprint with the one \
              printed by `rekindle archive init` or `rekindle archive rekey`. Then recover \
              archive.json and keys/ from a copy of the archive",
         ),
-        Error::NotSealed { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
+        Error::NotEncrypted { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
             Code::BadData,
             "investigate who wrote this object, and choose another restore point from `rekindle \
              archive list`",
@@ -222,7 +221,7 @@ fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
         Error::NoSigningKey { .. } => {
             (Code::Usage, "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY")
         }
-        Error::ForeignSigningKey { .. } => (
+        Error::UntrustedSigningKey { .. } => (
             Code::Refused,
             "use another signing key, or authorize this key with `rekindle archive rekey \
              --add-signer`",
@@ -232,10 +231,10 @@ fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
             "specify the public keys to encrypt to with --recipient, or create a key pair with \
              --generate-keys",
         ),
-        Error::Rekey(RekeyFault::Unencrypted) => {
+        Error::Rekey(RekeyError::Unencrypted) => {
             (Code::Refused, "create a new, encrypted archive with --recipient or --generate-keys")
         }
-        Error::Rekey(RekeyFault::Overtaken) => {
+        Error::Rekey(RekeyError::ConcurrentChange) => {
             (Code::Transient, "review the plan again with `rekindle archive rekey --dry-run`")
         }
         Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`"),
@@ -243,18 +242,25 @@ fn of_keys(error: &Error) -> Option<(Code, &'static str)> {
     })
 }
 
-fn closed(why: &Closed, generation: Generation) -> (Code, &'static str) {
+fn explain_decrypt_error(
+    why: &KeyUnavailableReason,
+    generation: Generation,
+) -> (Code, &'static str) {
     match why {
-        Closed::NoIdentity => (
+        KeyUnavailableReason::NoIdentity => (
             Code::Usage,
             "specify a private key file for this archive with --identity or REKINDLE_IDENTITY",
         ),
-        Closed::Others { open } if open.iter().all(|it| *it > generation) => (
-            Code::Refused,
-            "use a private key that was a recipient when this backup was written; the given key \
+        KeyUnavailableReason::OtherRecipients { open }
+            if open.iter().all(|it| *it > generation) =>
+        {
+            (
+                Code::Refused,
+                "use a private key that was a recipient when this backup was written; the given key \
              was added later and cannot decrypt older backups",
-        ),
-        Closed::Others { .. } => (
+            )
+        }
+        KeyUnavailableReason::OtherRecipients { .. } => (
             Code::Refused,
             "use the private key of a current recipient, or choose an older restore point; the \
              given key was removed before this backup was written",

@@ -1,14 +1,18 @@
 //! `rekindle archive forget`: erases a key from every restore point.
 
-use super::prune::add_held;
-use super::{ReadKeys, WriteKeys, keep_to_ourselves, now, open, shown, unlock, with_signing_key};
+use super::prune::add_undeleted;
+use super::{
+    ReadKeyArgs, WriteKeyArgs, format_time, now, open_archive, set_private_umask, unlock,
+    with_signing_key,
+};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::terminal;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
-    ForgetPlan, ForgetPoint, ForgetRequest, Forgot, Forgotten, GRACE, VerifyProgress, plan_forget,
+    ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
+    VerifyProgress, plan_forget,
 };
 use rekindle_etcd::Revision;
 use serde_json::{Value, json};
@@ -49,7 +53,7 @@ pub(crate) struct ForgetArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -59,15 +63,19 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
         return Err(Failure::usage("the key must not be empty")
             .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
     }
-    let archive = unlock(open(&args.archive, &args.store)?, &args.keys)?;
-    let signing = WriteKeys { signing_key: args.signing_key.clone(), fingerprint: None };
+    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+    let signing = WriteKeyArgs { signing_key: args.signing_key.clone(), fingerprint: None };
     let archive = if args.dry_run { archive } else { with_signing_key(archive, &signing)? };
-    keep_to_ourselves();
+    set_private_umask();
     let to = args.to_revision.and_then(Revision::new);
-    let what = Forgotten { key: args.key.clone().into_bytes(), prefix: args.prefix, to };
+    let what = KeySelector {
+        key: args.key.clone().into_bytes(),
+        is_prefix: args.prefix,
+        max_revision: to,
+    };
     let (done, stop) = (AtomicU64::new(0), terminal::stop_flag()?);
     let progress = VerifyProgress { done: &done, stop: &stop };
-    let request = ForgetRequest { what: &what, now: &now, progress };
+    let request = ForgetRequest { selector: &what, now: &now, progress };
     let position = || done.load(Ordering::Relaxed);
     let plan = terminal::watching("searching", None, position, || plan_forget(&archive, &request))?;
     if plan.is_empty() && !args.prefix && args.key.ends_with('/') {
@@ -78,22 +86,22 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
         );
     }
     if args.dry_run || plan.is_empty() {
-        return output_of_plan(&plan).print(args.output.format());
+        return plan_output(&plan).print(args.output.format());
     }
     if !args.yes {
-        eprint!("{}", output_of_plan(&plan).text);
+        eprint!("{}", plan_output(&plan).text);
         terminal::confirm("These key versions will be erased permanently.")?;
     }
     let points: Vec<_> = plan.points().map(point_json).collect();
-    let carry_out = || plan.carry_out(&archive, &request);
+    let carry_out = || plan.execute(&archive, &request);
     let forgot = terminal::watching("erasing", None, position, carry_out).map_err(|error| {
-        Failure::from(error).and(
+        Failure::from(error).append(
             "the erasure is incomplete: each restore point is either unchanged or no longer \
              contains the key; run the command again to finish",
         )
     })?;
-    output_of_done(&forgot, points).print(args.output.format())?;
-    match forgot.held.len() {
+    result_output(&forgot, points).print(args.output.format())?;
+    match forgot.undeletable.len() {
         0 => Ok(()),
         count => {
             let what = format!(
@@ -112,7 +120,7 @@ fn point_json(point: &ForgetPoint) -> Value {
     let facts = &point.entry.header.facts;
     json!({
         "object": point.entry.name,
-        "time": shown(facts.state),
+        "time": format_time(facts.state_at),
         "revision": facts.last.get(),
         "cluster": facts.cluster.to_string(),
         "records": point.records,
@@ -120,7 +128,7 @@ fn point_json(point: &ForgetPoint) -> Value {
     })
 }
 
-fn output_of_plan(plan: &ForgetPlan) -> Output {
+fn plan_output(plan: &ForgetPlan) -> Output {
     let ((objects, bytes), (unreadable, unreadable_bytes)) = (plan.objects(), plan.unreadable());
     let simple = format!("{}, {objects}", plan.points().len());
     let mut out = Output { simple, ..Output::default() };
@@ -136,23 +144,29 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
     }
     let row = |point: &ForgetPoint| {
         let facts = &point.entry.header.facts;
-        let (time, revision) = (shown(facts.state), facts.last.get().to_string());
-        vec![time, revision, facts.cluster.to_string(), grouped(point.records), grouped(point.keys)]
+        let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
+        vec![
+            time,
+            revision,
+            facts.cluster.to_string(),
+            group_digits(point.records),
+            group_digits(point.keys),
+        ]
     };
     let rows: Vec<_> = plan.points().map(row).collect();
     let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
     out.text = output::table(&head, &rows);
     let written = format!(
         "{} archive object(s) ({}) contain matching keys",
-        grouped(objects),
-        output::bytes(bytes)
+        group_digits(objects),
+        output::format_bytes(bytes)
     );
     let mut lines = vec![("data", written)];
-    if let Some(log) = log_line(plan) {
+    if let Some(log) = describe_log_rewrite(plan) {
         lines.push(("change log", log));
     }
     if unreadable > 0 {
-        let (count, bytes) = (grouped(unreadable), output::bytes(unreadable_bytes));
+        let (count, bytes) = (group_digits(unreadable), output::format_bytes(unreadable_bytes));
         let line = format!(
             "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
              but their part of the change log will be lost. If you have an intact copy of the \
@@ -160,23 +174,23 @@ fn output_of_plan(plan: &ForgetPlan) -> Output {
         );
         lines.push(("corrupt", line));
     }
-    out.text += &output::lines(&lines);
+    out.text += &output::key_value_lines(&lines);
     out
 }
 
 /// Describes the change log segments that will be rewritten; `None` if there are none.
-fn log_line(plan: &ForgetPlan) -> Option<String> {
+fn describe_log_rewrite(plan: &ForgetPlan) -> Option<String> {
     let count = plan.segments().len();
     let first = plan.segments().map(|it| it.first).min()?;
     let last = plan.segments().map(|it| it.last).max()?;
     Some(format!(
         "{} segment(s) between revisions {first} and {last} will be rewritten without the erased \
          keys",
-        grouped(count)
+        group_digits(count)
     ))
 }
 
-fn output_of_done(forgot: &Forgot, points: Vec<Value>) -> Output {
+fn result_output(forgot: &ForgetSummary, points: Vec<Value>) -> Output {
     let simple = format!("{}, {}, {}", forgot.bases, forgot.packs, forgot.marked);
     let mut out = Output { simple, ..Output::default() };
     out.add("rewritten", "Rewritten", forgot.bases);
@@ -184,17 +198,19 @@ fn output_of_done(forgot: &Forgot, points: Vec<Value>) -> Output {
     out.add("segments", "Segments", forgot.segments);
     out.add("marked", "Marked", forgot.marked);
     out.add("markedBytes", "Marked bytes", forgot.marked_bytes);
-    let goes = shown(rekindle_archive::format::header::Moment(now().0.saturating_add(GRACE)));
+    let goes = format_time(rekindle_archive::format::header::Moment(
+        now().0.saturating_add(GRACE_PERIOD_MS),
+    ));
     out.add("goesAfter", "Goes after", goes.clone());
     out.json.insert("restorePoints".to_owned(), points.into());
-    let (marked, bytes) = (grouped(forgot.marked), output::bytes(forgot.marked_bytes));
-    out.text = output::lines(&[
+    let (marked, bytes) = (group_digits(forgot.marked), output::format_bytes(forgot.marked_bytes));
+    out.text = output::key_value_lines(&[
         (
             "erased",
             format!(
                 "from {} restore points and {} change log segments",
-                grouped(forgot.bases),
-                grouped(forgot.segments)
+                group_digits(forgot.bases),
+                group_digits(forgot.segments)
             ),
         ),
         (
@@ -215,6 +231,6 @@ fn output_of_done(forgot: &Forgot, points: Vec<Value>) -> Output {
                 .into(),
         ),
     ]);
-    add_held(&mut out, &forgot.held);
+    add_undeleted(&mut out, &forgot.undeletable);
     out
 }

@@ -9,14 +9,14 @@ use std::path::PathBuf;
 /// Encryption and signing of a new archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Encryption and signing")]
-pub(crate) struct ProtectArgs {
+pub(crate) struct ProtectionArgs {
     /// Do not encrypt the archive. Anyone with read access to its location can read all data,
     /// including the cluster's secrets.
     #[arg(long, conflicts_with_all = ["recipients", "recipients_files", "generate_keys"])]
     pub unencrypted: bool,
     /// Encrypt the archive to this age public key (age1...); can be repeated. The matching private
     /// key decrypts the whole archive.
-    #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = recipient)]
+    #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
     pub recipients: Vec<Recipient>,
     /// Encrypt the archive to the public keys in this file, one on each line.
     #[arg(long = "recipients-file", value_name = "FILE")]
@@ -27,7 +27,7 @@ pub(crate) struct ProtectArgs {
     #[arg(long, value_name = "FILE-OR-DIR")]
     pub generate_keys: Vec<PathBuf>,
     /// Accept only signed backups. Give the public key of an allowed signer; can be repeated.
-    #[arg(long = "signer", value_name = "PUBLIC-KEY", value_parser = signer)]
+    #[arg(long = "signer", value_name = "PUBLIC-KEY", value_parser = parse_signer)]
     pub signers: Vec<Signer>,
     /// Generate a signing key and write it to this file. The archive accepts only signed backups.
     #[arg(long, value_name = "FILE")]
@@ -39,7 +39,7 @@ pub(crate) struct ProtectArgs {
 #[command(next_help_heading = "Encryption of a file or object")]
 pub(crate) struct EncryptArgs {
     /// Encrypt the snapshot to this age public key (age1...); can be repeated. Decrypt it with --identity, or with age -d.
-    #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = recipient)]
+    #[arg(long = "recipient", value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
     pub recipients: Vec<Recipient>,
     /// Encrypt the snapshot to the public keys in this file, one on each line.
     #[arg(long = "recipients-file", value_name = "FILE")]
@@ -49,34 +49,34 @@ pub(crate) struct EncryptArgs {
 /// Keys for reading an encrypted archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
-pub(crate) struct ReadKeys {
+pub(crate) struct ReadKeyArgs {
     /// File with a private key (age identity) that decrypts the backup; can be repeated [default:
     /// REKINDLE_IDENTITY, a colon-separated list]
     #[arg(long = "identity", value_name = "FILE")]
     pub identities: Vec<PathBuf>,
     /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
-    #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
+    #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     pub fingerprint: Option<Fingerprint>,
 }
 
 /// Keys for writing to an encrypted or signed archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
-pub(crate) struct WriteKeys {
+pub(crate) struct WriteKeyArgs {
     /// Signing key file, for an archive that accepts only signed backups [default:
     /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE")]
     pub signing_key: Option<PathBuf>,
     /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey
     /// [default: the fingerprint that this host recorded when it first saved to the archive]
-    #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
+    #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     pub fingerprint: Option<Fingerprint>,
 }
 
 /// Keys for continuous backup to encrypted or signed archives.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
-pub(crate) struct FollowKeys {
+pub(crate) struct CaptureKeyArgs {
     /// Signing key file, for archives that accept only signed backups [default:
     /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE")]
@@ -84,7 +84,7 @@ pub(crate) struct FollowKeys {
     /// Expected fingerprint of the archive's keys, as printed by archive init or archive rekey.
     /// With several archives, give ARCHIVE=FINGERPRINT for each [default: the fingerprint that this
     /// host recorded when it first saved to the archive]
-    #[arg(long = "fingerprint", value_name = "[ARCHIVE=]FINGERPRINT", value_parser = placed)]
+    #[arg(long = "fingerprint", value_name = "[ARCHIVE=]FINGERPRINT", value_parser = parse_archive_fingerprint)]
     pub fingerprints: Vec<(Option<String>, Fingerprint)>,
 }
 
@@ -98,17 +98,17 @@ pub(crate) struct RekeyArgs {
     /// Archive directory or URL.
     pub archive: String,
     /// Add a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = recipient)]
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
     pub add: Vec<Recipient>,
     /// Remove a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = recipient)]
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
     pub remove: Vec<Recipient>,
     /// Add an allowed signer (the public key of a signing key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
     pub add_signer: Vec<Signer>,
     /// Stop accepting new backups from this signer. If the signing key was stolen, create a new
     /// archive instead, because the thief can still sign backups with an earlier date.
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = signer)]
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
     pub remove_signer: Vec<Signer>,
     /// Print the plan and change nothing.
     #[arg(long)]
@@ -119,27 +119,27 @@ pub(crate) struct RekeyArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-fn recipient(text: &str) -> Result<Recipient, String> {
-    text.parse().map_err(|fault: rekindle_archive::KeyFault| fault.to_string())
+fn parse_recipient(text: &str) -> Result<Recipient, String> {
+    text.parse().map_err(|error: rekindle_archive::KeyError| error.to_string())
 }
 
-fn signer(text: &str) -> Result<Signer, String> {
-    text.parse().map_err(|fault: rekindle_archive::KeyFault| fault.to_string())
+fn parse_signer(text: &str) -> Result<Signer, String> {
+    text.parse().map_err(|error: rekindle_archive::KeyError| error.to_string())
 }
 
-fn placed(text: &str) -> Result<(Option<String>, Fingerprint), String> {
+fn parse_archive_fingerprint(text: &str) -> Result<(Option<String>, Fingerprint), String> {
     match text.rsplit_once('=') {
-        Some((place, text)) => Ok((Some(place.to_owned()), fingerprint(text)?)),
-        None => Ok((None, fingerprint(text)?)),
+        Some((place, text)) => Ok((Some(place.to_owned()), parse_fingerprint(text)?)),
+        None => Ok((None, parse_fingerprint(text)?)),
     }
 }
 
-pub(crate) fn fingerprint(text: &str) -> Result<Fingerprint, String> {
+pub(crate) fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
     Fingerprint::parse(text)
         .ok_or_else(|| "expected a fingerprint of 64 hexadecimal digits".to_owned())
 }

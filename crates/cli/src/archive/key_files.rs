@@ -3,11 +3,11 @@
 //! Invariants: no message contains a secret, no file is overwritten, and a secret is never
 //! accessible to other users, even briefly. Secret files that other users can access are refused.
 
-use super::key_args::{ReadKeys, WriteKeys};
+use super::key_args::{ReadKeyArgs, WriteKeyArgs};
 use crate::configured;
-use crate::connect::environment;
+use crate::connect::env_var;
 use crate::failure::{Code, Failure};
-use rekindle_archive::{Archive, Error, Identity, KeyFault, Recipient, Signer, SigningKey, Store};
+use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -15,20 +15,20 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 /// Maximum number of bytes read from a key file.
-const BYTES_MAX: usize = 1 << 20;
+const MAX_KEY_FILE_BYTES: usize = 1 << 20;
 
 /// Unlocks an archive with the given private keys. An unencrypted archive is returned unchanged.
-pub(crate) fn unlock(archive: Archive, keys: &ReadKeys) -> Result<Archive, Failure> {
-    unlock_by(archive, keys, Archive::with_identities)
+pub(crate) fn unlock(archive: Archive, keys: &ReadKeyArgs) -> Result<Archive, Failure> {
+    unlock_with(archive, keys, Archive::with_identities)
 }
 
 /// Like [`unlock`], but reads missing key objects from a copy of the archive.
 pub(super) fn unlock_with_copy(
     archive: Archive,
-    keys: &ReadKeys,
+    keys: &ReadKeyArgs,
     copy: &Store,
 ) -> Result<Archive, Failure> {
-    unlock_by(archive, keys, |archive, identities| {
+    unlock_with(archive, keys, |archive, identities| {
         archive.with_identities_or_copy(identities, copy)
     })
 }
@@ -40,8 +40,8 @@ pub(super) fn check_fingerprint(
 ) -> Result<(), Failure> {
     let is = archive.fingerprint();
     if let Some(said) = expected.filter(|said| *said != is) {
-        let what = format!("key fingerprint mismatch: the archive has {is}, expected {said}");
-        return Err(Failure::refused(what).remedy(
+        let message = format!("key fingerprint mismatch: the archive has {is}, expected {said}");
+        return Err(Failure::refused(message).remedy(
             "confirm the fingerprint with the archive's administrator: either the keys were \
              changed, or this is a different archive",
         ));
@@ -49,35 +49,38 @@ pub(super) fn check_fingerprint(
     Ok(())
 }
 
-fn unlock_by(
+fn unlock_with(
     archive: Archive,
-    keys: &ReadKeys,
+    keys: &ReadKeyArgs,
     open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
 ) -> Result<Archive, Failure> {
     check_fingerprint(&archive, configured::fingerprint(keys.fingerprint, archive.store()))?;
-    if !archive.is_sealed() {
+    if !archive.is_encrypted() {
         if !keys.identities.is_empty() {
-            eprintln!("warning: {} is not encrypted", archive.store().place());
+            eprintln!("warning: {} is not encrypted", archive.store().location());
         }
         return Ok(archive);
     }
     let configured = configured::archive(archive.store()).map(|it| it.identities.clone());
-    let identities = identities(archive.store().place(), keys, configured.unwrap_or_default())?;
+    let identities =
+        load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
     Ok(open(archive, &identities)?)
 }
 
 /// Reads the private keys from the first source that names any: flags, configuration, environment.
-pub(crate) fn identities(
-    place: &str,
-    keys: &ReadKeys,
+pub(crate) fn load_identities(
+    location: &str,
+    keys: &ReadKeyArgs,
     configured: Vec<PathBuf>,
 ) -> Result<Vec<Identity>, Failure> {
-    let environment = environment("REKINDLE_IDENTITY");
+    let environment = env_var("REKINDLE_IDENTITY");
     let environment = environment.iter().flat_map(std::env::split_paths).collect();
     let files = [keys.identities.clone(), configured, environment];
     let Some(files) = files.into_iter().find(|files| !files.is_empty()) else {
-        return Err(Failure::usage(format!("{place} is encrypted, but no private key was given"))
-            .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"));
+        return Err(Failure::usage(format!(
+            "{location} is encrypted, but no private key was given"
+        ))
+        .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"));
     };
     let mut identities = Vec::new();
     for file in &files {
@@ -87,8 +90,8 @@ pub(crate) fn identities(
 }
 
 /// Attaches the signing key if the archive requires signatures, and checks that it is writable.
-pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeys) -> Result<Archive, Failure> {
-    let from_environment = || environment("REKINDLE_SIGNING_KEY").map(PathBuf::from);
+pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeyArgs) -> Result<Archive, Failure> {
+    let from_environment = || env_var("REKINDLE_SIGNING_KEY").map(PathBuf::from);
     let configured = || configured::archive(archive.store())?.signing_key.clone();
     let file = keys.signing_key.clone().or_else(configured).or_else(from_environment);
     let archive = match file {
@@ -103,11 +106,11 @@ pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeys) -> Result<Arc
 
 /// Reads a signing key file.
 pub(crate) fn read_signing_key(path: &Path) -> Result<SigningKey, Failure> {
-    SigningKey::parse_file(&read_secret(path)?).map_err(|fault| no_key(path, fault))
+    SigningKey::parse_file(&read_secret(path)?).map_err(|fault| invalid_key_error(path, fault))
 }
 
 /// Creates a signing key file, and returns the public key.
-pub(crate) fn make_signing_key(path: &Path) -> Result<Signer, Failure> {
+pub(crate) fn create_signing_key(path: &Path) -> Result<Signer, Failure> {
     let key = SigningKey::generate()?;
     NewKeyFile::write(path, "rekindle-signing-key.txt", &key.file_text())?.keep();
     Ok(key.public())
@@ -116,12 +119,12 @@ pub(crate) fn make_signing_key(path: &Path) -> Result<Signer, Failure> {
 /// Reads the private keys in a file.
 pub(super) fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
     let text = read_secret(path)?;
-    Identity::parse_file(&text).map_err(|fault| no_key(path, fault))
+    Identity::parse_file(&text).map_err(|fault| invalid_key_error(path, fault))
 }
 
 /// Reads the public keys in a file, one per line.
 pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
-    let text = read(path, |_| Ok(()))?;
+    let text = read_key_file(path, |_| Ok(()))?;
     let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     lines
@@ -133,14 +136,14 @@ pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
         .collect()
 }
 
-fn no_key(path: &Path, fault: KeyFault) -> Failure {
+fn invalid_key_error(path: &Path, fault: KeyError) -> Failure {
     let failure = Failure::usage(format!("{}: {fault}", path.display()));
     match fault {
-        KeyFault::Passphrase => failure.remedy(
+        KeyError::Passphrase => failure.remedy(
             "decrypt the key with `age -d` into a file that only you can read, preferably in \
              memory (/dev/shm), and use that file",
         ),
-        KeyFault::Plugin | KeyFault::Ssh => {
+        KeyError::Plugin | KeyError::Ssh => {
             failure.remedy("use an age X25519 private key, as created by age-keygen")
         }
         _ => failure.remedy("check the path"),
@@ -149,15 +152,15 @@ fn no_key(path: &Path, fault: KeyFault) -> Failure {
 
 /// Reads a file, and refuses it if users other than its owner have access.
 fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
-    read(path, |file| {
+    read_key_file(path, |file| {
         let found = file.metadata().map_err(|error| Failure::io("inspecting", path, &error))?;
         let mode = found.permissions().mode() & 0o7777;
         if found.is_file() && mode & 0o077 != 0 {
-            let what = format!(
+            let message = format!(
                 "key file {} is accessible to other users (mode {mode:04o})",
                 path.display()
             );
-            return Err(Failure::refused(what).remedy(format!(
+            return Err(Failure::refused(message).remedy(format!(
                 "run `chmod 600 {}`; if another user may have read the key, replace the key",
                 path.display()
             )));
@@ -166,7 +169,7 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     })
 }
 
-fn read(
+fn read_key_file(
     path: &Path,
     check: impl FnOnce(&File) -> Result<(), Failure>,
 ) -> Result<Zeroizing<String>, Failure> {
@@ -174,8 +177,8 @@ fn read(
     let file = File::open(path).map_err(failure)?;
     check(&file)?;
     // Allocated once, because growing the buffer would leave part of the secret in freed memory.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX));
-    file.take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(failure)?;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES));
+    file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut bytes).map_err(failure)?;
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
     Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
@@ -185,7 +188,7 @@ fn read(
 #[derive(Debug)]
 pub(super) struct NewKeyFile {
     pub path: PathBuf,
-    kept: bool,
+    is_kept: bool,
 }
 
 impl NewKeyFile {
@@ -202,7 +205,7 @@ impl NewKeyFile {
             }
             _ => Failure::io("creating", &path, &error),
         })?;
-        let new = Self { path, kept: false };
+        let new = Self { path, is_kept: false };
         let failure = |error| Failure::io("writing", &new.path, &error);
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failure)?;
         let directory = new.path.parent().filter(|path| !path.as_os_str().is_empty());
@@ -214,13 +217,13 @@ impl NewKeyFile {
 
     /// Prevents the removal of the file.
     pub(super) fn keep(&mut self) {
-        self.kept = true;
+        self.is_kept = true;
     }
 }
 
 impl Drop for NewKeyFile {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.is_kept {
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -234,12 +237,12 @@ pub(super) fn generate_identity(path: &Path) -> Result<(NewKeyFile, Identity), F
     match &read[..] {
         [back] if back.public() == identity.public() => Ok((file, identity)),
         _ => {
-            let what = format!(
+            let message = format!(
                 "verification of the new key file {} failed: its contents differ from the key \
                  that was written",
                 file.path.display()
             );
-            Err(Failure::new(Code::Failed, what).remedy("write the key to another file system"))
+            Err(Failure::new(Code::Failed, message).remedy("write the key to another file system"))
         }
     }
 }
@@ -249,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_may_read_is_refused() {
+    fn rejects_key_file_readable_by_others() {
         let directory = tempfile::tempdir().unwrap();
         let (file, identity) = generate_identity(directory.path()).unwrap();
         assert!(file.path.ends_with("rekindle-identity.txt"));
@@ -264,7 +267,7 @@ mod tests {
         assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());
 
         let again = generate_identity(&file.path).unwrap_err();
-        assert!(again.what.ends_with("already exists"), "{again}");
+        assert!(again.message.ends_with("already exists"), "{again}");
         let path = file.path.clone();
         drop(file);
         assert!(!path.exists(), "a key file that was not kept must be removed");
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_file_and_never_the_key() {
+    fn errors_name_the_file_but_not_the_key() {
         let directory = tempfile::tempdir().unwrap();
         let (file, identity) = generate_identity(directory.path()).unwrap();
         let secret = identity.file_text().lines().last().unwrap().to_owned();
@@ -296,8 +299,8 @@ mod tests {
             let written = NewKeyFile::write(&bad, "", text).unwrap();
             let refused = read_identities(&bad).and(read_recipients(&bad)).unwrap_err();
             drop(written);
-            let told = refused.to_string();
-            assert!(told.contains(want) && !told.contains(&secret[20..]), "{told}");
+            let message = refused.to_string();
+            assert!(message.contains(want) && !message.contains(&secret[20..]), "{message}");
         };
         check(&secret[..60], "bad: line 1 is not a valid age private key");
         check("age-encryption.org/v1\n", "passphrase-protected");

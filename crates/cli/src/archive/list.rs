@@ -1,21 +1,21 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
-use super::{open_at, shown};
+use super::{format_time, open_archive_at};
 use crate::args::ListArgs;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
-use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, Verified};
+use crate::output::{self, Output, group_digits};
+use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, VerificationRecord};
 use rekindle_etcd::Revision;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Stored verification results, keyed by the object name of the base backup.
-type Found = BTreeMap<String, Verified>;
+type VerificationResults = BTreeMap<String, VerificationRecord>;
 
 pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
-    let place = args.store.place(args.archive.as_deref())?;
-    let archive = open_at(&place, &args.store)?;
+    let location = args.store.location(args.archive.as_deref())?;
+    let archive = open_archive_at(&location, &args.store)?;
     super::key_files::check_fingerprint(&archive, args.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
@@ -23,23 +23,27 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     }
     // Verification results are unsigned, so anyone with write access could forge them. They are
     // ignored if the archive requires signatures.
-    let verified = if archive.signers().is_empty() { archive.verified() } else { Ok(Found::new()) };
+    let verified = if archive.signers().is_empty() {
+        archive.verified()
+    } else {
+        Ok(VerificationResults::new())
+    };
     let verified = verified.unwrap_or_else(|error| {
         eprintln!("warning: cannot show the verification results: {error}");
-        Found::new()
+        VerificationResults::new()
     });
     let mut out = listing_output(&listing, &verified);
-    let log = add_log(&mut out, &archive, &listing)?;
-    out.text += &output::lines(&log);
-    out.add("encrypted", "Encrypted", archive.is_sealed());
+    let log = add_log_ranges(&mut out, &archive, &listing)?;
+    out.text += &output::key_value_lines(&log);
+    out.add("encrypted", "Encrypted", archive.is_encrypted());
     out.add("signed", "Signed", !archive.signers().is_empty());
     out.add("fingerprint", "Fingerprint", archive.fingerprint().to_string());
     out.print(args.output.format())?;
     match listing.unreadable.len() {
         0 => Ok(()),
         count => {
-            let what = format!("cannot read {count} object(s) in the archive");
-            Err(Failure::new(Code::BadData, what).remedy(
+            let message = format!("cannot read {count} object(s) in the archive");
+            Err(Failure::new(Code::BadData, message).remedy(
                 "recover earlier versions of these objects if the storage backend keeps them; the \
                  listed restore points do not need these objects",
             ))
@@ -51,21 +55,22 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
 /// point.
 ///
 /// Returns the text rows, so that the caller can align them with its own.
-pub(super) fn add_log(
+pub(super) fn add_log_ranges(
     out: &mut Output,
     archive: &Archive,
     listing: &Listing,
 ) -> Result<Vec<(&'static str, String)>, Failure> {
-    let (mut rows, mut told, log) = (Vec::new(), Vec::new(), archive.log_of(listing)?);
+    let (mut rows, mut told, log) =
+        (Vec::new(), Vec::new(), archive.restorable_log_ranges(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
-        for (place, range) in of_timeline.iter().enumerate() {
+        for (location, range) in of_timeline.iter().enumerate() {
             // Only a timeline's last range needs an end time: a later range shows that the others
             // ended.
-            let until = match place + 1 == of_timeline.len() {
-                true => archive.log_until(range)?.map(shown),
+            let until = match location + 1 == of_timeline.len() {
+                true => archive.log_end_time(range)?.map(format_time),
                 false => None,
             };
-            let (first, last) = (grouped(range.first), grouped(range.last));
+            let (first, last) = (group_digits(range.first), group_digits(range.last));
             let as_of = until.as_ref().map_or_else(String::new, |until| format!(", until {until}"));
             let timeline = range.timeline.to_string();
             rows.push((
@@ -80,7 +85,7 @@ pub(super) fn add_log(
     }
     let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
     for LogRange { timeline, first, last } in listing.gaps(&log) {
-        let (from, to) = (grouped(first), grouped(last));
+        let (from, to) = (group_digits(first), group_digits(last));
         rows.push((
             "gap",
             format!(
@@ -92,7 +97,7 @@ pub(super) fn add_log(
             json!({ "timeline": timeline.to_string(), "first": first.get(), "last": last.get() }),
         );
     }
-    for dispute @ Dispute { timeline, first, by } in archive.disputes(listing)? {
+    for dispute @ Dispute { timeline, first, disputed_by: by } in archive.disputes(listing)? {
         rows.push(("disputed", dispute.to_string()));
         disputes.push(
             json!({ "timeline": timeline.to_string(), "first": first.get(), "by": by.to_string() }),
@@ -104,28 +109,28 @@ pub(super) fn add_log(
     Ok(rows)
 }
 
-fn listing_output(listing: &Listing, verified: &Found) -> Output {
+fn listing_output(listing: &Listing, verified: &VerificationResults) -> Output {
     let mut out = Output::default();
     let mut rows = Vec::new();
     for base in &listing.bases {
         let facts = &base.header.facts;
-        let time = shown(facts.state);
+        let time = format_time(facts.state_at);
         let revision = facts.last.get();
-        out.simple += &format!("{time}, {revision}, {}, {}\n", base.bytes, facts.etcd);
+        out.simple += &format!("{time}, {revision}, {}, {}\n", base.bytes, facts.etcd_version);
         rows.push(vec![
             time,
             revision.to_string(),
-            grouped(facts.records),
-            output::bytes(facts.logical_bytes),
-            output::bytes(facts.new_bytes.saturating_add(base.bytes)),
-            level(base, verified.get(&base.name)),
-            facts.etcd.clone(),
+            group_digits(facts.records),
+            output::format_bytes(facts.logical_bytes),
+            output::format_bytes(facts.new_bytes.saturating_add(base.bytes)),
+            format_level(base, verified.get(&base.name)),
+            facts.etcd_version.clone(),
             facts.cluster.to_string(),
             facts.timeline.to_string(),
         ]);
     }
     out.simple = out.simple.trim_end().to_owned();
-    let points = listing.bases.iter().map(|base| to_json(base, verified.get(&base.name)));
+    let points = listing.bases.iter().map(|base| base_json(base, verified.get(&base.name)));
     out.add("restorePoints", "Restore points", points.collect::<Vec<_>>());
     out.add("unreadable", "Unreadable", listing.unreadable.len());
     let head =
@@ -145,26 +150,26 @@ fn listing_output(listing: &Listing, verified: &Found) -> Output {
 
 /// Formats the LEVEL column: the verification level and its date. Erased restore points are
 /// flagged, because they no longer equal the cluster's data.
-fn level(base: &BaseEntry, verified: Option<&Verified>) -> String {
+fn format_level(base: &BaseEntry, verified: Option<&VerificationRecord>) -> String {
     let known = match verified {
-        Some(Verified { at, level, .. }) => {
-            let (at, level) = (shown(*at), level.map_or("corrupt", level_name));
+        Some(VerificationRecord { at, level, .. }) => {
+            let (at, level) = (format_time(*at), level.map_or("corrupt", level_name));
             format!("{level} {}", at.split('T').next().unwrap_or_default())
         }
-        None => level_name_of(None).to_owned(),
+        None => verification_level_name(None).to_owned(),
     };
-    if base.header.facts.erased { known + ", erased" } else { known }
+    if base.header.facts.has_erased { known + ", erased" } else { known }
 }
 
-fn level_name_of(verified: Option<&Verified>) -> &'static str {
+fn verification_level_name(verified: Option<&VerificationRecord>) -> &'static str {
     verified.map_or("listed", |verified| verified.level.map_or("damaged", level_name))
 }
 
-fn to_json(base: &BaseEntry, verified: Option<&Verified>) -> Value {
+fn base_json(base: &BaseEntry, verified: Option<&VerificationRecord>) -> Value {
     let facts = &base.header.facts;
     json!({
-        "time": shown(facts.state),
-        "ended": shown(facts.ended),
+        "time": format_time(facts.state_at),
+        "ended": format_time(facts.ended_at),
         "revision": facts.last.get(),
         "compactRevision": facts.compact.map_or(-1, Revision::get),
         "raftTerm": facts.term.0,
@@ -173,10 +178,10 @@ fn to_json(base: &BaseEntry, verified: Option<&Verified>) -> Value {
         "keys": facts.keys,
         "size": facts.logical_bytes,
         "newBytes": facts.new_bytes.saturating_add(base.bytes),
-        "level": level_name_of(verified),
-        "verified": verified.map(|verified| shown(verified.at)),
-        "erased": facts.erased,
-        "etcdVersion": facts.etcd,
+        "level": verification_level_name(verified),
+        "verified": verified.map(|verified| format_time(verified.at)),
+        "erased": facts.has_erased,
+        "etcdVersion": facts.etcd_version,
         "cluster": facts.cluster.to_string(),
         "timeline": facts.timeline.to_string(),
         "object": base.name,

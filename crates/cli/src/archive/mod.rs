@@ -22,18 +22,23 @@ mod verify;
 
 pub(crate) use forget::ForgetArgs;
 pub(crate) use init::ensure_empty;
-pub(crate) use key_args::fingerprint as parse_fingerprint;
-pub(crate) use key_args::{EncryptArgs, FollowKeys, ProtectArgs, ReadKeys, RekeyArgs, WriteKeys};
-pub(crate) use key_files::{
-    identities, make_signing_key, read_recipients, read_signing_key, unlock, with_signing_key,
+pub(crate) use key_args::parse_fingerprint;
+pub(crate) use key_args::{
+    CaptureKeyArgs, EncryptArgs, ProtectionArgs, ReadKeyArgs, RekeyArgs, WriteKeyArgs,
 };
-pub(crate) use pin::Pin;
-pub(crate) use place::{find, open, open_at, open_configured, parse_source};
-pub(crate) use point::{Meant, Point};
+pub(crate) use key_files::{
+    create_signing_key, load_identities, read_recipients, read_signing_key, unlock,
+    with_signing_key,
+};
+pub(crate) use pin::KeyPin;
+pub(crate) use place::{
+    open_archive, open_archive_at, open_configured, parse_source, try_open_archive,
+};
+pub(crate) use point::{PointSpec, ResolvedPoint};
 pub(crate) use probe::check_for_archive;
-pub(crate) use prune::{PruneArgs, Rules};
-pub(crate) use remains::with_what_remains;
-pub(crate) use succession::{Life, came_after, came_before};
+pub(crate) use prune::{PruneArgs, RetentionArgs};
+pub(crate) use remains::suggest_intact_point;
+pub(crate) use succession::{ClusterSpan, predecessor_of, successors_of};
 
 use crate::args::ArchiveCommand;
 use crate::failure::Failure;
@@ -58,13 +63,13 @@ pub(crate) fn run(command: &ArchiveCommand) -> Result<(), Failure> {
 }
 
 /// Sets the umask so that only the owner can read the files that this process creates.
-pub(crate) fn keep_to_ourselves() {
+pub(crate) fn set_private_umask() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 }
 
 /// Formats a time as RFC 3339 in UTC. It keeps the milliseconds, so that the printed time selects
 /// the same restore point.
-pub(crate) fn shown(moment: Moment) -> String {
+pub(crate) fn format_time(moment: Moment) -> String {
     let at = Timestamp::from_millisecond(moment.0).unwrap_or_default();
     at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string()
 }

@@ -1,27 +1,29 @@
 //! Opens the archive, and parses the restore point, that an argument names.
 
-use super::{Point, now};
+use super::{PointSpec, now};
 use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
 use crate::source::split_entry;
 use crate::stores;
 use rekindle_agent::config;
-use rekindle_archive::{Archive, Error, Place};
+use rekindle_archive::{Archive, Error, Location};
 use std::io::ErrorKind;
 use std::path::Path;
 
 /// Opens the archive named by an argument or by etcdbrctl's storage flags.
-pub(crate) fn open(named: &str, store: &StoreArgs) -> Result<Archive, Failure> {
-    open_at(&store.place(Some(named))?, store)
+pub(crate) fn open_archive(argument: &str, store: &StoreArgs) -> Result<Archive, Failure> {
+    open_archive_at(&store.location(Some(argument))?, store)
 }
 
 /// Opens the archive at a path or URL.
-pub(crate) fn open_at(place: &str, store: &StoreArgs) -> Result<Archive, Failure> {
-    let store = store.open(&Place::parse(place)?)?;
+pub(crate) fn open_archive_at(location: &str, store: &StoreArgs) -> Result<Archive, Failure> {
+    let store = store.open(&Location::parse(location)?)?;
     Archive::open(store.clone()).map_err(|error| match error {
-        Error::NoArchive { place } if Archive::has_histories(&store).is_ok_and(|has| has) => {
-            let what = format!("{place} contains backups, but its archive.json is missing");
-            Failure::new(Code::NotFound, what).remedy(
+        Error::NoArchive { place: location }
+            if Archive::has_timelines(&store).is_ok_and(|has| has) =>
+        {
+            let message = format!("{location} contains backups, but its archive.json is missing");
+            Failure::new(Code::NotFound, message).remedy(
                 "copy archive.json from a copy of the archive, then run rekindle archive repair \
                  to restore other missing objects",
             )
@@ -32,17 +34,20 @@ pub(crate) fn open_at(place: &str, store: &StoreArgs) -> Result<Archive, Failure
 
 /// Opens an archive that the configuration lists.
 pub(crate) fn open_configured(archive: &config::Archive) -> Result<Archive, Failure> {
-    let store = stores::open_configured(&archive.store, &Place::parse(&archive.place)?)?;
+    let store = stores::open_configured(&archive.store, &Location::parse(&archive.place)?)?;
     Ok(Archive::open(store)?)
 }
 
 /// Opens the archive at a path or URL. Returns `None` only after a definite "not found".
-pub(crate) fn find(place: &str, store: &StoreArgs) -> Result<Option<Archive>, Failure> {
-    if place.is_empty() {
+pub(crate) fn try_open_archive(
+    location: &str,
+    store: &StoreArgs,
+) -> Result<Option<Archive>, Failure> {
+    if location.is_empty() {
         return Ok(None);
     }
-    let place = Place::parse(place)?;
-    if let Place::Directory(path) = &place {
+    let location = Location::parse(location)?;
+    if let Location::Directory(path) = &location {
         match std::fs::metadata(path) {
             Ok(found) if found.is_dir() => {}
             Ok(_) => return Ok(None),
@@ -54,7 +59,7 @@ pub(crate) fn find(place: &str, store: &StoreArgs) -> Result<Option<Archive>, Fa
             Err(error) => return Err(Failure::io("opening", path, &error)),
         }
     }
-    match Archive::open(store.open(&place)?) {
+    match Archive::open(store.open(&location)?) {
         Ok(archive) => Ok(Some(archive)),
         Err(Error::NoArchive { .. }) => Ok(None),
         Err(error) => Err(error.into()),
@@ -65,25 +70,25 @@ pub(crate) fn find(place: &str, store: &StoreArgs) -> Result<Option<Archive>, Fa
 pub(crate) fn parse_source(
     text: &str,
     store: &StoreArgs,
-) -> Result<Option<(Archive, Point)>, Failure> {
+) -> Result<Option<(Archive, PointSpec)>, Failure> {
     if split_entry(text).1.is_some() {
         return Ok(None);
     }
     let is_url = text.contains("://");
     // A file name may contain @. Bucket names and archive object names do not.
     if !(is_url && text.contains('@'))
-        && let Some(archive) = find(text, store)?
+        && let Some(archive) = try_open_archive(text, store)?
     {
-        return Ok(Some((archive, Point::Latest)));
+        return Ok(Some((archive, PointSpec::Latest)));
     }
     // An existing file with the full name takes precedence.
-    let is_there = || !is_url && Path::new(text).exists();
-    let Some((place, point)) = text.rsplit_once('@').filter(|_| !is_there()) else {
+    let exists = || !is_url && Path::new(text).exists();
+    let Some((location, point)) = text.rsplit_once('@').filter(|_| !exists()) else {
         return Ok(None);
     };
-    match find(place, store)? {
-        Some(archive) => Ok(Some((archive, Point::parse(point, now())?))),
-        None if is_url => Ok(Some((open_at(place, store)?, Point::Latest))),
+    match try_open_archive(location, store)? {
+        Some(archive) => Ok(Some((archive, PointSpec::parse(point, now())?))),
+        None if is_url => Ok(Some((open_archive_at(location, store)?, PointSpec::Latest))),
         None => Ok(None),
     }
 }

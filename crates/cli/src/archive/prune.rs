@@ -1,15 +1,16 @@
 //! `rekindle archive prune`: deletes old base backups and, in a later run, the data that only they
 //! needed.
 
-use super::{ReadKeys, keep_to_ourselves, now, open, shown, unlock};
+use super::{ReadKeyArgs, format_time, now, open_archive, set_private_umask, unlock};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::terminal;
 use crate::time::parse_duration;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
-    BaseEntry, Error, GRACE, LogRange, Policy, PrunePlan, PruneRequest, Pruned, Reason, plan_prune,
+    BaseEntry, Error, GRACE_PERIOD_MS, LogRange, PrunePlan, PruneRequest, PruneSummary,
+    RetentionPolicy, RetentionReason, plan_prune,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(crate) struct PruneArgs {
     /// Path or URL of the archive
     pub archive: String,
     #[command(flatten)]
-    pub rules: Rules,
+    pub rules: RetentionArgs,
     /// Maximum number of restore points to delete in one run, oldest first
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub max_removals: usize,
@@ -41,7 +42,7 @@ pub(crate) struct PruneArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -49,7 +50,7 @@ pub(crate) struct PruneArgs {
 /// Retention rules for restore points and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, ClapArgs)]
 #[command(next_help_heading = "Retention rules")]
-pub(crate) struct Rules {
+pub(crate) struct RetentionArgs {
     /// Keep the change log for this duration (for example, 7d), with the base backup that it needs
     #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
@@ -79,39 +80,44 @@ pub(crate) struct Rules {
     pub max_backups: Option<usize>,
 }
 
-impl Rules {
-    pub(crate) fn policy(&self) -> Policy {
+impl RetentionArgs {
+    pub(crate) fn policy(&self) -> RetentionPolicy {
         if *self == Self::default() {
-            return Policy { last: usize::MAX, log: Some(i64::MAX), ..Policy::default() };
+            return RetentionPolicy {
+                last: usize::MAX,
+                pitr_window: Some(i64::MAX),
+                ..RetentionPolicy::default()
+            };
         }
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        Policy {
-            log: self.keep_log.map(ms),
+        RetentionPolicy {
+            pitr_window: self.keep_log.map(ms),
             within: self.keep_within.map(ms),
             last: self.keep_last.unwrap_or_default(),
             hourly: self.keep_hourly.unwrap_or_default(),
             daily: self.keep_daily.unwrap_or_default(),
             weekly: self.keep_weekly.unwrap_or_default(),
             monthly: self.keep_monthly.unwrap_or_default(),
-            ttl: self.ttl.map(|seconds| ms(Duration::from_secs(seconds))),
+            max_age: self.ttl.map(|seconds| ms(Duration::from_secs(seconds))),
             max_bases: self.max_backups,
         }
     }
 }
 
 pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
-    let archive = unlock(open(&args.archive, &args.store)?, &args.keys)?;
-    keep_to_ourselves();
+    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+    set_private_umask();
     let (policy, bases_max) = (args.rules.policy(), args.max_removals);
-    let request = PruneRequest { policy, bases_max, grace: GRACE, now: now() };
-    let plan = plan_prune(&archive, &request).map_err(nothing_was_removed)?;
-    if args.rules == Rules::default() || args.rules.policy() == Policy::default() {
+    let request =
+        PruneRequest { policy, max_deletions: bases_max, grace_ms: GRACE_PERIOD_MS, now: now() };
+    let plan = plan_prune(&archive, &request).map_err(planning_error)?;
+    if args.rules == RetentionArgs::default() || args.rules.policy() == RetentionPolicy::default() {
         eprintln!(
             "no retention rule limits the backups, so all restore points are kept; add a \
                    rule such as --keep-daily to delete old ones"
         );
     }
-    if args.rules != Rules::default() && args.rules.keep_log.is_none() {
+    if args.rules != RetentionArgs::default() && args.rules.keep_log.is_none() {
         eprintln!(
             "warning: these rules keep no change log, so the restore points between base \
                    backups will be deleted. Add --pitr-window 7d to keep a week of point-in-time \
@@ -119,21 +125,21 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
         );
     }
     if args.dry_run {
-        return output_of_plan(&plan, args.rules.keep_log.is_some()).print(args.output.format());
+        return plan_output(&plan, args.rules.keep_log.is_some()).print(args.output.format());
     }
-    let going = plan.going().count();
-    if (going > 0 || !plan.log.is_empty()) && !args.yes {
-        eprint!("{}", output_of_plan(&plan, args.rules.keep_log.is_some()).text);
-        let what = match going {
+    let to_delete = plan.bases_to_delete().count();
+    if (to_delete > 0 || !plan.log.is_empty()) && !args.yes {
+        eprint!("{}", plan_output(&plan, args.rules.keep_log.is_some()).text);
+        let what = match to_delete {
             0 => "Part of the change log will be deleted.".to_owned(),
-            going => format!("{} restore point(s) will be deleted.", grouped(going)),
+            to_delete => format!("{} restore point(s) will be deleted.", group_digits(to_delete)),
         };
         terminal::confirm(&what)?;
     }
     let bases: Vec<_> = plan.bases.iter().map(base_json).collect();
-    let done = plan.carry_out(&archive)?;
-    output_of_done(&done, bases).print(args.output.format())?;
-    match done.held.len() {
+    let done = plan.execute(&archive)?;
+    result_output(&done, bases).print(args.output.format())?;
+    match done.undeletable.len() {
         0 => Ok(()),
         count => {
             let what = format!(
@@ -148,9 +154,9 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
 
 /// Wraps a planning error. Nothing may be deleted unless the dependencies of every base backup are
 /// known.
-fn nothing_was_removed(error: Error) -> Failure {
+fn planning_error(error: Error) -> Failure {
     let mut failure = Failure::from(error);
-    failure.what = format!("prune failed, and nothing was deleted: {}", failure.what);
+    failure.message = format!("prune failed, and nothing was deleted: {}", failure.message);
     match failure.code {
         Code::BadData => failure.remedy(
             "repair the archive from a copy with rekindle archive repair. If there is no copy, \
@@ -161,25 +167,26 @@ fn nothing_was_removed(error: Error) -> Failure {
     }
 }
 
-fn base_json((base, reason): &(BaseEntry, Reason)) -> Value {
+fn base_json((base, reason): &(BaseEntry, RetentionReason)) -> Value {
     let facts = &base.header.facts;
     json!({
         "object": base.name,
-        "time": shown(facts.state),
+        "time": format_time(facts.state_at),
         "revision": facts.last.get(),
-        "stays": reason.stays(),
+        "stays": reason.is_kept(),
         "reason": reason.to_string(),
     })
 }
 
-fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
-    let going = plan.going().count();
-    let simple = format!("{going}, {}, {}", plan.marked.len(), plan.collected.len());
+fn plan_output(plan: &PrunePlan, keeps_log: bool) -> Output {
+    let to_delete = plan.bases_to_delete().count();
+    let simple = format!("{to_delete}, {}, {}", plan.marked.len(), plan.collected.len());
     let mut out = Output { simple, ..Output::default() };
-    out.add("removed", "Removed", going);
+    out.add("removed", "Removed", to_delete);
     out.add("marked", "Marked", plan.marked.len());
     out.add("collected", "Collected", plan.collected.len());
-    let size = |found: &[rekindle_archive::Listed]| found.iter().map(|it| it.bytes).sum::<u64>();
+    let size =
+        |found: &[rekindle_archive::ListedObject]| found.iter().map(|it| it.bytes).sum::<u64>();
     out.add("unfinished", "Unfinished", plan.staged);
     out.add("hostFiles", "Host files", plan.files.len());
     out.add("markedBytes", "Marked bytes", size(&plan.marked));
@@ -187,20 +194,20 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
     out.json.insert("restorePoints".to_owned(), plan.bases.iter().map(base_json).collect());
     let range = |range: &LogRange| json!([range.first.get(), range.last.get()]);
     out.json.insert("logGoing".to_owned(), plan.log.iter().map(range).collect());
-    let row = |(base, reason): &(BaseEntry, Reason)| {
+    let row = |(base, reason): &(BaseEntry, RetentionReason)| {
         let facts = &base.header.facts;
-        let fate = if reason.stays() { "keep" } else { "delete" };
-        let (time, revision) = (shown(facts.state), facts.last.get().to_string());
+        let fate = if reason.is_kept() { "keep" } else { "delete" };
+        let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
         vec![time, revision, facts.cluster.to_string(), fate.to_owned(), reason.to_string()]
     };
     let rows: Vec<_> = plan.bases.iter().map(row).collect();
     out.text = output::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);
-    out.text += &output::lines(&[
-        ("base backups", format!("{} restore point(s) will be deleted", grouped(going))),
-        ("change log", log_line(plan, keeps_log)),
+    out.text += &output::key_value_lines(&[
+        ("base backups", format!("{} restore point(s) will be deleted", group_digits(to_delete))),
+        ("change log", describe_log_pruning(plan, keeps_log)),
         (
             "unused data",
-            objects(
+            format_objects(
                 plan.marked.len(),
                 size(&plan.marked),
                 "will be marked as unused now; a prune can delete them 24 hours later",
@@ -208,7 +215,7 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
         ),
         (
             "marked data",
-            objects(
+            format_objects(
                 plan.collected.len(),
                 size(&plan.collected),
                 "will be deleted (an earlier prune marked them as unused)",
@@ -216,7 +223,7 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
         ),
         (
             "host files",
-            objects(
+            format_objects(
                 plan.files.len(),
                 size(&plan.files),
                 "will be deleted (they are older than every restore point)",
@@ -226,7 +233,7 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
             "partial files",
             format!(
                 "{} file(s) left by an interrupted process will be deleted",
-                grouped(plan.staged)
+                group_digits(plan.staged)
             ),
         ),
     ]);
@@ -234,19 +241,19 @@ fn output_of_plan(plan: &PrunePlan, keeps_log: bool) -> Output {
 }
 
 /// Describes the change log ranges that will be deleted or will lose their timestamps.
-fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
+fn describe_log_pruning(plan: &PrunePlan, keeps_log: bool) -> String {
     let remedy = match keeps_log {
         true => "they are older than --pitr-window",
         false => "add --pitr-window DURATION to keep them",
     };
-    let dated = match some_of(&plan.undated) {
+    let dated = match format_ranges(&plan.undated) {
         None => String::new(),
         Some(ranges) => format!(
             "revisions {ranges} will lose their timestamps, so they can be restored with \
              --to-revision but not with --to-time ({remedy})"
         ),
     };
-    match some_of(&plan.log) {
+    match format_ranges(&plan.log) {
         None if dated.is_empty() => "nothing will be deleted".to_owned(),
         None => dated,
         Some(ranges) => format!(
@@ -258,7 +265,7 @@ fn log_line(plan: &PrunePlan, keeps_log: bool) -> String {
 }
 
 /// Formats the first few ranges and the number of remaining ones; `None` if `ranges` is empty.
-fn some_of(ranges: &[LogRange]) -> Option<String> {
+fn format_ranges(ranges: &[LogRange]) -> Option<String> {
     const SHOWN: usize = 3;
     let shown = |range: &LogRange| format!("{} to {}", range.first, range.last);
     let shown: Vec<_> = ranges.iter().take(SHOWN).map(shown).collect();
@@ -269,14 +276,14 @@ fn some_of(ranges: &[LogRange]) -> Option<String> {
     (!ranges.is_empty()).then(|| shown.join(", ") + &more)
 }
 
-fn objects(count: usize, bytes: u64, which: &str) -> String {
+fn format_objects(count: usize, bytes: u64, which: &str) -> String {
     match count {
         0 => "none".to_owned(),
-        _ => format!("{} objects ({}) {which}", grouped(count), output::bytes(bytes)),
+        _ => format!("{} objects ({}) {which}", group_digits(count), output::format_bytes(bytes)),
     }
 }
 
-fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
+fn result_output(done: &PruneSummary, bases: Vec<Value>) -> Output {
     let simple = format!("{}, {}, {}", done.bases, done.marked, done.collected);
     let mut out = Output { simple, ..Output::default() };
     out.add("removed", "Removed", done.bases);
@@ -285,34 +292,34 @@ fn output_of_done(done: &Pruned, bases: Vec<Value>) -> Output {
     out.add("collectedBytes", "Collected bytes", done.collected_bytes);
     out.add("unfinished", "Unfinished", done.staged);
     out.json.insert("restorePoints".to_owned(), bases.into());
-    out.text = output::lines(&[
-        ("deleted", format!("{} restore points", grouped(done.bases))),
+    out.text = output::key_value_lines(&[
+        ("deleted", format!("{} restore points", group_digits(done.bases))),
         (
             "marked",
             format!(
                 "{} unused object(s); a prune can delete them 24 hours from now",
-                grouped(done.marked)
+                group_digits(done.marked)
             ),
         ),
         (
             "freed",
-            objects(
+            format_objects(
                 done.collected,
                 done.collected_bytes,
                 "deleted after being unused for 24 hours",
             ),
         ),
     ]);
-    add_held(&mut out, &done.held);
+    add_undeleted(&mut out, &done.undeletable);
     out
 }
 
 /// Adds the objects that the storage backend refused to delete, each with its reason.
-pub(super) fn add_held(out: &mut Output, held: &[(String, String)]) {
+pub(super) fn add_undeleted(out: &mut Output, undeleted: &[(String, String)]) {
     let json = |(name, reason): &(String, String)| json!({ "object": name, "reason": reason });
-    out.json.insert("held".to_owned(), held.iter().map(json).collect());
+    out.json.insert("held".to_owned(), undeleted.iter().map(json).collect());
     let line = |(name, reason): &(String, String)| ("not deleted", format!("{name}: {reason}"));
-    out.text += &output::lines(&held.iter().map(line).collect::<Vec<_>>());
+    out.text += &output::key_value_lines(&undeleted.iter().map(line).collect::<Vec<_>>());
 }
 
 #[cfg(test)]
@@ -320,10 +327,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_goes_by_no_rule() {
-        let policy = Rules::default().policy();
-        assert_eq!((policy.last, policy.log), (usize::MAX, Some(i64::MAX)), "nothing is deleted");
-        let policy = Rules { ttl: Some(3600), ..Rules::default() }.policy();
-        assert_eq!(policy, Policy { ttl: Some(3_600_000), ..Policy::default() });
+    fn deletes_nothing_without_rules() {
+        let policy = RetentionArgs::default().policy();
+        assert_eq!(
+            (policy.last, policy.pitr_window),
+            (usize::MAX, Some(i64::MAX)),
+            "nothing is deleted"
+        );
+        let policy = RetentionArgs { ttl: Some(3600), ..RetentionArgs::default() }.policy();
+        assert_eq!(
+            policy,
+            RetentionPolicy { max_age: Some(3_600_000), ..RetentionPolicy::default() }
+        );
     }
 }

@@ -1,16 +1,16 @@
 //! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
-use super::init::{ONE_OWNER, protection_text};
+use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
 use super::key_args::RekeyArgs;
 use super::key_files::unlock;
-use super::{keep_to_ourselves, now, open};
+use super::{now, open_archive, set_private_umask};
 use crate::args::Format;
 use crate::failure::Failure;
 use crate::{output, terminal};
 use rekindle_archive::{Archive, RekeyPlan, RekeyRequest};
 
 pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
-    let archive = unlock(open(&args.archive, &args.store)?, &args.keys)?;
+    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
     let plan = archive.plan_rekey(&RekeyRequest {
         add: args.add.clone(),
         remove: args.remove.clone(),
@@ -24,7 +24,7 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
         _ => eprint!("{}", plan_text(&archive, &plan)),
     }
     if let [_] = &plan.recipients[..] {
-        eprintln!("{ONE_OWNER}");
+        eprintln!("{SINGLE_RECIPIENT_WARNING}");
     }
     if args.dry_run {
         return Ok(());
@@ -32,25 +32,25 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
     if !args.yes {
         terminal::confirm("This will change which keys can decrypt the archive.")?;
     }
-    keep_to_ourselves();
+    set_private_umask();
     let rekeyed = archive.rekey(&plan, now())?;
     keys_output(&rekeyed, result_text(&rekeyed, &plan)).print(format)
 }
 
 /// The result of creating an archive or changing its keys.
 pub(super) fn keys_output(archive: &Archive, text: String) -> output::Output {
-    let (place, fingerprint) = (archive.store().place(), archive.fingerprint().to_string());
+    let (place, fingerprint) = (archive.store().location(), archive.fingerprint().to_string());
     let simple = format!("{place}, {fingerprint}");
     let mut out = output::Output { simple, text, ..Default::default() };
     out.add("archive", "Archive", place);
-    out.add("encrypted", "Encrypted", archive.is_sealed());
+    out.add("encrypted", "Encrypted", archive.is_encrypted());
     out.add("fingerprint", "Fingerprint", fingerprint);
     out
 }
 
 fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
-    let mut rows = vec![("archive", archive.store().place().to_owned())];
-    rows.push(match plan.begins {
+    let mut rows = vec![("archive", archive.store().location().to_owned())];
+    rows.push(match plan.new_generation {
         Some(begins) => {
             ("keys", format!("a new key pair will be created: key generation {begins} will start"))
         }
@@ -61,15 +61,15 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     });
     rows.push((
         "recipients",
-        format!("future backups will be encrypted to:\n{}", texts(&plan.recipients)),
+        format!("future backups will be encrypted to:\n{}", join_lines(&plan.recipients)),
     ));
     if !plan.signers.is_empty() {
-        rows.push(("signers", texts(&plan.signers)));
+        rows.push(("signers", join_lines(&plan.signers)));
     }
     if !plan.added.is_empty() {
         let mut added = format!(
             "{}\nThe added recipients can also decrypt existing backups",
-            texts(&plan.added)
+            join_lines(&plan.added)
         );
         if !plan.withheld.is_empty() {
             let closed: Vec<_> = plan.withheld.iter().map(ToString::to_string).collect();
@@ -87,11 +87,11 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
                 "{}\nA removed recipient can still decrypt all existing base backups and all \
                  copies of them.\nTo revoke that access, create a new archive, save a backup to \
                  it, and delete this archive",
-                texts(&plan.removed)
+                join_lines(&plan.removed)
             ),
         ));
     }
-    if plan.begins.is_some() {
+    if plan.new_generation.is_some() {
         rows.push((
             "hosts",
             "Each host will refuse to save to this archive until you confirm the new fingerprint \
@@ -100,22 +100,22 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
                 .to_owned(),
         ));
     }
-    format!("Key change plan\n{}", output::lines(&rows))
+    format!("Key change plan\n{}", output::key_value_lines(&rows))
 }
 
-fn texts<T: ToString>(list: &[T]) -> String {
+fn join_lines<T: ToString>(list: &[T]) -> String {
     list.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
-    let place = archive.store().place();
+    let place = archive.store().location();
     let fingerprint = archive.fingerprint();
     let mut rows = vec![
         ("keys", format!("archive {place} now uses key generation {}", archive.generation())),
         ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),
     ];
-    if plan.begins.is_some() {
+    if plan.new_generation.is_some() {
         rows.push((
             "next",
             format!(
@@ -125,5 +125,5 @@ fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
             ),
         ));
     }
-    output::lines(&rows)
+    output::key_value_lines(&rows)
 }

@@ -1,24 +1,28 @@
 //! Suggests intact restore points after a restore fails on corrupt archive data.
 
-use super::{now, shown};
+use super::{format_time, now};
 use crate::failure::{Code, Failure};
-use crate::output::grouped;
+use crate::output::group_digits;
 use crate::terminal;
 use rekindle_archive::{
-    Archive, BaseEntry, Level, Point as RestorePoint, Verdict, Verification, VerifyProgress,
-    VerifyRequest, Word,
+    Archive, BaseEntry, FindingKind, PointResult as RestorePoint, Verdict, Verification,
+    VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Adds a remedy that names the nearest intact restore point to a corruption failure of `base`.
 /// Other failures are returned unchanged.
-pub(crate) fn with_what_remains(failure: Failure, archive: &Archive, base: &BaseEntry) -> Failure {
+pub(crate) fn suggest_intact_point(
+    failure: Failure,
+    archive: &Archive,
+    base: &BaseEntry,
+) -> Failure {
     if failure.code != Code::BadData {
         return failure;
     }
-    match look(archive, base) {
-        Ok(verdict) if verdict.has(Word::Lost) => {
-            let remedy = remedy(&verdict, base, archive);
+    match verify_listed(archive, base) {
+        Ok(verdict) if verdict.has(FindingKind::Lost) => {
+            let remedy = intact_point_remedy(&verdict, base, archive);
             failure.remedy(remedy)
         }
         // No better advice is available.
@@ -26,17 +30,17 @@ pub(crate) fn with_what_remains(failure: Failure, archive: &Archive, base: &Base
     }
 }
 
-fn look(archive: &Archive, base: &BaseEntry) -> Result<Verdict, Failure> {
-    let request = VerifyRequest { level: Level::Listed, only: None, now: now() };
+fn verify_listed(archive: &Archive, base: &BaseEntry) -> Result<Verdict, Failure> {
+    let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now() };
     let (done, stop) = (AtomicU64::new(0), terminal::stop_flag()?);
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
-    let around = || Verification::begin(archive, &request)?.run_around(base, progress);
+    let around = || Verification::begin(archive, &request)?.run_for_base(base, progress);
     Ok(terminal::watching("searching for intact restore points", None, position, around)?)
 }
 
-fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
-    let place = archive.store().place();
+fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
+    let location = archive.store().location();
     let cluster = base.header.facts.cluster;
     let of_cluster = || {
         let others = verdict.points.iter().filter(|point| point.entry.name != base.name);
@@ -44,7 +48,7 @@ fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
     };
     let remain: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
     let repair =
-        format!("repair the archive from a copy: rekindle archive repair {place} --from OTHER");
+        format!("repair the archive from a copy: rekindle archive repair {location} --from OTHER");
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
     let is_before =
@@ -54,20 +58,20 @@ fn remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
     };
     let (facts, name) = (&nearest.entry.header.facts, nearest.entry.name.rsplit('/').next());
     let name = name.unwrap_or_default();
-    let following = archive.following(&nearest.entry).map(|following| following.last());
+    let following = archive.log_after(&nearest.entry).map(|following| following.last());
     let behind = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
-            format!(". To restore a later revision (up to {last}), use {place}@{name}:REVISION")
+            format!(". To restore a later revision (up to {last}), use {location}@{name}:REVISION")
         }
         None => String::new(),
     };
     format!(
-        "restore {place}@{name}, the nearest intact restore point: {} of the cluster's {} other \
+        "restore {location}@{name}, the nearest intact restore point: {} of the cluster's {} other \
          restore points are intact, and this one is revision {} from {}{behind}. Alternatively, \
          {repair}",
-        grouped(remain.len()),
-        grouped(of_cluster().count()),
+        group_digits(remain.len()),
+        group_digits(of_cluster().count()),
         facts.last,
-        shown(facts.state),
+        format_time(facts.state_at),
     )
 }

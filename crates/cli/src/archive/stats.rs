@@ -1,21 +1,21 @@
 //! `rekindle archive stats`: reports an archive's contents and storage use.
 
-use super::{now, open, unlock};
+use super::{now, open_archive, unlock};
 use crate::args::StatsArgs;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
-use rekindle_archive::format::Kind;
-use rekindle_archive::{AgeUse, KindUse, Stats, stats};
+use crate::output::{self, Output, group_digits};
+use rekindle_archive::format::ObjectKind;
+use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
 use serde_json::{Value, json};
 
 pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
-    let stats = stats(&unlock(open(&args.archive, &args.store)?, &args.keys)?, now())?;
-    output(&stats).print(args.output.format())?;
+    let stats = stats(&unlock(open_archive(&args.archive, &args.store)?, &args.keys)?, now())?;
+    stats_output(&stats).print(args.output.format())?;
     match stats.unreadable {
         0 => Ok(()),
         count => {
-            let what = format!("cannot read {} object(s) in the archive", grouped(count));
-            Err(Failure::new(Code::BadData, what).remedy(
+            let message = format!("cannot read {} object(s) in the archive", group_digits(count));
+            Err(Failure::new(Code::BadData, message).remedy(
                 "run rekindle archive verify to list these objects and the restore points that \
                  they affect",
             ))
@@ -28,11 +28,11 @@ fn ratio(large: u64, small: u64) -> Option<f64> {
     (small > 0).then(|| large as f64 / small as f64)
 }
 
-fn shown(ratio: Option<f64>) -> String {
+fn format_ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.1}"))
 }
 
-fn output(stats: &Stats) -> Output {
+fn stats_output(stats: &Stats) -> Output {
     let (stored, logical, dead) = (stats.stored(), stats.logical(), stats.dead());
     let data = stats.kinds.iter().filter(|kind| kind.logical > 0).map(|kind| kind.stored).sum();
     let (compression, sharing) = (ratio(logical, data), ratio(stats.bases_bytes, logical));
@@ -52,20 +52,20 @@ fn output(stats: &Stats) -> Output {
     let ages: Vec<Value> = stats.ages.iter().map(age_json).collect();
     out.json.insert("ages".to_owned(), ages.into());
     let lines = [
-        ("stored", output::bytes(stored)),
+        ("stored", output::format_bytes(stored)),
         (
             "unused",
             format!(
                 "about {} is taken up by old key versions that are not part of any base backup",
-                output::bytes(dead)
+                output::format_bytes(dead)
             ),
         ),
         (
             "key versions",
             format!(
                 "{} before compression (compression ratio {})",
-                output::bytes(logical),
-                shown(compression)
+                output::format_bytes(logical),
+                format_ratio(compression)
             ),
         ),
         (
@@ -73,40 +73,40 @@ fn output(stats: &Stats) -> Output {
             format!(
                 "{} in total. Base backups share data (each key version is used {} times on \
                  average), so the archive is {} times smaller than separate snapshots would be",
-                output::bytes(stats.bases_bytes),
-                shown(sharing),
-                shown(saved)
+                output::format_bytes(stats.bases_bytes),
+                format_ratio(sharing),
+                format_ratio(saved)
             ),
         ),
     ];
     let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
     let ages: Vec<_> = stats.ages.iter().map(age_row).collect();
-    out.text = output::lines(&lines)
+    out.text = output::key_value_lines(&lines)
         + &output::table(&["KIND", "OBJECTS", "STORED", "UNCOMPRESSED", "UNUSED"], &kinds)
         + &output::table(&["AGE", "BASE BACKUPS", "SIZE", "STORED"], &ages);
     out
 }
 
-fn kind_row(kind: &KindUse) -> Vec<String> {
-    let bytes = |count: u64| if count > 0 { output::bytes(count) } else { "-".to_owned() };
+fn kind_row(kind: &KindUsage) -> Vec<String> {
+    let bytes = |count: u64| if count > 0 { output::format_bytes(count) } else { "-".to_owned() };
     vec![
-        plural(kind.kind),
-        grouped(kind.objects),
-        output::bytes(kind.stored),
+        plural_name(kind.kind),
+        group_digits(kind.objects),
+        output::format_bytes(kind.stored),
         bytes(kind.logical),
         bytes(kind.dead),
     ]
 }
 
-fn plural(kind: Kind) -> String {
+fn plural_name(kind: ObjectKind) -> String {
     match kind {
-        Kind::Witness => "member hashes".to_owned(),
-        Kind::Files => "host files".to_owned(),
+        ObjectKind::Witness => "member hashes".to_owned(),
+        ObjectKind::Files => "host files".to_owned(),
         kind => format!("{kind}s"),
     }
 }
 
-fn kind_json(kind: &KindUse) -> Value {
+fn kind_json(kind: &KindUsage) -> Value {
     json!({
         "kind": kind.kind.to_string(),
         "objects": kind.objects,
@@ -116,18 +116,23 @@ fn kind_json(kind: &KindUse) -> Value {
     })
 }
 
-fn age_row(age: &AgeUse) -> Vec<String> {
-    let days = match age.days_max {
+fn age_row(age: &AgeUsage) -> Vec<String> {
+    let days = match age.max_days {
         Some(1) => "up to 1 day".to_owned(),
         Some(days) => format!("up to {days} days"),
         None => "older".to_owned(),
     };
-    vec![days, grouped(age.bases), output::bytes(age.bases_bytes), output::bytes(age.stored)]
+    vec![
+        days,
+        group_digits(age.bases),
+        output::format_bytes(age.bases_bytes),
+        output::format_bytes(age.stored),
+    ]
 }
 
-fn age_json(age: &AgeUse) -> Value {
+fn age_json(age: &AgeUsage) -> Value {
     json!({
-        "daysMax": age.days_max,
+        "daysMax": age.max_days,
         "bases": age.bases,
         "basesSize": age.bases_bytes,
         "stored": age.stored,

@@ -1,22 +1,23 @@
 //! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
-use super::list::add_log;
-use super::point::Meant;
-use super::{Point, now, parse_source, shown, unlock};
+use super::list::add_log_ranges;
+use super::point::ResolvedPoint;
+use super::{PointSpec, format_time, now, parse_source, unlock};
 use crate::args::{StoreArgs, VerifyArgs, VerifyLevel};
 use crate::color::Tone;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::terminal;
-use rekindle_archive::Point as RestorePoint;
+use rekindle_archive::PointResult as RestorePoint;
 use rekindle_archive::{
-    Archive, Finding, Level, Traffic, Verdict, Verification, VerifyProgress, VerifyRequest, Word,
+    Archive, Finding, FindingKind, Traffic, Verdict, Verification, VerificationLevel,
+    VerifyProgress, VerifyRequest,
 };
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
-    let (archive, point) = named(&args.archive, &args.store)?;
+    let (archive, point) = open_with_point(&args.archive, &args.store)?;
     let archive = unlock(archive, &args.keys)?;
     let point = match (point, args.latest) {
         (Some(_), true) => {
@@ -25,10 +26,10 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
             ));
         }
         (point, false) => point,
-        (None, true) => Some(Point::Latest),
+        (None, true) => Some(PointSpec::Latest),
     };
-    let level = level(args.level);
-    let only = point.as_ref().map(|point| needed(&archive, point)).transpose()?;
+    let level = level_from_flag(args.level);
+    let only = point.as_ref().map(|point| required_objects(&archive, point)).transpose()?;
     let request = VerifyRequest { level, only, now: now() };
     let stop = terminal::stop_flag()?;
     let verification = Verification::begin(&archive, &request)?;
@@ -39,68 +40,74 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let position = || done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
     let mut verdict =
         terminal::watching("verifying", Some(total), position, || verification.run(progress))?;
-    if let Some(point) = point.filter(|_| level >= Level::Read) {
+    if let Some(point) = point.filter(|_| level >= VerificationLevel::Read) {
         let listing = archive.list()?;
-        let Meant { entry, to, .. } = point.find(&archive, &listing)?;
+        let ResolvedPoint { entry, target: to, .. } = point.resolve(&archive, &listing)?;
         let to = to.unwrap_or(entry.header.facts.last);
         verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
     }
-    if let Err(error) = archive.keep_verdict(&verdict, now()) {
+    if let Err(error) = archive.save_verdict(&verdict, now()) {
         eprintln!("note: cannot store the verification result in the archive: {error}");
     }
-    let mut out = output(&verdict, level);
+    let mut out = verdict_output(&verdict, level);
     let log = match request.only {
-        None => add_log(&mut out, &archive, &archive.list()?)?,
+        None => add_log_ranges(&mut out, &archive, &archive.list()?)?,
         Some(_) => Vec::new(),
     };
     out.text = text(&verdict, level, log);
     out.print(args.output.format())?;
-    failure(&verdict)
+    ensure_intact(&verdict)
 }
 
-pub(super) fn level(level: VerifyLevel) -> Level {
+pub(super) fn level_from_flag(level: VerifyLevel) -> VerificationLevel {
     match level {
-        VerifyLevel::Listed => Level::Listed,
-        VerifyLevel::Read => Level::Read,
-        VerifyLevel::Proven => Level::Proven,
+        VerifyLevel::Listed => VerificationLevel::Listed,
+        VerifyLevel::Read => VerificationLevel::Read,
+        VerifyLevel::Proven => VerificationLevel::HashVerified,
     }
 }
 
 /// Names of the objects that a restore point needs: its base backup and the following change log
 /// segments.
-pub(super) fn needed(archive: &Archive, point: &Point) -> Result<Vec<String>, Failure> {
-    let Meant { entry, to, .. } = point.find(archive, &archive.list()?)?;
-    let following = archive.following(&entry)?;
-    let log = to.into_iter().flat_map(|to| following.names(to)).map(str::to_owned);
+pub(super) fn required_objects(
+    archive: &Archive,
+    point: &PointSpec,
+) -> Result<Vec<String>, Failure> {
+    let ResolvedPoint { entry, target: to, .. } = point.resolve(archive, &archive.list()?)?;
+    let following = archive.log_after(&entry)?;
+    let log = to.into_iter().flat_map(|to| following.segment_names(to)).map(str::to_owned);
     Ok(log.chain([entry.name.clone()]).collect())
 }
 
 /// Opens the archive in `ARCHIVE[@POINT]`, and returns the restore point if one was given.
-pub(super) fn named(text: &str, store: &StoreArgs) -> Result<(Archive, Option<Point>), Failure> {
-    let text = &store.place(Some(text))?;
+pub(super) fn open_with_point(
+    text: &str,
+    store: &StoreArgs,
+) -> Result<(Archive, Option<PointSpec>), Failure> {
+    let text = &store.location(Some(text))?;
     match parse_source(text, store)? {
         // `Latest` is only the parser's default here, not the user's choice.
-        Some((archive, Point::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
+        Some((archive, PointSpec::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
         Some((archive, point)) => Ok((archive, Some(point))),
-        None => Ok((super::open_at(text, store)?, None)),
+        None => Ok((super::open_archive_at(text, store)?, None)),
     }
 }
 
-pub(super) fn level_name(level: Level) -> &'static str {
+pub(super) fn level_name(level: VerificationLevel) -> &'static str {
     match level {
-        Level::Listed => "listed",
-        Level::Read => "read",
-        Level::Proven => "proven",
+        VerificationLevel::Listed => "listed",
+        VerificationLevel::Read => "read",
+        VerificationLevel::HashVerified => "proven",
     }
 }
 
-fn output(verdict: &Verdict, level: Level) -> Output {
+fn verdict_output(verdict: &Verdict, level: VerificationLevel) -> Output {
     let good = verdict.points.iter().filter(|point| point.level.is_some()).count();
     let (all, word) = (verdict.points.len(), verdict_word(verdict));
     let mut out = Output { simple: format!("{word}, {good}, {all}"), ..Output::default() };
-    let tone = match worst(verdict) {
+    let tone = match worst_finding(verdict) {
         None => Tone::Good,
-        Some(Word::Delayed) => Tone::Warning,
+        Some(FindingKind::Unavailable) => Tone::Warning,
         Some(_) => Tone::Bad,
     };
     out.highlight(&word, tone);
@@ -108,7 +115,7 @@ fn output(verdict: &Verdict, level: Level) -> Output {
     out.add("level", "Level", level_name(level));
     out.add("restorePointsGood", "Restore points good", good);
     out.add("restorePointsVerified", "Restore points verified", all);
-    out.add("witnesses", "Witnesses that agree", verdict.witnesses);
+    out.add("witnesses", "Witnesses that agree", verdict.matching_witnesses);
     let points: Vec<Value> = verdict.points.iter().map(point_json).collect();
     out.json.insert("restorePoints".to_owned(), points.into());
     let findings: Vec<Value> = verdict.findings.iter().map(finding_json).collect();
@@ -120,28 +127,28 @@ fn output(verdict: &Verdict, level: Level) -> Output {
 }
 
 fn verdict_word(verdict: &Verdict) -> String {
-    worst(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string())
+    worst_finding(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string())
 }
 
 /// Formats the summary rows and the change log rows `log` as one aligned block, then the findings.
-fn text(verdict: &Verdict, level: Level, log: Vec<(&'static str, String)>) -> String {
-    let remain: Vec<_> = verdict.points.iter().filter(|point| point.level.is_some()).collect();
+fn text(verdict: &Verdict, level: VerificationLevel, log: Vec<(&'static str, String)>) -> String {
+    let intact: Vec<_> = verdict.points.iter().filter(|point| point.level.is_some()).collect();
     let mut rows =
         vec![("verdict", verdict_word(verdict)), ("level", level_name(level).to_owned())];
-    rows.push(("restore points", points_line(verdict, &remain)));
-    if verdict.witnesses > 0 {
+    rows.push(("restore points", points_line(verdict, &intact)));
+    if verdict.matching_witnesses > 0 {
         let line = format!(
             "the archive matches {} HashKV value(s) reported by etcd members",
-            grouped(verdict.witnesses)
+            group_digits(verdict.matching_witnesses)
         );
         rows.push(("member hashes", line));
     }
-    let erased = remain.iter().filter(|point| point.entry.header.facts.erased).count();
+    let erased = intact.iter().filter(|point| point.entry.header.facts.has_erased).count();
     if erased > 0 {
         let line = format!(
             "{} restore points had keys erased by archive forget; only their remaining data was \
              verified",
-            grouped(erased)
+            group_digits(erased)
         );
         rows.push(("erased keys", line));
     }
@@ -149,7 +156,7 @@ fn text(verdict: &Verdict, level: Level, log: Vec<(&'static str, String)>) -> St
         rows.push(("not compared", format!("{object}: {why}")));
     }
     rows.extend(log);
-    let mut text = output::lines(&rows);
+    let mut text = output::key_value_lines(&rows);
     if !verdict.findings.is_empty() {
         let rows: Vec<_> = verdict.findings.iter().map(finding_row).collect();
         text += &output::table(&["FINDING", "REVISIONS", "AFFECTS", "OBJECT", "REASON"], &rows);
@@ -158,8 +165,13 @@ fn text(verdict: &Verdict, level: Level, log: Vec<(&'static str, String)>) -> St
 }
 
 /// The most severe finding that affects restore points, if any.
-fn worst(verdict: &Verdict) -> Option<Word> {
-    let words = [Word::Lost, Word::Contradicts, Word::Forked, Word::Delayed];
+fn worst_finding(verdict: &Verdict) -> Option<FindingKind> {
+    let words = [
+        FindingKind::Lost,
+        FindingKind::HashMismatch,
+        FindingKind::Forked,
+        FindingKind::Unavailable,
+    ];
     words.into_iter().find(|word| verdict.has(*word))
 }
 
@@ -168,7 +180,7 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     let ends = |points: &[&RestorePoint]| {
         let show = |point: &&RestorePoint| {
             let facts = &point.entry.header.facts;
-            format!("revision {} ({})", facts.last, shown(facts.state))
+            format!("revision {} ({})", facts.last, format_time(facts.state_at))
         };
         match points {
             [] => String::new(),
@@ -178,10 +190,10 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     };
     match (remain.len(), all) {
         (_, 0) => "none".to_owned(),
-        (0, all) => format!("NONE of {} restore point(s) can be restored", grouped(all)),
-        (good, all) if good == all => format!("{} intact{}", grouped(good), ends(remain)),
+        (0, all) => format!("NONE of {} restore point(s) can be restored", group_digits(all)),
+        (good, all) if good == all => format!("{} intact{}", group_digits(good), ends(remain)),
         (good, all) => {
-            format!("{} of {} intact{}", grouped(good), grouped(all), ends(remain))
+            format!("{} of {} intact{}", group_digits(good), group_digits(all), ends(remain))
         }
     }
 }
@@ -189,78 +201,79 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
 fn finding_row(found: &Finding) -> Vec<String> {
     let revisions =
         found.revisions.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"));
-    let takes = match found.takes.len() {
+    let takes = match found.affected_bases.len() {
         0 if found.object.ends_with("/log") => "the rest of the change log".to_owned(),
         0 => "nothing".to_owned(),
         1 => "1 restore point".to_owned(),
-        count => format!("{} restore points", grouped(count)),
+        count => format!("{} restore points", group_digits(count)),
     };
-    vec![found.word.to_string(), revisions, takes, found.object.clone(), found.reason.clone()]
+    vec![found.kind.to_string(), revisions, takes, found.object.clone(), found.reason.clone()]
 }
 
 fn finding_json(found: &Finding) -> Value {
     json!({
-        "found": found.word.to_string(),
+        "found": found.kind.to_string(),
         "object": found.object,
         "why": found.reason,
         "firstRevision": found.revisions.map(|(first, _)| first.get()),
         "lastRevision": found.revisions.map(|(_, last)| last.get()),
-        "takesAway": found.takes,
+        "takesAway": found.affected_bases,
     })
 }
 
 fn point_json(point: &RestorePoint) -> Value {
     let facts = &point.entry.header.facts;
     json!({
-        "time": shown(facts.state),
+        "time": format_time(facts.state_at),
         "revision": facts.last.get(),
         "cluster": facts.cluster.to_string(),
         "timeline": facts.timeline.to_string(),
         "object": point.entry.name,
         "level": point.level.map(level_name),
-        "erased": facts.erased,
+        "erased": facts.has_erased,
     })
 }
 
-fn failure(verdict: &Verdict) -> Result<(), Failure> {
-    let count = |word: Word| verdict.findings.iter().filter(|found| found.word == word).count();
-    match worst(verdict) {
-        Some(Word::Lost) => {
-            let what = format!(
+fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
+    let count =
+        |word: FindingKind| verdict.findings.iter().filter(|found| found.kind == word).count();
+    match worst_finding(verdict) {
+        Some(FindingKind::Lost) => {
+            let message = format!(
                 "{} objects in the archive are missing or corrupt",
-                grouped(count(Word::Lost))
+                group_digits(count(FindingKind::Lost))
             );
-            Err(Failure::new(Code::BadData, what).remedy(
+            Err(Failure::new(Code::BadData, message).remedy(
                 "repair the archive from a copy with rekindle archive repair ARCHIVE --from \
                  OTHER, or run rekindle save --full to create a new restore point that does not \
                  depend on these objects",
             ))
         }
-        Some(Word::Contradicts) => {
-            let what = "HashKV mismatch: the hash that a member reported differs from the hash of the \
+        Some(FindingKind::HashMismatch) => {
+            let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \
                  archived data";
-            Err(Failure::new(Code::BadData, what).remedy(
+            Err(Failure::new(Code::BadData, message).remedy(
                 "compare the members with etcdctl endpoint hashkv --cluster --rev REVISION, and \
                  replace any member that differs; until then, do not rely on either the member or \
                  the backup",
             ))
         }
-        Some(Word::Forked) => {
-            let what = "conflicting histories: a timeline contains different data for the same \
+        Some(FindingKind::Forked) => {
+            let message = "conflicting histories: a timeline contains different data for the same \
                         revisions";
-            Err(Failure::new(Code::BadData, what).remedy(
+            Err(Failure::new(Code::BadData, message).remedy(
                 "run rekindle save --full to create a restore point of the current cluster. \
                  Restores of the conflicting revisions are refused, but each base backup is still \
                  valid by itself",
             ))
         }
         Some(_) => {
-            let delayed = grouped(count(Word::Delayed));
-            let what = format!(
+            let delayed = group_digits(count(FindingKind::Unavailable));
+            let message = format!(
                 "cannot verify {delayed} object(s) in the archive: the storage backend did not \
                  return them"
             );
-            Err(Failure::new(Code::Transient, what))
+            Err(Failure::new(Code::Transient, message))
         }
         None if verdict.points.is_empty() => {
             Err(Failure::new(Code::NotFound, "the archive contains no restore points")

@@ -1,15 +1,16 @@
 //! `rekindle diff`: compares two keyspaces.
 
 use super::objects::KubernetesArgs;
-use super::open::{Opened, Reach};
-use super::shown::{change, change_json, key_bytes};
+use super::open::{BrowseSource, SourceArgs};
+use super::shown::{change_json, format_change, key_bytes};
 use crate::args::{Format, OtherStoreArgs, OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{Halt, Lines, bytes, grouped, until_enough};
+use crate::output::{Halt, LineWriter, format_bytes, group_digits, ignore_early_stop};
 use clap::Args as ClapArgs;
 use rekindle_browse::{
-    Between, Change, Comparison, Difference, Differences, Entry, FieldChange, Group, Groups,
-    Keyspace, Seed, Seen, Stored, Sum, Wanted, printable, printable_json,
+    ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
+    KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, StoredValue, printable,
+    printable_json,
 };
 use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
@@ -47,38 +48,44 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub other: OtherStoreArgs,
     #[command(flatten)]
-    pub reach: Reach,
+    pub reach: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(args: &DiffArgs) -> Result<(), Failure> {
-    args.reach.check(&[&args.a, &args.b])?;
-    let a = args.reach.open_beside(&args.a, &args.store.first())?;
-    let b = args.reach.open_beside(&args.b, &args.store.other(&args.other))?;
-    let wanted = Wanted::prefix(key_bytes(&args.prefix));
-    let differences = match between(&a, &b, &wanted)? {
+    args.reach.check_connect_flags(&[&args.a, &args.b])?;
+    let a = args.reach.open_one_of_two(&args.a, &args.store.for_first())?;
+    let b = args.reach.open_one_of_two(&args.b, &args.store.for_second(&args.other))?;
+    let key_filter = KeyFilter::prefix(key_bytes(&args.prefix));
+    let differences = match diff_from_log(&a, &b, &key_filter)? {
         Some(differences) => differences,
-        None => compare(&a, &b, wanted)?,
+        None => diff_keyspaces(&a, &b, key_filter)?,
     };
     let values = match args.values {
-        true => Some((values(&a, &differences)?, values(&b, &differences)?)),
+        true => {
+            Some((read_changed_entries(&a, &differences)?, read_changed_entries(&b, &differences)?))
+        }
         false => None,
     };
     let decoder = args.kubernetes.decoder()?;
-    let report = Report {
+    let report = DiffReport {
         args,
         decoder,
         differences: &differences,
-        values,
+        read_changed_entries: values,
         revisions: (a.revision()?, b.revision()?),
     };
-    until_enough(report.print())
+    ignore_early_stop(report.print())
 }
 
 /// Computes the differences from the change log. Returns `None` unless both sources are on one
 /// timeline of an archive and the log between them is complete.
-fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences>, Failure> {
+fn diff_from_log(
+    a: &BrowseSource,
+    b: &BrowseSource,
+    key_filter: &KeyFilter,
+) -> Result<Option<Differences>, Failure> {
     let Some((one, other)) = a.archived().zip(b.archived()) else { return Ok(None) };
     let timeline = one.entry.header.facts.timeline;
     if one.archive.id() != other.archive.id() || other.entry.header.facts.timeline != timeline {
@@ -86,8 +93,8 @@ fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences
     }
     let (first, last) =
         (one.revision().min(other.revision()), one.revision().max(other.revision()));
-    let mut between = Between::behind(first, wanted.clone());
-    let has_all = one.archive.between(timeline, first, last, |key, value| {
+    let mut between = RevisionDiff::since(first, key_filter.clone());
+    let has_all = one.archive.for_each_change(timeline, first, last, |key, value| {
         let kv = KeyValue::parse(value).map_err(|fault| {
             Failure::new(
                 Code::BadData,
@@ -102,7 +109,11 @@ fn between(a: &Opened, b: &Opened, wanted: &Wanted) -> Result<Option<Differences
     Ok(has_all.then(found))
 }
 
-fn compare(a: &Opened, b: &Opened, wanted: Wanted) -> Result<Differences, Failure> {
+fn diff_keyspaces(
+    a: &BrowseSource,
+    b: &BrowseSource,
+    key_filter: KeyFilter,
+) -> Result<Differences, Failure> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| {
         Failure::new(
@@ -110,23 +121,23 @@ fn compare(a: &Opened, b: &Opened, wanted: Wanted) -> Result<Differences, Failur
             format!("cannot get random bytes from the operating system: {error}"),
         )
     })?;
-    let mut comparison = Comparison::new(Seed(seed), wanted.clone());
-    until_enough(a.each(&wanted, &mut |key, kv| {
+    let mut comparison = Comparison::new(DigestSeed(seed), key_filter.clone());
+    ignore_early_stop(a.for_each(&key_filter, &mut |key, kv| {
         comparison.before(key, kv);
         Ok(())
     }))?;
-    until_enough(b.each(&wanted, &mut |key, kv| {
+    ignore_early_stop(b.for_each(&key_filter, &mut |key, kv| {
         comparison.after(key, kv);
         Ok(())
     }))?;
     let mut found = comparison.finish();
     if !found.is_empty() {
-        until_enough(a.each(&wanted, &mut |key, kv| {
-            found.before(key, kv);
+        ignore_early_stop(a.for_each(&key_filter, &mut |key, kv| {
+            found.add_before(key, kv);
             Ok(())
         }))?;
-        until_enough(b.each(&wanted, &mut |key, kv| {
-            found.after(key, kv);
+        ignore_early_stop(b.for_each(&key_filter, &mut |key, kv| {
+            found.add_after(key, kv);
             Ok(())
         }))?;
     }
@@ -134,127 +145,138 @@ fn compare(a: &Opened, b: &Opened, wanted: Wanted) -> Result<Differences, Failur
 }
 
 /// One source's entries for the changed keys.
-type Values = BTreeMap<Box<[u8]>, Entry>;
+type ChangedEntries = BTreeMap<Box<[u8]>, Entry>;
 
-fn values(source: &Opened, differences: &Differences) -> Result<Values, Failure> {
-    let changed = differences.iter().filter(|it| it.change == Change::Changed);
-    let wanted = Wanted::Keys(changed.map(|it| it.key.to_vec()).collect());
-    let mut keyspace = Keyspace::with_values(wanted.clone());
-    until_enough(source.each(&wanted, &mut |key, kv| {
+fn read_changed_entries(
+    source: &BrowseSource,
+    differences: &Differences,
+) -> Result<ChangedEntries, Failure> {
+    let changed = differences.iter().filter(|it| it.change == ChangeKind::Changed);
+    let key_filter = KeyFilter::Keys(changed.map(|it| it.key.to_vec()).collect());
+    let mut keyspace = Keyspace::with_values(key_filter.clone());
+    ignore_early_stop(source.for_each(&key_filter, &mut |key, kv| {
         keyspace.add(key, kv);
         Ok(())
     }))?;
     Ok(keyspace.finish())
 }
 
-struct Report<'a> {
+struct DiffReport<'a> {
     args: &'a DiffArgs,
     decoder: Decoder,
     differences: &'a Differences,
-    values: Option<(Values, Values)>,
+    read_changed_entries: Option<(ChangedEntries, ChangedEntries)>,
     revisions: (Revision, Revision),
 }
 
-impl Report<'_> {
+impl DiffReport<'_> {
     fn print(&self) -> Result<(), Halt> {
-        let mut lines = Lines::new();
+        let mut lines = LineWriter::new();
         let total = self.differences.total();
         match self.args.output.format() {
-            Format::Table => self.text(&mut lines)?,
-            Format::Json => self.json(&mut lines)?,
-            Format::Fields => lines.line(&format!(
+            Format::Table => self.print_text(&mut lines)?,
+            Format::Json => self.print_json(&mut lines)?,
+            Format::Fields => lines.write_line(&format!(
                 "\"Added\" : {}\n\"Removed\" : {}\n\"Changed\" : {}",
                 total.added, total.removed, total.changed
             ))?,
             Format::Simple => {
-                lines.line(&format!("{}, {}, {}", total.added, total.removed, total.changed))?;
+                lines.write_line(&format!(
+                    "{}, {}, {}",
+                    total.added, total.removed, total.changed
+                ))?;
             }
         }
         lines.flush()
     }
 
-    fn sums(&self) -> BTreeMap<Group, Sum> {
-        let mut groups = Groups::new(self.decoder.clone());
-        self.differences.sums(|key| groups.of(key))
+    fn group_totals(&self) -> BTreeMap<KeyGroup, DiffTotals> {
+        let mut groups = KeyGrouper::new(self.decoder.clone());
+        self.differences.totals_by(|key| groups.group_of(key))
     }
 
-    fn changes(&self, difference: &Difference<'_>) -> Vec<FieldChange> {
+    fn field_changes(&self, difference: &Difference<'_>) -> Vec<FieldChange> {
         let key = difference.key;
-        let entries = self.values.as_ref().and_then(|(a, b)| a.get(key).zip(b.get(key)));
+        let entries =
+            self.read_changed_entries.as_ref().and_then(|(a, b)| a.get(key).zip(b.get(key)));
         let Some((before, after)) = entries else { return Vec::new() };
         let stored =
             |entry: &'_ Entry| (entry.value.clone().unwrap_or_default(), entry.mod_revision);
         let (one, other) = (stored(before), stored(after));
-        let one = Stored { key, value: &one.0, mod_revision: one.1 };
-        let other = Stored { key, value: &other.0, mod_revision: other.1 };
+        let one = StoredValue { key, value: &one.0, mod_revision: one.1 };
+        let other = StoredValue { key, value: &other.0, mod_revision: other.1 };
         one.changes(&other, &self.decoder, self.args.kubernetes.secrets())
     }
 
-    fn text(&self, lines: &mut Lines) -> Result<(), Halt> {
+    fn print_text(&self, lines: &mut LineWriter) -> Result<(), Halt> {
         if self.differences.is_empty() {
-            return lines.line("no differences");
+            return lines.write_line("no differences");
         }
         if !self.args.sums {
             for difference in self.differences.iter() {
                 let mark = match difference.change {
-                    Change::Added => '+',
-                    Change::Removed => '-',
-                    Change::Changed => '~',
+                    ChangeKind::Added => '+',
+                    ChangeKind::Removed => '-',
+                    ChangeKind::Changed => '~',
                 };
-                let size = size(difference.before, difference.after);
-                lines.line(&format!("{mark} {size:>18}  {}", printable(difference.key)))?;
-                let changes = self.changes(&difference);
+                let size = format_size_change(difference.before, difference.after);
+                lines.write_line(&format!("{mark} {size:>18}  {}", printable(difference.key)))?;
+                let changes = self.field_changes(&difference);
                 for found in &changes {
-                    lines.line(&format!("{:>24}{}", "", change(found)))?;
+                    lines.write_line(&format!("{:>24}{}", "", format_change(found)))?;
                 }
-                let is_same = self.values.is_some() && changes.is_empty();
-                if is_same && difference.change == Change::Changed {
-                    lines.line(&format!("{:>24}rewritten with the same content", ""))?;
+                let is_same = self.read_changed_entries.is_some() && changes.is_empty();
+                if is_same && difference.change == ChangeKind::Changed {
+                    lines.write_line(&format!("{:>24}rewritten with the same content", ""))?;
                 }
             }
-            lines.line("")?;
+            lines.write_line("")?;
         }
         let line = |sum: [&str; 3], size: &str, group: &str| {
             let [added, removed, changed] = sum;
             format!("{added:>9} {removed:>9} {changed:>9} {size:>18}  {group}")
         };
-        lines.line(&line(["ADDED", "REMOVED", "CHANGED"], "SIZE", "GROUP"))?;
-        let sums = self.sums();
-        let (total, known) = (self.differences.total(), self.known());
+        lines.write_line(&line(["ADDED", "REMOVED", "CHANGED"], "SIZE", "GROUP"))?;
+        let sums = self.group_totals();
+        let (total, known) = (self.differences.total(), self.known_sizes());
         for (group, sum) in sums
             .iter()
-            .map(|(group, sum)| (shown(group), sum))
+            .map(|(group, sum)| (format_group(group), sum))
             .chain([("total".to_owned(), &total)])
         {
-            let counts = [sum.added, sum.removed, sum.changed].map(grouped);
+            let counts = [sum.added, sum.removed, sum.changed].map(group_digits);
             let size = match known {
                 (true, true) => {
-                    format!("{} -> {}", bytes(sum.bytes_before), bytes(sum.bytes_after))
+                    format!(
+                        "{} -> {}",
+                        format_bytes(sum.bytes_before),
+                        format_bytes(sum.bytes_after)
+                    )
                 }
-                (true, false) => bytes(sum.bytes_before),
-                (false, true) => bytes(sum.bytes_after),
+                (true, false) => format_bytes(sum.bytes_before),
+                (false, true) => format_bytes(sum.bytes_after),
                 (false, false) => "-".to_owned(),
             };
-            lines.line(&line([&counts[0], &counts[1], &counts[2]], &size, &group))?;
+            lines.write_line(&line([&counts[0], &counts[1], &counts[2]], &size, &group))?;
         }
         Ok(())
     }
 
     /// Whether all value sizes are known for the first and for the second source. The change log
     /// has only the sizes at the later restore point.
-    fn known(&self) -> (bool, bool) {
+    fn known_sizes(&self) -> (bool, bool) {
         let all = || self.differences.iter();
         (
-            all().all(|it| it.change == Change::Added || it.before.is_some()),
-            all().all(|it| it.change == Change::Removed || it.after.is_some()),
+            all().all(|it| it.change == ChangeKind::Added || it.before.is_some()),
+            all().all(|it| it.change == ChangeKind::Removed || it.after.is_some()),
         )
     }
 
-    fn json(&self, lines: &mut Lines) -> Result<(), Halt> {
+    fn print_json(&self, lines: &mut LineWriter) -> Result<(), Halt> {
         let (a, b) = self.revisions;
-        let known = self.known();
+        let known = self.known_sizes();
         let total = sum_json(&self.differences.total(), known);
-        let sums = self.sums();
+        let sums = self.group_totals();
         let sums: Vec<_> =
             sums.iter().map(|(group, sum)| group_json(group, sum_json(sum, known))).collect();
         let (revisions, sums) = (json!([a.get(), b.get()]), Value::from(sums));
@@ -263,18 +285,18 @@ impl Report<'_> {
         let all = self.differences.iter().filter(|_| !self.args.sums);
         for (number, difference) in all.enumerate() {
             let mut key = key_json(&difference);
-            if self.values.is_some() {
-                key["changes"] = self.changes(&difference).iter().map(change_json).collect();
+            if self.read_changed_entries.is_some() {
+                key["changes"] = self.field_changes(&difference).iter().map(change_json).collect();
             }
             lines.write(if number == 0 { b"" } else { b"," })?;
             lines.write(printable_json(&key.to_string()).as_bytes())?;
         }
-        lines.line("]}")
+        lines.write_line("]}")
     }
 }
 
-fn size(before: Option<Seen>, after: Option<Seen>) -> String {
-    let shown = |seen: Seen| bytes(u64::from(seen.bytes));
+fn format_size_change(before: Option<KeyMetadata>, after: Option<KeyMetadata>) -> String {
+    let shown = |seen: KeyMetadata| format_bytes(u64::from(seen.bytes));
     match (before, after) {
         (Some(before), Some(after)) => format!("{} -> {}", shown(before), shown(after)),
         (Some(seen), None) | (None, Some(seen)) => shown(seen),
@@ -282,18 +304,18 @@ fn size(before: Option<Seen>, after: Option<Seen>) -> String {
     }
 }
 
-fn shown(group: &Group) -> String {
+fn format_group(group: &KeyGroup) -> String {
     match group {
-        Group::Objects { resource, namespace: Some(namespace) } => {
+        KeyGroup::Objects { resource, namespace: Some(namespace) } => {
             format!("{resource} in {namespace}")
         }
-        Group::Objects { resource, namespace: None } => resource.clone(),
-        Group::Below(prefix) if prefix.is_empty() => "keys without a slash".to_owned(),
-        Group::Below(prefix) => printable(prefix),
+        KeyGroup::Objects { resource, namespace: None } => resource.clone(),
+        KeyGroup::Prefix(prefix) if prefix.is_empty() => "keys without a slash".to_owned(),
+        KeyGroup::Prefix(prefix) => printable(prefix),
     }
 }
 
-fn sum_json(sum: &Sum, (before, after): (bool, bool)) -> Value {
+fn sum_json(sum: &DiffTotals, (before, after): (bool, bool)) -> Value {
     json!({
         "added": sum.added, "removed": sum.removed, "changed": sum.changed,
         "bytesBefore": before.then_some(sum.bytes_before),
@@ -301,24 +323,24 @@ fn sum_json(sum: &Sum, (before, after): (bool, bool)) -> Value {
     })
 }
 
-fn group_json(group: &Group, mut json: Value) -> Value {
+fn group_json(group: &KeyGroup, mut json: Value) -> Value {
     match group {
-        Group::Objects { resource, namespace } => {
+        KeyGroup::Objects { resource, namespace } => {
             json["resource"] = resource.as_str().into();
             json["namespace"] = namespace.as_deref().into();
         }
-        Group::Below(prefix) => json["prefix"] = printable(prefix).into(),
+        KeyGroup::Prefix(prefix) => json["prefix"] = printable(prefix).into(),
     }
     json
 }
 
 fn key_json(difference: &Difference<'_>) -> Value {
     let change = match difference.change {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Changed => "changed",
+        ChangeKind::Added => "added",
+        ChangeKind::Removed => "removed",
+        ChangeKind::Changed => "changed",
     };
-    let seen = |seen: Seen| json!({"modRevision": seen.mod_revision, "bytes": seen.bytes});
+    let seen = |seen: KeyMetadata| json!({"modRevision": seen.mod_revision, "bytes": seen.bytes});
     json!({
         "key": printable(difference.key), "change": change,
         "before": difference.before.map(seen), "after": difference.after.map(seen),

@@ -1,17 +1,17 @@
 //! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
 
 use super::history;
-use super::list::List;
-use super::objects::{self, KubernetesArgs, Named};
-use super::open::{Opened, Reach};
+use super::list::ListWriter;
+use super::objects::{self, KubernetesArgs, ResourceArg};
+use super::open::{BrowseSource, SourceArgs};
 use super::shown::{base64, key_bytes};
 use crate::args::{Format, OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{Halt, Lines, bytes, until_enough};
+use crate::output::{Halt, LineWriter, format_bytes, ignore_early_stop};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
-    Content, Entry, Keyspace, Labels, Namespaces, Secrets, Selection, Stored, Target, Wanted,
-    printable, printable_json, printable_text,
+    Content, Entry, KeyFilter, Keyspace, LabelSelector, Namespaces, Secrets, Selection,
+    StoredValue, Target, printable, printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
 use serde_json::json;
@@ -36,15 +36,15 @@ pub(crate) struct GetArgs {
     /// Output format for values [default: YAML for one object, a table for several objects, raw
     /// bytes for other values]
     #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
-    pub form: Option<Form>,
+    pub form: Option<ValueFormat>,
     #[command(flatten)]
-    pub choice: Choice,
+    pub choice: SelectorArgs,
     #[command(flatten)]
     pub kubernetes: KubernetesArgs,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: Reach,
+    pub reach: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -52,7 +52,7 @@ pub(crate) struct GetArgs {
 /// Flags that select Kubernetes objects.
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Kubernetes")]
-pub(crate) struct Choice {
+pub(crate) struct SelectorArgs {
     /// Namespace of the objects [default: default]
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
@@ -69,7 +69,7 @@ pub(crate) struct Choice {
 
 /// Output format for values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum ValueFormat {
     /// YAML, as printed by `kubectl get -o yaml`.
     Yaml,
     /// JSON, as printed by `kubectl get -o json`.
@@ -80,9 +80,9 @@ pub(crate) enum Form {
     Raw,
 }
 
-impl Choice {
+impl SelectorArgs {
     /// Whether any flag that selects Kubernetes objects was given.
-    pub(super) fn is_made(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         self.namespace.is_some()
             || self.all_namespaces
             || !self.selector.is_empty()
@@ -90,11 +90,11 @@ impl Choice {
     }
 
     /// Parses the values of `--kind`.
-    pub(super) fn kinds(&self) -> Result<Vec<Named>, Failure> {
+    pub(super) fn kinds(&self) -> Result<Vec<ResourceArg>, Failure> {
         let mut all = Vec::new();
         for kind in &self.kind {
             // An empty shell variable must not select everything.
-            let named = objects::names(&[kind.into()]).ok_or_else(|| {
+            let named = objects::parse_resource_args(&[kind.into()]).ok_or_else(|| {
                 Failure::usage(format!("invalid --kind {kind:?}: not a Kubernetes resource type"))
                     .remedy("use a resource type that kubectl accepts, such as --kind deploy")
             });
@@ -108,8 +108,8 @@ impl Choice {
         targets: Vec<Target>,
         decoder: &Decoder,
     ) -> Result<Selection, Failure> {
-        let labels =
-            Labels::parse(&self.selector).map_err(|fault| Failure::usage(fault.to_string()))?;
+        let labels = LabelSelector::parse(&self.selector)
+            .map_err(|fault| Failure::usage(fault.to_string()))?;
         let namespaces = match (&self.namespace, self.all_namespaces) {
             (_, true) => Namespaces::All,
             (Some(namespace), _) => Namespaces::One(namespace.clone()),
@@ -120,66 +120,67 @@ impl Choice {
 }
 
 pub(crate) fn run(args: &GetArgs) -> Result<(), Failure> {
-    args.reach.check(&[&args.source])?;
-    if args.what.is_empty() && !args.choice.is_made() {
+    args.reach.check_connect_flags(&[&args.source])?;
+    if args.what.is_empty() && !args.choice.is_set() {
         return Err(Failure::usage("no key or object was specified").remedy(
             "pass a key, or objects such as `deploy/web -n shop`; `rekindle keys` lists the \
              available keys",
         ));
     }
-    let get = Get {
+    let get = GetCommand {
         source: &args.reach.open(&args.source, &args.store)?,
         decoder: args.kubernetes.decoder()?,
         secrets: args.kubernetes.secrets(),
         args,
     };
-    until_enough(get.run())
+    ignore_early_stop(get.run())
 }
 
 /// Maximum bytes of values held in memory at once.
-const VALUES_MAX: u64 = 32 << 20;
+const MAX_VALUE_BYTES: u64 = 32 << 20;
 
 /// Entries by key.
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
-struct Get<'a> {
+struct GetCommand<'a> {
     args: &'a GetArgs,
-    source: &'a Opened,
+    source: &'a BrowseSource,
     decoder: Decoder,
     secrets: Secrets,
 }
 
 /// A selected key with its decoded object.
-struct Found {
+struct SelectedObject {
     key: Box<[u8]>,
     entry: Entry,
-    named: ObjectKey,
+    object_key: ObjectKey,
     object: Option<Object>,
 }
 
-impl Get<'_> {
+impl GetCommand<'_> {
     /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
     /// object, are treated as keys.
     fn run(&self) -> Result<(), Halt> {
         let choice = &self.args.choice;
-        let typed = objects::names(&self.args.what);
+        let typed = objects::parse_resource_args(&self.args.what);
         let are_keys = typed.is_none() && !self.args.what.is_empty();
-        if are_keys && choice.is_made() {
+        if are_keys && choice.is_set() {
             let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
             return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
         }
         let mut names = typed.unwrap_or_default();
         names.extend(choice.kinds()?);
         let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
-        let is_built_in = !names.is_empty() && objects::targets(&names, &built_in).is_some();
-        if (choice.is_made() || is_built_in) && self.objects(&names)? {
+        let is_built_in =
+            !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
+        if (choice.is_set() || is_built_in) && self.print_objects(&names)? {
             return Ok(());
         }
-        if !choice.is_made() {
-            if self.keys()? {
+        if !choice.is_set() {
+            if self.print_keys()? {
                 return Ok(());
             }
-            if !names.is_empty() && !is_built_in && self.objects(&names)? {
+            if !names.is_empty() && !is_built_in && self.print_objects(&names)? {
                 return Ok(());
             }
         }
@@ -191,15 +192,15 @@ impl Get<'_> {
             }
             (what, None) => format!("{} not found", what.join(", ")),
         };
-        Err(Failure::new(Code::NotFound, what).remedy(self.where_it_went()).into())
+        Err(Failure::new(Code::NotFound, what).remedy(self.not_found_remedy()).into())
     }
 
     /// Returns the advice for a key or object that was not found.
-    fn where_it_went(&self) -> String {
+    fn not_found_remedy(&self) -> String {
         let deleted = match &self.args.what[..] {
             [typed] => {
                 let namespace = self.args.choice.namespace.as_deref();
-                history::deleted(typed, namespace, self.source, &self.decoder)
+                history::deletion_remedy(typed, namespace, self.source, &self.decoder)
             }
             _ => None,
         };
@@ -211,13 +212,13 @@ impl Get<'_> {
     }
 
     /// Prints the values of the given keys. Returns false if none of them exists.
-    fn keys(&self) -> Result<bool, Halt> {
+    fn print_keys(&self) -> Result<bool, Halt> {
         let typed: BTreeSet<_> = self.args.what.iter().map(|it| key_bytes(it).to_vec()).collect();
-        let found = self.values(Wanted::Keys(typed.clone()))?;
+        let found = self.read_values(KeyFilter::Keys(typed.clone()))?;
         if found.is_empty() {
             return Ok(false);
         }
-        let mut lines = Lines::new();
+        let mut lines = LineWriter::new();
         for (key, entry) in &found {
             self.print_value(&mut lines, key, entry)?;
         }
@@ -231,63 +232,64 @@ impl Get<'_> {
         }
     }
 
-    fn values(&self, wanted: Wanted) -> Result<Entries, Halt> {
-        self.read(Keyspace::with_values(wanted.clone()), &wanted)
+    fn read_values(&self, key_filter: KeyFilter) -> Result<Entries, Halt> {
+        self.read(Keyspace::with_values(key_filter.clone()), &key_filter)
     }
 
-    fn read(&self, mut keyspace: Keyspace, wanted: &Wanted) -> Result<Entries, Halt> {
-        self.source.each(wanted, &mut |key, kv| {
+    fn read(&self, mut keyspace: Keyspace, key_filter: &KeyFilter) -> Result<Entries, Halt> {
+        self.source.for_each(key_filter, &mut |key, kv| {
             keyspace.add(key, kv);
             Ok(())
         })?;
         Ok(keyspace.finish())
     }
 
-    fn print_value(&self, lines: &mut Lines, key: &[u8], entry: &Entry) -> Result<(), Halt> {
+    fn print_value(&self, lines: &mut LineWriter, key: &[u8], entry: &Entry) -> Result<(), Halt> {
         let value = entry.value.as_deref().unwrap_or_default();
-        let stored = Stored { key, value, mod_revision: entry.mod_revision };
+        let stored = StoredValue { key, value, mod_revision: entry.mod_revision };
         let shown = printable(key);
-        let refused =
-            |remedy: &str| objects::unreadable(&stored, &self.decoder, &shown).remedy(remedy);
+        let refused = |remedy: &str| {
+            objects::unreadable_value_error(&stored, &self.decoder, &shown).remedy(remedy)
+        };
         let format = self.args.output.format.unwrap_or_default();
-        if format != Format::Table || self.args.form == Some(Form::Raw) {
+        if format != Format::Table || self.args.form == Some(ValueFormat::Raw) {
             if self.secrets == Secrets::Hidden && stored.may_be_secret(&self.decoder) {
                 return Err(refused("add --show-secrets to print the value anyway").into());
             }
             return match format {
                 Format::Table => lines.write(value),
-                format => lines.write(&as_etcdctl(format, key, entry, value)),
+                format => lines.write(&format_as_etcdctl(format, key, entry, value)),
             };
         }
         match (stored.content(&self.decoder, self.secrets), self.args.form) {
             (Content::Object(object), form) => {
-                warn_if_cut(&object, &shown);
+                warn_if_incomplete(&object, &shown);
                 lines.write(
                     match form {
-                        Some(Form::Json) => json_on_terminal(object.to_json()),
-                        Some(Form::Name) => shown + "\n",
-                        _ => on_terminal(object.to_yaml()),
+                        Some(ValueFormat::Json) => escape_json_for_terminal(object.to_json()),
+                        Some(ValueFormat::Name) => shown + "\n",
+                        _ => escape_for_terminal(object.to_yaml()),
                     }
                     .as_bytes(),
                 )
             }
-            (_, Some(Form::Name)) => lines.line(&shown),
+            (_, Some(ValueFormat::Name)) => lines.write_line(&shown),
             (Content::Hidden, _) => {
                 Err(refused("add --show-secrets to print the raw bytes").into())
             }
             (Content::Bytes, Some(_)) => Err(refused("use -o raw to print the raw bytes").into()),
             (Content::Bytes, None) if std::io::stdout().is_terminal() => {
-                lines.line(&printable_text(value))
+                lines.write_line(&printable_text(value))
             }
             (Content::Bytes, None) => lines.write(value),
         }
     }
 
     /// Prints the selected objects. Returns false if there are none.
-    fn objects(&self, names: &[Named]) -> Result<bool, Halt> {
+    fn print_objects(&self, names: &[ResourceArg]) -> Result<bool, Halt> {
         let targets = match names {
             [] => Vec::new(),
-            names => match objects::all_targets(names, self.source, &self.decoder)? {
+            names => match objects::resolve_targets_with_crds(names, self.source, &self.decoder)? {
                 Some(targets) => targets,
                 None => return Ok(false),
             },
@@ -296,29 +298,31 @@ impl Get<'_> {
             && !self.args.choice.all_namespaces;
         let selection = self.args.choice.selection(targets, &self.decoder)?;
         let mut layout = match self.args.form {
-            Some(Form::Name) => Layout::Names,
-            None if !is_one && self.args.output.format.is_none() => Layout::Table(Vec::new()),
-            Some(form @ (Form::Yaml | Form::Json)) if !is_one => {
-                Layout::List(List::of_json(form == Form::Json))
+            Some(ValueFormat::Name) => ListLayout::Names,
+            None if !is_one && self.args.output.format.is_none() => ListLayout::Table(Vec::new()),
+            Some(form @ (ValueFormat::Yaml | ValueFormat::Json)) if !is_one => {
+                ListLayout::List(ListWriter::new(form == ValueFormat::Json))
             }
-            _ => Layout::Values,
+            _ => ListLayout::Values,
         };
-        let (mut lines, mut is_any) = (Lines::new(), false);
-        self.each(&selection, |found| {
+        let (mut lines, mut is_any) = (LineWriter::new(), false);
+        self.for_each_object(&selection, |found| {
             is_any = true;
             match &mut layout {
-                Layout::Names => lines.line(&found.name()),
-                Layout::Values => self.print_value(&mut lines, &found.key, &found.entry),
-                Layout::List(list) => lines.write(list.item(self.whole(found)?).as_bytes()),
-                Layout::Table(rows) => {
+                ListLayout::Names => lines.write_line(&found.name()),
+                ListLayout::Values => self.print_value(&mut lines, &found.key, &found.entry),
+                ListLayout::List(list) => {
+                    lines.write(list.format_item(self.decoded_object(found)?).as_bytes())
+                }
+                ListLayout::Table(rows) => {
                     rows.push(found.row());
                     Ok(())
                 }
             }
         })?;
         match layout {
-            Layout::Table(rows) if is_any => table(&rows, &mut lines)?,
-            Layout::List(list) if is_any => lines.write(list.end().as_bytes())?,
+            ListLayout::Table(rows) if is_any => print_table(&rows, &mut lines)?,
+            ListLayout::List(list) if is_any => lines.write(list.end().as_bytes())?,
             _ => {}
         }
         lines.flush()?;
@@ -327,29 +331,29 @@ impl Get<'_> {
 
     /// Calls `show` for each selected object in key order. To bound memory, it reads the source
     /// again for each page of values.
-    fn each(
+    fn for_each_object(
         &self,
         selection: &Selection,
-        mut show: impl FnMut(Found) -> Result<(), Halt>,
+        mut show: impl FnMut(SelectedObject) -> Result<(), Halt>,
     ) -> Result<(), Halt> {
-        let wanted = selection.wanted();
-        let some = Keyspace::with_values_up_to(VALUES_MAX, wanted.clone());
-        let mut left = self.read(some, &wanted)?;
-        while !left.is_empty() {
-            let page = first_page(&mut left);
+        let key_filter = selection.key_filter();
+        let some = Keyspace::with_values_up_to(MAX_VALUE_BYTES, key_filter.clone());
+        let mut remaining = self.read(some, &key_filter)?;
+        while !remaining.is_empty() {
+            let page = take_page(&mut remaining);
             let without = page.iter().filter(|(_, entry)| entry.value.is_none());
             let without: BTreeSet<_> = without.map(|(key, _)| key.to_vec()).collect();
             let mut read = match without.is_empty() {
                 true => BTreeMap::new(),
-                false => self.values(Wanted::Keys(without))?,
+                false => self.read_values(KeyFilter::Keys(without))?,
             };
             for (key, entry) in page {
-                let Some(named) = selection.key(&key) else { continue };
+                let Some(named) = selection.match_key(&key) else { continue };
                 let entry = read.remove(&key).unwrap_or(entry);
                 let value = entry.value.as_deref().unwrap_or_default();
                 let object = self.decoder.decode(&key, value, entry.mod_revision).ok();
-                if selection.has(object.as_ref()) {
-                    show(Found { key, entry, named, object })?;
+                if selection.matches_labels(object.as_ref()) {
+                    show(SelectedObject { key, entry, object_key: named, object })?;
                 }
             }
         }
@@ -357,14 +361,16 @@ impl Get<'_> {
     }
 
     /// Returns the decoded object, masked if secrets are hidden. Fails if it cannot be decoded.
-    fn whole(&self, found: Found) -> Result<Object, Halt> {
-        let Found { key, entry, object, .. } = found;
+    fn decoded_object(&self, found: SelectedObject) -> Result<Object, Halt> {
+        let SelectedObject { key, entry, object, .. } = found;
         let Some(object) = object else {
             let value = entry.value.as_deref().unwrap_or_default();
-            let stored = Stored { key: &key, value, mod_revision: entry.mod_revision };
-            return Err(objects::unreadable(&stored, &self.decoder, &printable(&key)).into());
+            let stored = StoredValue { key: &key, value, mod_revision: entry.mod_revision };
+            return Err(
+                objects::unreadable_value_error(&stored, &self.decoder, &printable(&key)).into()
+            );
         };
-        warn_if_cut(&object, &printable(&key));
+        warn_if_incomplete(&object, &printable(&key));
         Ok(match self.secrets {
             Secrets::Shown => object,
             Secrets::Hidden => object.masked(),
@@ -373,30 +379,30 @@ impl Get<'_> {
 }
 
 /// Output layout for a list of objects.
-enum Layout {
+enum ListLayout {
     Names,
-    Table(Vec<Row>),
-    List(List),
+    Table(Vec<ObjectRow>),
+    List(ListWriter),
     Values,
 }
 
 /// Removes and returns the first entries whose values fit in memory together, and always at least
 /// one.
-fn first_page(left: &mut Entries) -> Entries {
+fn take_page(remaining: &mut Entries) -> Entries {
     let mut bytes = 0;
-    let second_page = left.iter().find(|(_, entry)| {
+    let second_page = remaining.iter().find(|(_, entry)| {
         let is_first = bytes == 0;
         bytes += entry.bytes;
-        bytes > VALUES_MAX && !is_first
+        bytes > MAX_VALUE_BYTES && !is_first
     });
-    let rest = second_page.map(|(key, _)| key.clone()).map(|key| left.split_off(&key));
-    std::mem::replace(left, rest.unwrap_or_default())
+    let rest = second_page.map(|(key, _)| key.clone()).map(|key| remaining.split_off(&key));
+    std::mem::replace(remaining, rest.unwrap_or_default())
 }
 
-impl Found {
-    fn row(&self) -> Row {
-        let namespace = self.named.namespace.as_deref().unwrap_or("-");
-        Row {
+impl SelectedObject {
+    fn row(&self) -> ObjectRow {
+        let namespace = self.object_key.namespace.as_deref().unwrap_or("-");
+        ObjectRow {
             namespace: printable(namespace.as_bytes()),
             revision: self.entry.mod_revision,
             bytes: self.entry.bytes,
@@ -407,23 +413,24 @@ impl Found {
     /// Formats the name as `kubectl get -o name` does.
     fn name(&self) -> String {
         let kind = self.object.as_ref().map(|object| object.kind.to_lowercase());
-        let kind = kind.unwrap_or_else(|| self.named.resource.clone());
-        let group = self.named.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
-        printable(format!("{kind}{group}/{}", self.named.name).as_bytes())
+        let kind = kind.unwrap_or_else(|| self.object_key.resource.clone());
+        let group =
+            self.object_key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+        printable(format!("{kind}{group}/{}", self.object_key.name).as_bytes())
     }
 }
 
 /// Escapes control characters if standard output is a terminal.
-pub(super) fn on_terminal(text: String) -> String {
+pub(super) fn escape_for_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { printable_text(text.as_bytes()) } else { text }
 }
 
 /// Escapes control characters in JSON syntax if standard output is a terminal.
-fn json_on_terminal(text: String) -> String {
+fn escape_json_for_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { printable_json(&text) } else { text }
 }
 
-fn warn_if_cut(object: &Object, shown: &str) {
+fn warn_if_incomplete(object: &Object, shown: &str) {
     if !object.is_whole {
         eprintln!(
             "warning: {shown} has fields that this version of rekindle cannot decode; use -o raw \
@@ -433,25 +440,28 @@ fn warn_if_cut(object: &Object, shown: &str) {
 }
 
 /// One row of the object table.
-struct Row {
+struct ObjectRow {
     namespace: String,
     revision: i64,
     bytes: u64,
     name: String,
 }
 
-fn table(rows: &[Row], lines: &mut Lines) -> Result<(), Halt> {
+fn print_table(rows: &[ObjectRow], lines: &mut LineWriter) -> Result<(), Halt> {
     let width = rows.iter().map(|row| row.namespace.chars().count()).max().unwrap_or(0).max(9);
-    lines.line(&format!("{:<width$}  {:>12} {:>7}  OBJECT", "NAMESPACE", "REVISION", "SIZE"))?;
-    for Row { namespace, revision, bytes: size, name } in rows {
-        let size = bytes(*size);
-        lines.line(&format!("{namespace:<width$}  {revision:>12} {size:>7}  {name}"))?;
+    lines.write_line(&format!(
+        "{:<width$}  {:>12} {:>7}  OBJECT",
+        "NAMESPACE", "REVISION", "SIZE"
+    ))?;
+    for ObjectRow { namespace, revision, bytes: size, name } in rows {
+        let size = format_bytes(*size);
+        lines.write_line(&format!("{namespace:<width$}  {revision:>12} {size:>7}  {name}"))?;
     }
     Ok(())
 }
 
 /// Formats a key and its value as etcdctl does.
-fn as_etcdctl(format: Format, key: &[u8], entry: &Entry, value: &[u8]) -> Vec<u8> {
+fn format_as_etcdctl(format: Format, key: &[u8], entry: &Entry, value: &[u8]) -> Vec<u8> {
     let Entry { create_revision, mod_revision, version, lease, .. } = entry;
     match format {
         Format::Json => {

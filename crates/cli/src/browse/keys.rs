@@ -1,13 +1,13 @@
 //! `rekindle keys`: lists keys, or their space usage.
 
-use super::open::{Opened, Reach};
-use super::shown::{Row, base64, key_bytes, lease};
+use super::open::{BrowseSource, SourceArgs};
+use super::shown::{KeyRow, base64, format_lease, key_bytes};
 use super::tree;
 use crate::args::{Format, OutputArgs, StoreArgs};
 use crate::failure::Failure;
-use crate::output::{Halt, Lines, bytes, until_enough};
+use crate::output::{Halt, LineWriter, format_bytes, ignore_early_stop};
 use clap::Args as ClapArgs;
-use rekindle_browse::{Entry, Keyspace, Wanted, printable};
+use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
 use serde_json::json;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -36,66 +36,71 @@ pub(crate) struct KeysArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: Reach,
+    pub reach: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(args: &KeysArgs) -> Result<(), Failure> {
-    args.reach.check(&[&args.source])?;
+    args.reach.check_connect_flags(&[&args.source])?;
     let source = args.reach.open(&args.source, &args.store)?;
     let (prefix, format) = (key_bytes(&args.prefix), args.output.format());
     if args.tree {
         return tree::run(&source, prefix, args.depth, format);
     }
-    until_enough(list(&source, prefix, args.limit, format))
+    ignore_early_stop(list_keys(&source, prefix, args.limit, format))
 }
 
 /// Start of the JSON output. It is written only after a successful read, so that an error does not
 /// follow partial JSON.
-const JSON: &str = "{\"kvs\":[";
+const JSON_PREFIX: &str = "{\"kvs\":[";
 
 /// Streams keys to the output in key order.
-struct Listing {
-    lines: Lines,
+struct KeyPrinter {
+    lines: LineWriter,
     format: Format,
     count: usize,
     limit: usize,
 }
 
-fn list(source: &Opened, prefix: &[u8], limit: Option<usize>, format: Format) -> Result<(), Halt> {
-    let wanted = Wanted::prefix(prefix);
+fn list_keys(
+    source: &BrowseSource,
+    prefix: &[u8],
+    limit: Option<usize>,
+    format: Format,
+) -> Result<(), Halt> {
+    let key_filter = KeyFilter::prefix(prefix);
     // As in etcdctl, 0 means no limit.
     let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let mut listing = Listing { lines: Lines::new(), format, count: 0, limit };
+    let mut listing = KeyPrinter { lines: LineWriter::new(), format, count: 0, limit };
     let listed = if source.is_live() {
-        source.each(&wanted, &mut |_, kv| listing.add(kv.key, &Entry::new(kv, false)))
+        source.for_each(&key_filter, &mut |_, kv| listing.add(kv.key, &Entry::new(kv, false)))
     } else {
-        let mut keyspace = Keyspace::of(wanted.clone());
-        source.each(&wanted, &mut |key, kv| {
+        let mut keyspace = Keyspace::keys_only(key_filter.clone());
+        source.for_each(&key_filter, &mut |key, kv| {
             keyspace.add(key, kv);
             Ok(())
         })?;
         keyspace.finish().iter().try_for_each(|(key, entry)| listing.add(key, entry))
     };
-    let is_cut = match listed {
-        Err(Halt::Enough) if listing.count == listing.limit => true,
+    let is_truncated = match listed {
+        Err(Halt::Stopped) if listing.count == listing.limit => true,
         listed => listed.map(|()| false)?,
     };
     // A running cluster's revision may be known only after its first response.
-    listing.end(is_cut, source.revision()?.get())
+    listing.finish(is_truncated, source.revision()?.get())
 }
 
-impl Listing {
+impl KeyPrinter {
     fn add(&mut self, key: &[u8], entry: &Entry) -> Result<(), Halt> {
         if self.count == self.limit {
-            return Err(Halt::Enough);
+            return Err(Halt::Stopped);
         }
         let is_first = self.count == 0;
         self.count += 1;
         match self.format {
-            Format::Simple => self.lines.line(&printable(key)),
-            Format::Fields => self.lines.write(fields(key, entry).as_bytes()),
+            Format::Simple => self.lines.write_line(&printable(key)),
+            Format::Fields => self.lines.write(format_fields(key, entry).as_bytes()),
             Format::Json => {
                 let kv = json!({
                     "key": base64(key),
@@ -105,41 +110,45 @@ impl Listing {
                     "lease": entry.lease,
                     "bytes": entry.bytes,
                 });
-                let before = if is_first { JSON } else { "," };
+                let before = if is_first { JSON_PREFIX } else { "," };
                 self.lines.write(format!("{before}{kv}").as_bytes())
             }
             Format::Table => {
                 if is_first {
-                    self.lines.line(&Row::HEAD.to_string())?;
+                    self.lines.write_line(&KeyRow::HEADER.to_string())?;
                 }
-                let row = Row {
+                let row = KeyRow {
                     revision: &entry.mod_revision.to_string(),
                     version: &entry.version.to_string(),
-                    size: &bytes(entry.bytes),
-                    lease: &lease(entry.lease),
+                    size: &format_bytes(entry.bytes),
+                    format_lease: &format_lease(entry.lease),
                     key: &printable(key),
                 };
-                self.lines.line(&row.to_string())
+                self.lines.write_line(&row.to_string())
             }
         }
     }
 
-    fn end(&mut self, is_cut: bool, revision: i64) -> Result<(), Halt> {
+    fn finish(&mut self, is_truncated: bool, revision: i64) -> Result<(), Halt> {
         match self.format {
             Format::Json => {
                 let (count, header) = (self.count, json!({"revision": revision}));
-                let begin = if count == 0 { JSON } else { "" };
-                let end =
-                    format!("{begin}],\"more\":{is_cut},\"count\":{count},\"header\":{header}}}");
-                self.lines.line(&end)?;
+                let begin = if count == 0 { JSON_PREFIX } else { "" };
+                let end = format!(
+                    "{begin}],\"more\":{is_truncated},\"count\":{count},\"header\":{header}}}"
+                );
+                self.lines.write_line(&end)?;
             }
             Format::Fields => {
-                self.lines.line(&format!("\"More\" : {is_cut}\n\"Count\" : {}", self.count))?;
+                self.lines.write_line(&format!(
+                    "\"More\" : {is_truncated}\n\"Count\" : {}",
+                    self.count
+                ))?;
             }
             _ => {}
         }
         self.lines.flush()?;
-        if is_cut && self.format == Format::Table {
+        if is_truncated && self.format == Format::Table {
             eprintln!("more keys exist: the list was truncated by --limit {}", self.limit);
         }
         if self.count == 0 {
@@ -150,7 +159,7 @@ impl Listing {
 }
 
 /// Formats a key like etcdctl's `-w fields`.
-fn fields(key: &[u8], entry: &Entry) -> String {
+fn format_fields(key: &[u8], entry: &Entry) -> String {
     format!(
         "\"Key\" : \"{}\"\n\"CreateRevision\" : {}\n\"ModRevision\" : {}\n\"Version\" : {}\n\"Lease\" : {}\n\
          \"Bytes\" : {}\n",

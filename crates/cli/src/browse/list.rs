@@ -1,22 +1,22 @@
-//! Streams several objects as a `List`, in kubectl's format.
+//! Streams several objects as a `ListWriter`, in kubectl's format.
 
 use rekindle_k8s::{Object, to_yaml};
 use serde_json::Value;
 
-/// A `List` being written. The output is valid only after `end`.
-pub(super) struct List {
+/// A `ListWriter` being written. The output is valid only after `end`.
+pub(super) struct ListWriter {
     is_json: bool,
-    is_begun: bool,
+    is_started: bool,
 }
 
-impl List {
-    pub(super) fn of_json(is_json: bool) -> Self {
-        Self { is_json, is_begun: false }
+impl ListWriter {
+    pub(super) fn new(is_json: bool) -> Self {
+        Self { is_json, is_started: false }
     }
 
     /// Formats the next item, preceded by the header or a separator.
-    pub(super) fn item(&mut self, object: Object) -> String {
-        let is_first = !std::mem::replace(&mut self.is_begun, true);
+    pub(super) fn format_item(&mut self, object: Object) -> String {
+        let is_first = !std::mem::replace(&mut self.is_started, true);
         if !self.is_json {
             let head = if is_first { "apiVersion: v1\nitems:\n" } else { "" };
             return head.to_owned() + &to_yaml(&Value::Array(vec![object.value]));
@@ -45,7 +45,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn piece_by_piece_it_is_the_same_as_at_once() {
+    fn streamed_list_equals_complete_list() {
         let object = |value: Value| Object {
             api_version: "v1".to_owned(),
             kind: "ConfigMap".to_owned(),
@@ -61,8 +61,9 @@ mod tests {
             "apiVersion": "v1", "items": items, "kind": "List", "metadata": {"resourceVersion": ""},
         }));
         for (is_json, want) in [(true, whole.to_json()), (false, to_yaml(&whole.value))] {
-            let mut list = List::of_json(is_json);
-            let pieces: String = items.iter().map(|it| list.item(object(it.clone()))).collect();
+            let mut list = ListWriter::new(is_json);
+            let pieces: String =
+                items.iter().map(|it| list.format_item(object(it.clone()))).collect();
             assert_eq!(pieces + list.end(), want);
         }
     }

@@ -17,7 +17,7 @@ pub(crate) use diff::DiffArgs;
 pub(crate) use get::GetArgs;
 pub(crate) use history::HistoryArgs;
 pub(crate) use keys::KeysArgs;
-pub(crate) use open::LIVE;
+pub(crate) use open::LIVE_SOURCE;
 pub(crate) use put_back::PutBackArgs;
 
 pub(crate) use diff::run as diff;

@@ -1,17 +1,17 @@
 //! Parses kubectl-style object arguments, and configures the object decoder.
 
-use super::open::Opened;
+use super::open::BrowseSource;
 use crate::failure::{Code, Failure};
-use crate::output::until_enough;
+use crate::output::ignore_early_stop;
 use clap::Args as ClapArgs;
-use rekindle_browse::{Keyspace, Secrets, Stored, Target, Wanted};
+use rekindle_browse::{KeyFilter, Keyspace, Secrets, StoredValue, Target};
 use rekindle_k8s::{Decoder, Keys, Resource};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Key prefix of CustomResourceDefinitions, relative to the API server's etcd prefix.
-const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
+const CRD_PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
 /// Flags that control how Kubernetes objects are decoded.
 #[derive(Debug, ClapArgs)]
@@ -50,14 +50,14 @@ impl KubernetesArgs {
 
 /// A resource type as the user typed it, with an optional object name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Named {
+pub(super) struct ResourceArg {
     resource: String,
     name: Option<String>,
 }
 
 /// Parses kubectl's argument forms: `deploy/web svc/web`, `deploy web api` and `pods,services`.
 /// Returns `None` for other arguments, which are then etcd keys.
-pub(super) fn names(typed: &[OsString]) -> Option<Vec<Named>> {
+pub(super) fn parse_resource_args(typed: &[OsString]) -> Option<Vec<ResourceArg>> {
     let is_word = |word: &str| {
         !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-.:_".contains(it))
     };
@@ -65,7 +65,7 @@ pub(super) fn names(typed: &[OsString]) -> Option<Vec<Named>> {
     let texts = texts?;
     let named = |resource: &str, name: Option<&str>| {
         let is_it = is_word(resource) && name.is_none_or(is_word);
-        is_it.then(|| Named { resource: resource.to_owned(), name: name.map(str::to_owned) })
+        is_it.then(|| ResourceArg { resource: resource.to_owned(), name: name.map(str::to_owned) })
     };
     if texts.iter().any(|text| text.contains('/')) {
         let pair =
@@ -81,19 +81,22 @@ pub(super) fn names(typed: &[OsString]) -> Option<Vec<Named>> {
 }
 
 /// Resolves `names` against `resources`. Returns `None` if any resource type is unknown.
-pub(super) fn targets(names: &[Named], resources: &[Resource]) -> Option<Vec<Target>> {
+pub(super) fn resolve_targets(
+    names: &[ResourceArg],
+    resources: &[Resource],
+) -> Option<Vec<Target>> {
     let mut targets = Vec::new();
-    for Named { resource: called, name } in names {
+    for ResourceArg { resource: called, name } in names {
         let found: Vec<_> = resources.iter().filter(|it| it.is_called(called)).collect();
         // A built-in resource takes precedence over a custom resource with the same name.
         let is_built_in = |it: &&Resource| Resource::built_in().any(|own| own == **it);
         let own: Vec<_> = found.iter().copied().filter(is_built_in).collect();
-        let meant = if own.is_empty() { found } else { own };
-        if meant.is_empty() {
+        let matching = if own.is_empty() { found } else { own };
+        if matching.is_empty() {
             return None;
         }
         targets.extend(
-            meant.into_iter().map(|it| Target { resource: it.clone(), name: name.clone() }),
+            matching.into_iter().map(|it| Target { resource: it.clone(), name: name.clone() }),
         );
     }
     Some(targets)
@@ -101,25 +104,28 @@ pub(super) fn targets(names: &[Named], resources: &[Resource]) -> Option<Vec<Tar
 
 /// Resolves `names` against the built-in resources and, if necessary, the source's custom
 /// resources.
-pub(super) fn all_targets(
-    names: &[Named],
-    source: &Opened,
+pub(super) fn resolve_targets_with_crds(
+    names: &[ResourceArg],
+    source: &BrowseSource,
     decoder: &Decoder,
 ) -> Result<Option<Vec<Target>>, Failure> {
     let mut resources: Vec<_> = Resource::built_in().collect();
-    if let Some(targets) = targets(names, &resources) {
+    if let Some(targets) = resolve_targets(names, &resources) {
         return Ok(Some(targets));
     }
-    resources.extend(defined(source, decoder)?);
-    Ok(targets(names, &resources))
+    resources.extend(custom_resources(source, decoder)?);
+    Ok(resolve_targets(names, &resources))
 }
 
 /// Returns the custom resources that are defined in `source`.
-pub(super) fn defined(source: &Opened, decoder: &Decoder) -> Result<Vec<Resource>, Failure> {
-    let prefix = decoder.prefix().to_owned() + DEFINITIONS;
-    let wanted = Wanted::prefix(prefix.as_bytes());
-    let mut definitions = Keyspace::with_values(wanted.clone());
-    until_enough(source.each(&wanted, &mut |key, kv| {
+pub(super) fn custom_resources(
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Result<Vec<Resource>, Failure> {
+    let prefix = decoder.prefix().to_owned() + CRD_PREFIX;
+    let key_filter = KeyFilter::prefix(prefix.as_bytes());
+    let mut definitions = Keyspace::with_values(key_filter.clone());
+    ignore_early_stop(source.for_each(&key_filter, &mut |key, kv| {
         definitions.add(key, kv);
         Ok(())
     }))?;
@@ -133,7 +139,11 @@ pub(super) fn defined(source: &Opened, decoder: &Decoder) -> Result<Vec<Resource
 }
 
 /// Builds the error for a value that cannot be shown, because it is undecodable or a Secret.
-pub(super) fn unreadable(stored: &Stored<'_>, decoder: &Decoder, shown: &str) -> Failure {
+pub(super) fn unreadable_value_error(
+    stored: &StoredValue<'_>,
+    decoder: &Decoder,
+    shown: &str,
+) -> Failure {
     match decoder.decode(stored.key, stored.value, stored.mod_revision) {
         Err(fault) => Failure::new(Code::BadData, format!("{shown}: {fault}")),
         Ok(_) => Failure::refused(format!(
@@ -147,12 +157,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_as_kubectl_takes_them() {
+    fn parses_kubectl_object_arguments() {
         let check = |typed: &[&str], want: &str| {
             let typed: Vec<OsString> = typed.iter().map(OsString::from).collect();
             let text =
-                |it: &Named| format!("{}/{}", it.resource, it.name.as_deref().unwrap_or("*"));
-            let got = names(&typed).map_or("keys".to_owned(), |names| {
+                |it: &ResourceArg| format!("{}/{}", it.resource, it.name.as_deref().unwrap_or("*"));
+            let got = parse_resource_args(&typed).map_or("keys".to_owned(), |names| {
                 names.iter().map(text).collect::<Vec<_>>().join(" ")
             });
             assert_eq!(got, want, "{typed:?}");

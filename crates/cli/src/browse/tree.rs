@@ -1,26 +1,26 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
-use super::open::Opened;
+use super::open::BrowseSource;
 use crate::args::Format;
 use crate::failure::Failure;
-use crate::output::{Halt, Output, bytes, grouped, until_enough};
-use rekindle_browse::{Level, Tree, Use, printable};
+use crate::output::{Halt, Output, format_bytes, group_digits, ignore_early_stop};
+use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
 use serde_json::{Value, json};
 
 pub(super) fn run(
-    source: &Opened,
+    source: &BrowseSource,
     top: &[u8],
     depth: usize,
     format: Format,
 ) -> Result<(), Failure> {
-    let mut tree = Tree::of(top, depth);
-    let add = source.each(&tree.wanted(), &mut |key, kv| {
+    let mut tree = UsageTree::new(top, depth);
+    let add = source.for_each(&tree.key_filter(), &mut |key, kv| {
         tree.add(key, kv);
         Ok::<(), Halt>(())
     });
-    until_enough(add)?;
+    ignore_early_stop(add)?;
     let levels = tree.finish();
-    let total = levels.first().map_or(Use::default(), |level| level.total);
+    let total = levels.first().map_or(SpaceUsage::default(), |level| level.total);
     let mut out =
         Output { simple: format!("{}, {}", total.keys, total.bytes), ..Output::default() };
     out.add("revision", "Revision", source.revision()?.get());
@@ -32,14 +32,14 @@ pub(super) fn run(
         out.add("versions", "Versions", total.records);
         out.add("versionBytes", "Version bytes", total.record_bytes);
     }
-    let level = |it: &Level| level_json(it, has_versions);
+    let level = |it: &PrefixUsage| level_json(it, has_versions);
     out.json.insert("levels".to_owned(), levels.iter().map(level).collect());
-    out.text = text(&levels, has_versions);
+    out.text = format_table(&levels, has_versions);
     out.print(format)
 }
 
-fn level_json(level: &Level, has_versions: bool) -> Value {
-    let Use { keys, bytes, records, record_bytes } = level.total;
+fn level_json(level: &PrefixUsage, has_versions: bool) -> Value {
+    let SpaceUsage { keys, bytes, records, record_bytes } = level.total;
     let mut json = json!({
         "prefix": printable(&level.prefix), "depth": level.depth, "keys": keys, "bytes": bytes,
     });
@@ -52,20 +52,21 @@ fn level_json(level: &Level, has_versions: bool) -> Value {
 
 /// Formats the table. It shows the size of all retained versions next to that of the current keys,
 /// because old versions also fill the database.
-fn text(levels: &[Level], has_versions: bool) -> String {
+fn format_table(levels: &[PrefixUsage], has_versions: bool) -> String {
     let line = |keys: &str, size: &str, versions: &str, all: &str, prefix: &str| match has_versions
     {
         true => format!("{keys:>12} {size:>8} {versions:>12} {all:>8}  {prefix}\n"),
         false => format!("{keys:>12} {size:>8}  {prefix}\n"),
     };
     let mut text = line("KEYS", "SIZE", "VERSIONS", "SIZE", "PREFIX");
-    for Level { depth, prefix, total } in levels {
+    for PrefixUsage { depth, prefix, total } in levels {
         let prefix = match (printable(prefix), depth) {
             (prefix, 0) if prefix.is_empty() => "(all)".to_owned(),
             (prefix, depth) => "  ".repeat(*depth) + &prefix,
         };
-        let (size, all) = (bytes(total.bytes), bytes(total.record_bytes));
-        text += &line(&grouped(total.keys), &size, &grouped(total.records), &all, &prefix);
+        let (size, all) = (format_bytes(total.bytes), format_bytes(total.record_bytes));
+        text +=
+            &line(&group_digits(total.keys), &size, &group_digits(total.records), &all, &prefix);
     }
     text
 }

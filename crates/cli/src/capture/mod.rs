@@ -3,33 +3,33 @@
 mod reaching;
 mod words;
 
-use crate::archive::{keep_to_ourselves, now};
+use crate::archive::{now, set_private_umask};
 use crate::connect::{connect, explain};
 use crate::discovery;
 use crate::failure::{Code, Failure};
 use crate::spool::Spool;
 use crate::stores::parse_bytes;
-use crate::terminal::{self, Calls};
+use crate::terminal::{self, CallRunner};
 use crate::time::parse_duration;
-use crate::{archive::FollowKeys, args};
+use crate::{archive::CaptureKeyArgs, args};
 use args::{ConnectArgs, Format, OutputArgs, SpoolArgs, StoreArgs};
 use clap::Args as ClapArgs;
-use reaching::{Found, Reaching};
-use rekindle_agent::capture::{Capture, Error, Settings, Signals};
+use reaching::{ArchiveConnector, OpenedArchives};
+use rekindle_agent::capture::{Capture, CaptureSettings, CaptureSignals, Error};
 use signal_hook::consts::SIGUSR1;
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use words::Words;
+use words::CaptureReporter;
 
 /// Minimum flush interval. Each flush costs an object and a request.
-const FLUSH_MIN: Duration = Duration::from_secs(1);
+const MIN_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum journal size in bytes, enough for about a minute of heavy writes.
-const JOURNAL_MIN: u64 = 16 << 20;
+const MIN_JOURNAL_BYTES: u64 = 16 << 20;
 /// Minimum interval between base backups. etcd sends its entire database for each.
-const BASES_MIN: Duration = Duration::from_secs(60);
+const MIN_BASE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Back up a cluster continuously, so that every revision is a restore point
 ///
@@ -42,7 +42,7 @@ const BASES_MIN: Duration = Duration::from_secs(60);
 /// archive is retried, and catches up from a local buffer (the journal). If two hosts capture to
 /// the same archive, the second stands by and takes over when the first stops writing.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = args::ENVIRONMENT)]
+#[command(after_help = args::ENVIRONMENT_HELP)]
 pub(crate) struct CaptureArgs {
     /// Archive to write to, created with `rekindle archive init`; repeat the flag to write to
     /// several archives independently
@@ -73,7 +73,7 @@ pub(crate) struct CaptureArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    keys: FollowKeys,
+    keys: CaptureKeyArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -81,31 +81,40 @@ pub(crate) struct CaptureArgs {
 }
 
 pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
-    keep_to_ourselves();
+    set_private_umask();
     // Capture runs beside etcd for months, and partly used huge pages would be a third of its
     // memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let settings = settings(args)?;
+    let settings = build_settings(args)?;
     let spool = Spool::new(args.spool.directory(), "capture")?;
-    let places = reaching::places(&args.archives, &args.store)?;
-    if let Some(place) = places.iter().find(|place| holds(place, spool.directory())) {
-        let what = format!(
-            "the staging directory is inside archive {place}, which would expose the unencrypted \
+    let locations = reaching::resolve_locations(&args.archives, &args.store)?;
+    if let Some(location) =
+        locations.iter().find(|location| contains_directory(location, spool.directory()))
+    {
+        let message = format!(
+            "the staging directory is inside archive {location}, which would expose the unencrypted \
              journal"
         );
-        return Err(Failure::usage(what)
+        return Err(Failure::usage(message)
             .remedy("use --spool to choose a local directory outside the archive"));
     }
-    let FollowKeys { signing_key, fingerprints } = args.keys.clone();
-    let said = reaching::said(&fingerprints, &places, &args.store)?;
+    let CaptureKeyArgs { signing_key, fingerprints } = args.keys.clone();
+    let expected = reaching::expected_fingerprints(&fingerprints, &locations, &args.store)?;
     let (store, spool_at) = (args.store.clone(), spool.directory().to_owned());
-    let reaching = Reaching { store, signing_key, said, spool: spool_at, found: Found::default() };
-    let archives = reaching.ways(&places)?;
+    let reaching = ArchiveConnector {
+        store,
+        signing_key,
+        fingerprints: expected,
+        spool: spool_at,
+        opened: OpenedArchives::default(),
+    };
+    let archives = reaching.openers(&locations)?;
     let stop = terminal::stop_flag()?;
     let cluster = connect(&args.connect)?.client;
-    let cluster = Calls::new(Arc::clone(&stop))?
-        .wait(async { Ok::<_, Failure>(discovery::or_remembered(cluster).await.disconnected()) })?;
-    spool.warn_of_etcds_disk();
+    let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
+        Ok::<_, Failure>(discovery::with_cached_members(cluster).await.disconnected())
+    })?;
+    spool.warn_if_on_etcd_disk();
     let capture = Capture {
         cluster: Arc::new(cluster),
         archives,
@@ -116,27 +125,33 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
         now,
     };
     let listener = (args.output.format() == Format::Json).then(|| Arc::clone(&stop));
-    let mut words = Words::new(places, listener);
+    let mut reporter = CaptureReporter::new(locations, listener);
     let base = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGUSR1, Arc::clone(&base)).map_err(|error| {
         Failure::new(Code::Failed, format!("cannot install a signal handler: {error}"))
     })?;
-    let signals = Signals { stop: &stop, base: &base };
-    let ended = capture.run(signals, &mut |told| words.say(&told));
-    words.end();
+    let signals = CaptureSignals { stop: &stop, base: &base };
+    let ended = capture.run(signals, &mut |told| reporter.report(&told));
+    reporter.finish();
     let ended = ended?;
-    if !ended.complete {
+    if !ended.is_complete {
         eprintln!(
             "warning: no member responded during shutdown, so the cluster may have newer \
              revisions that were not backed up"
         );
     }
-    eprintln!("continuous backup stopped: {}", words.state(&ended.status));
-    match ended.lacking.iter().map(|archive| words.place(*archive)).collect::<Vec<_>>()[..] {
+    eprintln!("continuous backup stopped: {}", reporter.format_status(&ended.status));
+    match ended
+        .incomplete_archives
+        .iter()
+        .map(|archive| reporter.location(*archive))
+        .collect::<Vec<_>>()[..]
+    {
         [] => Ok(()),
         ref lacking => {
-            let what = format!("some received changes were not written to {}", lacking.join(", "));
-            Err(Failure::new(Code::Transient, what).remedy(
+            let message =
+                format!("some received changes were not written to {}", lacking.join(", "));
+            Err(Failure::new(Code::Transient, message).remedy(
                 "run `rekindle capture` again on this host with the same --spool; it will resume \
                  from the journal or take a new base backup",
             ))
@@ -145,16 +160,18 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
 }
 
 /// Whether `place` is a local archive that contains `directory`.
-fn holds(place: &str, directory: &Path) -> bool {
-    let place = Path::new(place);
+fn contains_directory(location: &str, directory: &Path) -> bool {
+    let location = Path::new(location);
     // The staging directory may not exist yet, and either path may contain symbolic links.
     let nearest = directory.ancestors().find_map(|it| it.canonicalize().ok());
-    place.join("archive.json").exists()
-        && nearest.zip(place.canonicalize().ok()).is_some_and(|(it, place)| it.starts_with(place))
+    location.join("archive.json").exists()
+        && nearest
+            .zip(location.canonicalize().ok())
+            .is_some_and(|(it, location)| it.starts_with(location))
 }
 
-fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {
-    let default = Settings::default();
+fn build_settings(args: &CaptureArgs) -> Result<CaptureSettings, Failure> {
+    let default = CaptureSettings::default();
     let at_least = |given: Option<Duration>, least: Duration, default, flag: &str| match given {
         Some(given) if given < least => Err(Failure::usage(format!(
             "--{flag} is too short: got {} s, the minimum is {} s",
@@ -163,18 +180,27 @@ fn settings(args: &CaptureArgs) -> Result<Settings, Failure> {
         ))),
         given => Ok(given.unwrap_or(default)),
     };
-    if args.journal.get() < JOURNAL_MIN {
-        let what =
+    if args.journal.get() < MIN_JOURNAL_BYTES {
+        let message =
             format!("--journal is too small: got {} bytes, the minimum is 16MiB", args.journal);
-        return Err(Failure::usage(what));
+        return Err(Failure::usage(message));
     }
-    let flush_every =
-        at_least(args.flush_interval, FLUSH_MIN, default.flush_every, "flush-interval")?;
+    let flush_every = at_least(
+        args.flush_interval,
+        MIN_FLUSH_INTERVAL,
+        default.flush_interval,
+        "flush-interval",
+    )?;
     let bases_every =
-        at_least(args.base_interval, BASES_MIN, default.bases_every, "base-interval")?;
-    let witnesses_every = args.witness_interval.or(default.witnesses_every);
+        at_least(args.base_interval, MIN_BASE_INTERVAL, default.base_interval, "base-interval")?;
+    let witnesses_every = args.witness_interval.or(default.witness_interval);
     let witnesses_every = witnesses_every.filter(|every| !every.is_zero());
-    Ok(Settings { flush_every, bases_every, witnesses_every, ..default })
+    Ok(CaptureSettings {
+        flush_interval: flush_every,
+        base_interval: bases_every,
+        witness_interval: witnesses_every,
+        ..default
+    })
 }
 
 impl From<Error> for Failure {
@@ -182,7 +208,7 @@ impl From<Error> for Failure {
         match error {
             Error::Cluster(error) => explain(error),
             Error::Archive(error) => error.into(),
-            Error::Strangers(error) => Self::usage(error.to_string()),
+            Error::MixedClusters(error) => Self::usage(error.to_string()),
             Error::Stopped => Self::interrupted(),
             error => Self::new(Code::Failed, error.to_string()),
         }

@@ -1,13 +1,13 @@
 //! The output of `capture`: a log line for each event, and a live status line on a terminal.
 
-use crate::archive::shown;
-use crate::output::{self, grouped};
+use crate::archive::format_time;
+use crate::output::{self, group_digits};
 use crate::progress;
 use indicatif::ProgressBar;
 use jiff::Timestamp;
-use rekindle_agent::capture::{ArchiveStatus, Disagreement, Notice, Status, Told};
-use rekindle_agent::lines::{ArchiveLine, Line};
-use rekindle_archive::{BaseWritten, Comparison};
+use rekindle_agent::capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
+use rekindle_agent::lines::{ArchiveLine, CaptureLine};
+use rekindle_archive::{BaseComparison, PublishedBase};
 use rekindle_client::Endpoint;
 use rekindle_etcd::MemberId;
 use std::collections::BTreeMap;
@@ -17,202 +17,222 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Interval between status lines if there is no terminal.
-const LINE_EVERY: Duration = Duration::from_secs(10 * 60);
+const STATUS_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Interval at which an ongoing failure is logged again.
-const FAILURE_EVERY: Duration = Duration::from_secs(10 * 60);
+const FAILURE_REPEAT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of distinct failure messages remembered to suppress repeats.
-const FAILURES_MAX: usize = 32;
+const MAX_TRACKED_FAILURES: usize = 32;
 
-const SPOOL_FULL: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
+const SPOOL_FULL_MESSAGE: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
      and are lost if capture stops before they reach the archives; free up space on that disk";
 
-const STOPPING: &str =
+const STOPPING_MESSAGE: &str =
     "stopping after pending changes are written; interrupt again to exit immediately";
-const STRANGERS: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
+const FOREIGN_ENDPOINTS_MESSAGE: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
      start capture with only its endpoints)";
-const NO_USER: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
+const AUTH_REQUIRED_MESSAGE: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
      lacks this role, or has a new password. Key changes are still backed up, but users and \
      passwords are not, so a restored cluster may have no access control. Restart capture with \
      --user root";
 
-fn joined(endpoints: &[Endpoint]) -> String {
+fn join_endpoints(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Prints the events and the status of a capture.
-pub(super) struct Words {
-    places: Vec<String>,
+pub(super) struct CaptureReporter {
+    locations: Vec<String>,
     bar: Option<ProgressBar>,
     line: Option<Instant>,
     failures: BTreeMap<String, Instant>,
     /// The stop flag, if JSON lines are printed. It is set when standard output is closed.
-    listener: Option<Arc<AtomicBool>>,
+    stop_on_closed_stdout: Option<Arc<AtomicBool>>,
 }
 
-impl Words {
-    pub(super) fn new(places: Vec<String>, listener: Option<Arc<AtomicBool>>) -> Self {
+impl CaptureReporter {
+    pub(super) fn new(locations: Vec<String>, listener: Option<Arc<AtomicBool>>) -> Self {
         let bar = progress::add_bar(None, "{spinner} {msg}");
-        Self { places, bar, line: None, failures: BTreeMap::new(), listener }
+        Self {
+            locations,
+            bar,
+            line: None,
+            failures: BTreeMap::new(),
+            stop_on_closed_stdout: listener,
+        }
     }
 
-    pub(super) fn say(&mut self, told: &Told) {
-        if let Told::Status(status) = told {
-            return self.status(status);
+    pub(super) fn report(&mut self, event: &CaptureEvent) {
+        if let CaptureEvent::CaptureStatus(status) = event {
+            return self.report_status(status);
         }
-        let line = self.line(told);
+        let line = self.line(event);
         match &line {
-            Line::Note { failed: true, text, .. } | Line::Base { revision: None, text, .. } => {
-                self.fail(text);
+            CaptureLine::Note { failed: true, text, .. }
+            | CaptureLine::Base { revision: None, text, .. } => {
+                self.report_failure(text);
             }
-            Line::Gap { text, .. }
-            | Line::AnotherHistory { text }
-            | Line::Base { contradicts: true, text, .. } => {
+            CaptureLine::Gap { text, .. }
+            | CaptureLine::AnotherHistory { text }
+            | CaptureLine::Base { contradicts: true, text, .. } => {
                 tracing::warn!("{text}");
             }
-            Line::Members { differ: true, text } => tracing::error!("{text}"),
-            Line::Note { text, .. } | Line::Base { text, .. } | Line::Members { text, .. } => {
+            CaptureLine::Members { differ: true, text } => tracing::error!("{text}"),
+            CaptureLine::Note { text, .. }
+            | CaptureLine::Base { text, .. }
+            | CaptureLine::Members { text, .. } => {
                 tracing::info!("{text}");
             }
-            Line::Status { .. } => {}
+            CaptureLine::Status { .. } => {}
         }
         self.print_line(&line);
     }
 
     /// Converts an event to its JSON line, which includes the message for people.
-    fn line(&self, told: &Told) -> Line {
-        let note = |text: String| Line::Note { failed: false, archive: None, text };
-        let failed = |text: String| Line::Note { failed: true, archive: None, text };
+    fn line(&self, event: &CaptureEvent) -> CaptureLine {
+        let note = |text: String| CaptureLine::Note { failed: false, archive: None, text };
+        let failed = |text: String| CaptureLine::Note { failed: true, archive: None, text };
         let of_archive = |failed: bool, archive: usize, text: String| {
-            let archive = Some(self.place(archive).to_owned());
-            Line::Note { failed, archive, text }
+            let archive = Some(self.location(archive).to_owned());
+            CaptureLine::Note { failed, archive, text }
         };
-        match told {
-            Told::Members { endpoints } => {
-                note(format!("cluster member endpoints: {}", joined(endpoints)))
+        match event {
+            CaptureEvent::MembersChanged { endpoints } => {
+                note(format!("cluster member endpoints: {}", join_endpoints(endpoints)))
             }
-            Told::Witnesses { members, revision, lagging } => {
-                Line::Members { differ: false, text: agreeing(*members, *revision, lagging) }
+            CaptureEvent::HashesMatch { members, revision, lagging } => CaptureLine::Members {
+                differ: false,
+                text: format_agreement(*members, *revision, lagging),
+            },
+            CaptureEvent::Disagreement(disagreement) => {
+                CaptureLine::Members { differ: true, text: format_disagreement(disagreement) }
             }
-            Told::Disagreement(disagreement) => {
-                Line::Members { differ: true, text: contradicting(disagreement) }
+            CaptureEvent::HashCheckFailed { cause } => {
+                failed(format!("cannot compare member hashes: {cause}"))
             }
-            Told::NoWitness { cause } => failed(format!("cannot compare member hashes: {cause}")),
-            Told::WitnessFailed { archive, error } => {
-                let place = self.place(*archive);
-                failed(format!("cannot store the member hashes in {place}: {error}"))
+            CaptureEvent::HashWriteFailed { archive, error } => {
+                let location = self.location(*archive);
+                failed(format!("cannot store the member hashes in {location}: {error}"))
             }
-            Told::Unreadable { archive, cause } => {
-                let place = self.place(*archive);
-                failed(format!("cannot reuse earlier data for the base backup in {place}: {cause}"))
+            CaptureEvent::Unreadable { archive, cause } => {
+                let location = self.location(*archive);
+                failed(format!(
+                    "cannot reuse earlier data for the base backup in {location}: {cause}"
+                ))
             }
-            Told::Brought { archive, cluster, until } => {
-                let (place, until) = (self.place(*archive), grouped(until.get()));
+            CaptureEvent::BacklogUploaded { archive, cluster, until } => {
+                let (location, until) = (self.location(*archive), group_digits(until.get()));
                 let text = format!(
-                    "wrote the missing changes of cluster {cluster} to {place}, up to revision \
+                    "wrote the missing changes of cluster {cluster} to {location}, up to revision \
                      {until}"
                 );
                 of_archive(false, *archive, text)
             }
-            Told::Stopping => note(STOPPING.to_owned()),
-            Told::Notice(notice) => self.notice(notice),
-            Told::ClusterAway { cause, until } => failed(format!(
+            CaptureEvent::Stopping => note(STOPPING_MESSAGE.to_owned()),
+            CaptureEvent::Notice(notice) => self.notice_line(notice),
+            CaptureEvent::ClusterUnreachable { cause, until } => failed(format!(
                 "{cause}; waiting for the cluster. Meanwhile, the changes buffered on this host \
                  (up to revision {}) are written to the archives",
-                grouped(until.get())
+                group_digits(until.get())
             )),
-            Told::WatchFailed { cause } => failed(format!("the etcd watch ended: {cause}")),
-            Told::SpoolFull => failed(SPOOL_FULL.to_owned()),
-            Told::NoUser => failed(NO_USER.to_owned()),
-            Told::Strangers { endpoints } => failed(format!("{STRANGERS}: {}", joined(endpoints))),
-            Told::SnapshotFailed { cause } => failed(format!("cannot take a snapshot: {cause}")),
-            Told::ArchiveFailed { archive, cause } => {
-                let text = format!("cannot write to archive {}: {cause}", self.place(*archive));
+            CaptureEvent::WatchFailed { cause } => failed(format!("the etcd watch ended: {cause}")),
+            CaptureEvent::SpoolFull => failed(SPOOL_FULL_MESSAGE.to_owned()),
+            CaptureEvent::Unauthenticated => failed(AUTH_REQUIRED_MESSAGE.to_owned()),
+            CaptureEvent::ForeignEndpoints { endpoints } => {
+                failed(format!("{FOREIGN_ENDPOINTS_MESSAGE}: {}", join_endpoints(endpoints)))
+            }
+            CaptureEvent::SnapshotFailed { cause } => {
+                failed(format!("cannot take a snapshot: {cause}"))
+            }
+            CaptureEvent::ArchiveFailed { archive, cause } => {
+                let text = format!("cannot write to archive {}: {cause}", self.location(*archive));
                 of_archive(true, *archive, text)
             }
-            Told::ArchiveBack { archive } => {
-                let text = format!("archive {} is writable again", self.place(*archive));
+            CaptureEvent::ArchiveRecovered { archive } => {
+                let text = format!("archive {} is writable again", self.location(*archive));
                 of_archive(false, *archive, text)
             }
-            Told::StandingBy { archive, host } => {
-                let place = self.place(*archive);
-                let text = format!("standing by: host {host} is writing to {place}");
+            CaptureEvent::StandingBy { archive, host } => {
+                let location = self.location(*archive);
+                let text = format!("standing by: host {host} is writing to {location}");
                 of_archive(false, *archive, text)
             }
-            Told::Writing { archive } => {
-                of_archive(false, *archive, format!("writing to archive {}", self.place(*archive)))
-            }
-            Told::Base { archive, written } => self.base(*archive, written),
-            Told::BaseFailed { archive, error } => {
-                let archive = self.place(*archive).to_owned();
+            CaptureEvent::BecameWriter { archive } => of_archive(
+                false,
+                *archive,
+                format!("writing to archive {}", self.location(*archive)),
+            ),
+            CaptureEvent::BaseWritten { archive, written } => self.base_line(*archive, written),
+            CaptureEvent::BaseFailed { archive, error } => {
+                let archive = self.location(*archive).to_owned();
                 let text = format!("base backup to {archive} failed: {error}");
                 let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
-                Line::Base { archive, revision, time, new_bytes, contradicts, text }
+                CaptureLine::Base { archive, revision, time, new_bytes, contradicts, text }
             }
-            Told::Status(status) => self.status_line(status),
+            CaptureEvent::CaptureStatus(status) => self.status_line(status),
         }
     }
 
-    fn status_line(&self, status: &Status) -> Line {
-        let archive = |(place, it): (&String, &ArchiveStatus)| ArchiveLine {
-            archive: place.clone(),
+    fn status_line(&self, status: &CaptureStatus) -> CaptureLine {
+        let archive = |(location, it): (&String, &ArchiveStatus)| ArchiveLine {
+            archive: location.clone(),
             written: it.written.map(rekindle_etcd::Revision::get),
-            stands_by: it.stands_by,
+            stands_by: it.is_standby,
             record_bytes: it.record_bytes,
             stored_bytes: it.stored_bytes,
             base: it.base.map(|(revision, _)| revision.get()),
             base_time: it.base.and_then(|(_, at)| Timestamp::from_millisecond(at.0).ok()),
-            proven: it.proven.map(rekindle_etcd::Revision::get),
+            proven: it.verified.map(rekindle_etcd::Revision::get),
         };
-        Line::Status {
+        CaptureLine::Status {
             head: status.head.map(rekindle_etcd::Revision::get),
-            behind: status.behind,
-            behind_seconds: status.behind_for.as_secs_f64(),
+            behind: status.lag_revisions,
+            behind_seconds: status.lag_duration.as_secs_f64(),
             silent_seconds: status.silent_for.map(|silent| silent.as_secs_f64()),
-            archives: self.places.iter().zip(&status.archives).map(archive).collect(),
+            archives: self.locations.iter().zip(&status.archives).map(archive).collect(),
         }
     }
 
     /// Prints a JSON line for the parent process. Stops the capture if the reader has gone.
-    fn print_line(&self, line: &Line) {
-        if let Some(stop) = &self.listener
-            && writeln!(std::io::stdout(), "{}", line.print()).is_err()
+    fn print_line(&self, line: &CaptureLine) {
+        if let Some(stop) = &self.stop_on_closed_stdout
+            && writeln!(std::io::stdout(), "{}", line.to_json()).is_err()
         {
             stop.store(true, Ordering::Relaxed);
         }
     }
 
     /// Removes the live status line.
-    pub(super) fn end(&mut self) {
+    pub(super) fn finish(&mut self) {
         if let Some(bar) = self.bar.take() {
             progress::remove_bar(&bar);
         }
     }
 
-    pub(super) fn place(&self, archive: usize) -> &str {
-        self.places.get(archive).map_or("an archive", String::as_str)
+    pub(super) fn location(&self, archive: usize) -> &str {
+        self.locations.get(archive).map_or("an archive", String::as_str)
     }
 
     /// Logs a failure, unless the same message was logged recently.
-    fn fail(&mut self, what: &str) {
-        self.failures.retain(|_, told| told.elapsed() < FAILURE_EVERY);
+    fn report_failure(&mut self, what: &str) {
+        self.failures.retain(|_, event| event.elapsed() < FAILURE_REPEAT_INTERVAL);
         if !self.failures.contains_key(what) {
             tracing::warn!("{what}");
-            if self.failures.len() >= FAILURES_MAX {
+            if self.failures.len() >= MAX_TRACKED_FAILURES {
                 self.failures.clear();
             }
             self.failures.insert(what.to_owned(), Instant::now());
         }
     }
 
-    fn status(&mut self, status: &Status) {
-        if self.listener.is_some() {
+    fn report_status(&mut self, status: &CaptureStatus) {
+        if self.stop_on_closed_stdout.is_some() {
             self.print_line(&self.status_line(status));
         }
-        let state = self.state(status);
+        let state = self.format_status(status);
         if let Some(bar) = &self.bar {
             bar.set_message(state);
             bar.tick();
-        } else if self.line.is_none_or(|line| line.elapsed() >= LINE_EVERY)
+        } else if self.line.is_none_or(|line| line.elapsed() >= STATUS_INTERVAL)
             && status.archives.iter().any(|archive| archive.written.is_some())
         {
             self.line = Some(Instant::now());
@@ -220,9 +240,9 @@ impl Words {
         }
     }
 
-    pub(super) fn state(&self, status: &Status) -> String {
+    pub(super) fn format_status(&self, status: &CaptureStatus) -> String {
         let revision = |revision: Option<rekindle_etcd::Revision>| {
-            revision.map_or_else(|| "none".to_owned(), |revision| grouped(revision.get()))
+            revision.map_or_else(|| "none".to_owned(), |revision| group_digits(revision.get()))
         };
         let mut text = match (status.is_silent, status.silent_for) {
             (false, _) => String::new(),
@@ -232,99 +252,102 @@ impl Words {
             }
         };
         text += &format!("last received revision: {}", revision(status.head));
-        if status.behind > 0 {
-            let seconds = status.behind_for.as_secs_f64();
+        if status.lag_revisions > 0 {
+            let seconds = status.lag_duration.as_secs_f64();
             text += &format!(
                 ", {} revisions ({seconds:.1} s) behind the cluster",
-                grouped(status.behind)
+                group_digits(status.lag_revisions)
             );
         }
-        for (place, archive) in self.places.iter().zip(&status.archives) {
-            match archive.stands_by {
-                true => text += &format!("; another host is writing to {place}"),
+        for (location, archive) in self.locations.iter().zip(&status.archives) {
+            match archive.is_standby {
+                true => text += &format!("; another host is writing to {location}"),
                 false if archive.written.is_none() => {
-                    text += &format!("; no revision is known to be stored in {place} yet");
+                    text += &format!("; no revision is known to be stored in {location} yet");
                 }
-                false => text += &format!("; {place} is at revision {}", revision(archive.written)),
+                false => {
+                    text += &format!("; {location} is at revision {}", revision(archive.written))
+                }
             }
-            text += &facts(archive);
+            text += &format_archive_details(archive);
         }
         text
     }
 
-    fn notice(&self, notice: &Notice) -> Line {
+    fn notice_line(&self, notice: &Notice) -> CaptureLine {
         match notice {
-            Notice::Following { from } => {
-                let text = format!("continuous backup started at revision {}", grouped(from.get()));
-                Line::Note { failed: false, archive: None, text }
+            Notice::WatchStarted { from } => {
+                let text =
+                    format!("continuous backup started at revision {}", group_digits(from.get()));
+                CaptureLine::Note { failed: false, archive: None, text }
             }
-            Notice::Silent { member } => {
+            Notice::MemberUnresponsive { member } => {
                 let text = format!(
                     "member {member} is not responding; restarting the watch, on another member \
                      if one is available"
                 );
-                Line::Note { failed: true, archive: None, text }
+                CaptureLine::Note { failed: true, archive: None, text }
             }
-            Notice::Behind { revisions } => {
+            Notice::WatchLagging { revisions } => {
                 let text = format!(
                     "continuous backup is {} revisions behind; stopped the watch to reduce the \
                      load on etcd, and now catching up from a snapshot",
-                    grouped(*revisions)
+                    group_digits(*revisions)
                 );
-                Line::Note { failed: true, archive: None, text }
+                CaptureLine::Note { failed: true, archive: None, text }
             }
-            Notice::Lagging { cluster } => {
+            Notice::MemberLagging { cluster } => {
                 let text = format!(
                     "the watched member is lagging: it has not reached the cluster's revision {}; \
                      switching to another member",
-                    grouped(cluster.get())
+                    group_digits(cluster.get())
                 );
-                Line::Note { failed: true, archive: None, text }
+                CaptureLine::Note { failed: true, archive: None, text }
             }
-            Notice::Lost { first } => {
-                let first = grouped(first.get());
+            Notice::RevisionsSkipped { first } => {
+                let first = group_digits(first.get());
                 let text = format!(
                     "the watch skipped revision {first}; restarting the watch at that revision"
                 );
-                Line::Note { failed: true, archive: None, text }
+                CaptureLine::Note { failed: true, archive: None, text }
             }
-            Notice::AnotherHistory { at } => Line::AnotherHistory {
+            Notice::Diverged { at } => CaptureLine::AnotherHistory {
                 text: format!(
                     "the cluster's data at revision {} differs from what was recorded. The \
                      cluster was restored or replaced, or its members are inconsistent. The next \
                      base backup starts a new timeline",
-                    grouped(at.get())
+                    group_digits(at.get())
                 ),
             },
-            Notice::Timeline { archive, timeline } => {
-                let place = self.place(*archive).to_owned();
+            Notice::NewTimeline { archive, timeline } => {
+                let location = self.location(*archive).to_owned();
                 let text = format!(
-                    "started new timeline {timeline} in {place}: cannot confirm that the new base \
+                    "started new timeline {timeline} in {location}: cannot confirm that the new base \
                      backup continues the history of an existing timeline"
                 );
-                Line::Note { failed: false, archive: Some(place), text }
+                CaptureLine::Note { failed: false, archive: Some(location), text }
             }
             Notice::Gap { archive, first, last } => {
                 let (archive, first, last) =
-                    (self.place(*archive).to_owned(), first.get(), last.get());
+                    (self.location(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
                     "revisions {} to {} cannot be restored from {archive}: they were never \
                      archived, because etcd compacted them or the journal (local buffer) dropped \
                      them first",
-                    grouped(first),
-                    grouped(last),
+                    group_digits(first),
+                    group_digits(last),
                 );
-                Line::Gap { archive, first, last, text }
+                CaptureLine::Gap { archive, first, last, text }
             }
         }
     }
 
-    fn base(&self, archive: usize, written: &BaseWritten) -> Line {
+    fn base_line(&self, archive: usize, written: &PublishedBase) -> CaptureLine {
         let facts = &written.facts;
         let compared = match &written.comparison {
-            Comparison::First => "first base backup of its timeline".to_owned(),
-            Comparison::Unknown { reason } => format!("written in full: {reason}"),
-            Comparison::Agreed { older, counts, skips_log } => {
+            BaseComparison::First => "first base backup of its timeline".to_owned(),
+            BaseComparison::Unknown { reason } => format!("written in full: {reason}"),
+            BaseComparison::Agreed { older, counts, skips_log } => {
                 let but = match (skips_log, counts.unverified) {
                     (true, _) => {
                         ", except for the change log after that revision, which this host cannot \
@@ -335,53 +358,63 @@ impl Words {
                     (false, keys) => {
                         format!(
                             ", except for {} keys that were deleted while capture was not running",
-                            grouped(keys)
+                            group_digits(keys)
                         )
                     }
                 };
-                format!("consistent with the archive since revision {}{but}", grouped(older.get()))
+                format!(
+                    "consistent with the archive since revision {}{but}",
+                    group_digits(older.get())
+                )
             }
-            Comparison::Contradicted { older, contradiction } => format!(
+            BaseComparison::Contradicted { older, contradiction } => format!(
                 "the new backup CONFLICTS with the archive's data since revision {}: \
                  {contradiction}; saved as a full backup on a new timeline",
-                grouped(older.get())
+                group_digits(older.get())
             ),
         };
-        let archive = self.place(archive).to_owned();
+        let archive = self.location(archive).to_owned();
         let text = format!(
             "saved base backup of revision {} ({}, {} written) to {archive}: {compared}",
-            grouped(facts.last.get()),
-            shown(facts.state),
-            output::bytes(facts.new_bytes),
+            group_digits(facts.last.get()),
+            format_time(facts.state_at),
+            output::format_bytes(facts.new_bytes),
         );
-        Line::Base {
+        CaptureLine::Base {
             archive,
             revision: Some(facts.last.get()),
-            time: Timestamp::from_millisecond(facts.state.0).ok(),
+            time: Timestamp::from_millisecond(facts.state_at.0).ok(),
             new_bytes: facts.new_bytes,
-            contradicts: matches!(written.comparison, Comparison::Contradicted { .. }),
+            contradicts: matches!(written.comparison, BaseComparison::Contradicted { .. }),
             text,
         }
     }
 }
 
 /// Details of an archive for the status line: compression, last base backup and last verification.
-fn facts(archive: &ArchiveStatus) -> String {
+fn format_archive_details(archive: &ArchiveStatus) -> String {
     let mut facts = Vec::new();
     let (records, stored) = (archive.record_bytes, archive.stored_bytes);
     if records > 0 && stored > 0 {
         #[expect(clippy::cast_precision_loss, reason = "one digit of it is shown")]
         let ratio = records as f64 / stored as f64;
-        let (records, stored) = (output::bytes(records), output::bytes(stored));
+        let (records, stored) = (output::format_bytes(records), output::format_bytes(stored));
         facts.push(format!(
             "{records} of changes stored as {stored} (compression ratio {ratio:.1})"
         ));
     }
     if let Some((revision, at)) = archive.base {
-        facts.push(format!("base backup of revision {} at {}", grouped(revision.get()), shown(at)));
+        facts.push(format!(
+            "base backup of revision {} at {}",
+            group_digits(revision.get()),
+            format_time(at)
+        ));
     }
-    if let Some(proven) = archive.proven {
-        facts.push(format!("verified against the cluster at revision {}", grouped(proven.get())));
+    if let Some(proven) = archive.verified {
+        facts.push(format!(
+            "verified against the cluster at revision {}",
+            group_digits(proven.get())
+        ));
     }
     match facts.is_empty() {
         true => String::new(),
@@ -390,22 +423,26 @@ fn facts(archive: &ArchiveStatus) -> String {
 }
 
 /// The message for members whose hashes match.
-fn agreeing(members: usize, revision: rekindle_etcd::Revision, lagging: &[MemberId]) -> String {
+fn format_agreement(
+    members: usize,
+    revision: rekindle_etcd::Revision,
+    lagging: &[MemberId],
+) -> String {
     let names: Vec<_> = lagging.iter().map(ToString::to_string).collect();
     let lagging = match lagging.len() {
         0 => String::new(),
         _ => format!("; lagging members: {}", names.join(", ")),
     };
-    let revision = grouped(revision.get());
+    let revision = group_digits(revision.get());
     format!(
         "all checked members reported the same HashKV at revision {revision} (members checked: \
          {members}){lagging}"
     )
 }
 
-fn contradicting(disagreement: &Disagreement) -> String {
-    let said = |(member, hash): &(_, _)| format!("{member} has HashKV {hash}");
-    let said: Vec<_> = disagreement.hashes.iter().map(said).collect();
+fn format_disagreement(disagreement: &Disagreement) -> String {
+    let hashes = |(member, hash): &(_, _)| format!("{member} has HashKV {hash}");
+    let hashes: Vec<_> = disagreement.hashes.iter().map(hashes).collect();
     let suspects: Vec<_> = disagreement.suspects.iter().map(ToString::to_string).collect();
     let what = match suspects.is_empty() {
         true => "cannot determine which member is correct".to_owned(),
@@ -415,8 +452,8 @@ fn contradicting(disagreement: &Disagreement) -> String {
     };
     format!(
         "ALERT: members have inconsistent data at revision {}: {}; {what}",
-        grouped(disagreement.revision.get()),
-        said.join(", ")
+        group_digits(disagreement.revision.get()),
+        hashes.join(", ")
     )
 }
 
@@ -427,29 +464,29 @@ mod tests {
     use rekindle_etcd::Revision;
 
     #[test]
-    fn the_state_tells_what_a_disaster_would_cost() {
-        let words = Words::new(vec!["/a".to_owned(), "/b".to_owned()], None);
+    fn status_shows_potential_data_loss() {
+        let reporter = CaptureReporter::new(vec!["/a".to_owned(), "/b".to_owned()], None);
         let revision = |number| Revision::new(number).unwrap();
         let here = ArchiveStatus {
             written: Some(revision(4700)),
             record_bytes: 4_200_000,
             stored_bytes: 1_000_000,
             base: Some((revision(4000), Moment(0))),
-            proven: Some(revision(4000)),
+            verified: Some(revision(4000)),
             ..ArchiveStatus::default()
         };
-        let elsewhere = ArchiveStatus { stands_by: true, ..ArchiveStatus::default() };
-        let status = Status {
+        let elsewhere = ArchiveStatus { is_standby: true, ..ArchiveStatus::default() };
+        let status = CaptureStatus {
             head: Some(revision(4711)),
-            behind: 12,
-            behind_for: Duration::from_millis(1500),
+            lag_revisions: 12,
+            lag_duration: Duration::from_millis(1500),
             silent_for: None,
             is_silent: false,
             archives: vec![here, elsewhere],
         };
-        let base = shown(Moment(0));
+        let base = format_time(Moment(0));
         assert_eq!(
-            words.state(&status),
+            reporter.format_status(&status),
             format!(
                 "last received revision: 4,711, 12 revisions (1.5 s) behind the cluster; /a \
                      is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, 4.2x; base backup \
@@ -457,7 +494,8 @@ mod tests {
                      4,000); another host is writing to /b"
             )
         );
-        let nothing = Status { head: None, behind: 0, archives: Vec::new(), ..status };
-        assert_eq!(words.state(&nothing), "last received revision: none");
+        let nothing =
+            CaptureStatus { head: None, lag_revisions: 0, archives: Vec::new(), ..status };
+        assert_eq!(reporter.format_status(&nothing), "last received revision: none");
     }
 }

@@ -9,15 +9,15 @@ use crate::connect::connect;
 use crate::discovery;
 use crate::failure::{Code, Failure};
 use crate::output::{self, Output};
-use crate::terminal::{self, Calls};
+use crate::terminal::{self, CallRunner};
 use crate::time::parse_duration;
 use crate::unattended;
 use clap::Args as ClapArgs;
 use rekindle_agent::unattended::{Phase, Standing};
 use rekindle_client::Client;
 use rekindle_recovery::health::{
-    Fate, Finding, Health, History, Membership, Observed, ObservedMember, Severity, Thresholds,
-    Verdict, judge, observe_with,
+    DebouncedState, Finding, Health, HealthHistory, Membership, ObservedCluster, ObservedMember,
+    Severity, Thresholds, Verdict, evaluate, observe_with,
 };
 use serde_json::{Value, json};
 use std::io::Write;
@@ -54,10 +54,10 @@ pub(crate) struct CheckArgs {
     pub state: Option<PathBuf>,
     /// Number of consecutive failed checks before a member counts as failed (with --state or
     /// --watch)
-    #[arg(long = "failure-threshold", alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().fails)]
+    #[arg(long = "failure-threshold", alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().failures)]
     pub fails_after: u32,
     /// Number of consecutive successful checks before a failed member counts as healthy again
-    #[arg(long = "success-threshold", alias = "well-after", value_name = "N", default_value_t = Thresholds::default().well)]
+    #[arg(long = "success-threshold", alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
     pub well_after: u32,
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -66,44 +66,49 @@ pub(crate) struct CheckArgs {
 }
 
 pub(crate) fn run(args: &CheckArgs) -> Result<(), Failure> {
-    let calls = Calls::new(terminal::stop_flag()?)?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
     let client = connect(&args.connect)?.client;
-    if let Some(every) = args.watch {
-        return watch(args, &calls, &client, every);
+    if let Some(interval) = args.watch {
+        return watch(args, &calls, &client, interval);
     }
     let mut history = args.state.as_deref().map(read_state).transpose()?;
     let membership = match &mut history {
         Some(history) => &mut history.membership,
-        None => &mut discovery::remembered(),
+        None => &mut discovery::cached_members(),
     };
-    let (observed, mut health) = look(args, &calls, &client, membership)?;
+    let (observed, mut health) = check_once(args, &calls, &client, membership)?;
     if let (Some(history), Some(path)) = (&mut history, &args.state) {
-        history.hear(&observed, &mut health, args.thresholds());
+        history.record(&observed, &mut health, args.thresholds());
         write_state(path, history)?;
     }
-    let mut out = args.told(&observed, &health, history.as_ref());
+    let mut out = args.build_report(&observed, &health, history.as_ref());
     if args.witnesses {
-        witness::add(&mut out, &observed)?;
+        witness::add_recorded_hashes(&mut out, &observed)?;
     }
     out.print(args.output.format())?;
-    end(&health)
+    exit_status(&health)
 }
 
 impl CheckArgs {
     fn thresholds(&self) -> Thresholds {
-        Thresholds { fails: self.fails_after, well: self.well_after }
+        Thresholds { failures: self.fails_after, successes: self.well_after }
     }
 
     /// Builds the report. With a history of checks, the report also recommends a next step.
-    fn told(&self, observed: &Observed, health: &Health, history: Option<&History>) -> Output {
+    fn build_report(
+        &self,
+        observed: &ObservedCluster,
+        health: &Health,
+        history: Option<&HealthHistory>,
+    ) -> Output {
         let mut out = told(observed, health, history);
         if let Some(history) = history {
-            let next = next::next(&self.connect, observed, health, history, self.thresholds());
+            let next = next::recommend(&self.connect, observed, health, history, self.thresholds());
             out.json.insert("next".to_owned(), next.json());
             out.text += &next.text();
         }
-        if let Some(standing) = unattended::told() {
-            out.text += &in_words(&standing);
+        if let Some(standing) = unattended::read_status() {
+            out.text += &format_recovery_status(&standing);
             out.json.insert("unattended".to_owned(), json!(standing));
         }
         out
@@ -111,7 +116,7 @@ impl CheckArgs {
 }
 
 /// Formats the automatic recovery status that this host's agent last published.
-fn in_words(standing: &Standing) -> String {
+fn format_recovery_status(standing: &Standing) -> String {
     let what = match standing.phase {
         Phase::Ready => "Automatic recovery is ready",
         Phase::NotReady => "Automatic recovery is not ready",
@@ -122,28 +127,33 @@ fn in_words(standing: &Standing) -> String {
     format!("{what}: {}\n{}", standing.what, remedy.unwrap_or_default())
 }
 
-fn look(
+fn check_once(
     args: &CheckArgs,
-    calls: &Calls,
+    calls: &CallRunner,
     client: &Client,
     membership: &mut Membership,
-) -> Result<(Observed, Health), Failure> {
+) -> Result<(ObservedCluster, Health), Failure> {
     let seen = observe_with(client, membership, args.timeout, args.deep);
     let observed = calls.wait(async { Ok::<_, Failure>(seen.await) })?;
     membership.update(client, &observed);
-    let health = judge(&observed);
+    let health = evaluate(&observed);
     Ok((observed, health))
 }
 
 /// Repeats the check until interrupted, and prints a report whenever the verdict, the leader or the
 /// set of findings changes.
-fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> Result<(), Failure> {
-    let mut history = History::default();
-    history.membership = discovery::remembered();
+fn watch(
+    args: &CheckArgs,
+    calls: &CallRunner,
+    client: &Client,
+    interval: Duration,
+) -> Result<(), Failure> {
+    let mut history = HealthHistory::default();
+    history.membership = discovery::cached_members();
     let mut before: Option<Health> = None;
     loop {
-        let (observed, mut health) = look(args, calls, client, &mut history.membership)?;
-        history.hear(&observed, &mut health, args.thresholds());
+        let (observed, mut health) = check_once(args, calls, client, &mut history.membership)?;
+        history.record(&observed, &mut health, args.thresholds());
         let is_new = before.as_ref().is_none_or(|before| {
             let names = |health: &Health| {
                 let of = |it: &Finding| (it.name, it.member.clone());
@@ -153,12 +163,12 @@ fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> R
         });
         if is_new {
             output::print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
-            args.told(&observed, &health, Some(&history)).print(args.output.format())?;
+            args.build_report(&observed, &health, Some(&history)).print(args.output.format())?;
             let _ = std::io::stdout().flush();
         }
         before = Some(health);
         let wait = async {
-            tokio::time::sleep(every).await;
+            tokio::time::sleep(interval).await;
             Ok::<_, Failure>(())
         };
         match calls.wait(wait) {
@@ -168,16 +178,16 @@ fn watch(args: &CheckArgs, calls: &Calls, client: &Client, every: Duration) -> R
     }
 }
 
-fn read_state(path: &Path) -> Result<History, Failure> {
+fn read_state(path: &Path) -> Result<HealthHistory, Failure> {
     match std::fs::read(path) {
         // An unreadable state file is discarded. Losing the check history is harmless.
-        Ok(bytes) => Ok(History::parse(&bytes).unwrap_or_default()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(History::default()),
+        Ok(bytes) => Ok(HealthHistory::parse(&bytes).unwrap_or_default()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(HealthHistory::default()),
         Err(error) => Err(Failure::io("reading", path, &error)),
     }
 }
 
-fn write_state(path: &Path, history: &History) -> Result<(), Failure> {
+fn write_state(path: &Path, history: &HealthHistory) -> Result<(), Failure> {
     let part = path.with_added_extension("part");
     std::fs::write(&part, history.to_bytes())
         .and_then(|()| std::fs::rename(&part, path))
@@ -185,12 +195,12 @@ fn write_state(path: &Path, history: &History) -> Result<(), Failure> {
 }
 
 /// Maps the verdict to the command's exit code.
-fn end(health: &Health) -> Result<(), Failure> {
+fn exit_status(health: &Health) -> Result<(), Failure> {
     let code = match health.verdict {
         Verdict::Healthy => return Ok(()),
         Verdict::Degraded => Code::Degraded,
         Verdict::NoQuorum => Code::NoQuorum,
-        Verdict::Unreached => Code::Unreached,
+        Verdict::Unreached => Code::Unreachable,
     };
     let Some(worst) = health.findings.first() else {
         return Err(Failure::new(
@@ -203,7 +213,7 @@ fn end(health: &Health) -> Result<(), Failure> {
     Err(Failure::new(code, format!("{whose}{}", worst.what)).remedy(worst.remedy))
 }
 
-fn word(verdict: Verdict) -> &'static str {
+fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Healthy => "healthy",
         Verdict::Degraded => "degraded",
@@ -218,9 +228,13 @@ pub(crate) fn highlight_findings(out: &mut Output) {
     out.highlight("!", Tone::Warning);
 }
 
-pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&History>) -> Output {
+pub(crate) fn told(
+    observed: &ObservedCluster,
+    health: &Health,
+    history: Option<&HealthHistory>,
+) -> Output {
     let Health { verdict, voters, serving, quorum, leader, findings } = health;
-    let verdict = word(*verdict);
+    let verdict = verdict_label(*verdict);
     let mut out = Output { simple: format!("{verdict}, {serving}, {voters}"), ..Output::default() };
     out.add("verdict", "Verdict", verdict);
     out.add("cluster", "Cluster", observed.cluster.map(|id| format!("{id:x}")));
@@ -232,7 +246,7 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     out.json.insert("members".to_owned(), members.into());
     let listed: Vec<_> = findings.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
     out.json.insert("findings".to_owned(), listed.into());
-    let rows: Vec<_> = observed.members.iter().map(|it| row(it, *leader, history)).collect();
+    let rows: Vec<_> = observed.members.iter().map(|it| member_row(it, *leader, history)).collect();
     let header = [
         "MEMBER",
         "ENDPOINT",
@@ -259,20 +273,20 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
         let whose = finding.member.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();
         out.text += &format!("{sign} {whose}{}\n   what to do: {}\n", finding.what, finding.remedy);
     }
-    for member in observed.members.iter().filter(|member| member.unchecked) {
+    for member in observed.members.iter().filter(|member| member.is_unchecked) {
         out.text += &format!(
             "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
              endpoints to --endpoints or to the configuration.\n",
             member.label(),
             member.client_urls.join(", "),
             member
-                .seen
+                .probes
                 .iter()
                 .find_map(|seen| seen.status.as_ref().err())
                 .map_or("", String::as_str)
         );
     }
-    let unchecked = observed.members.iter().filter(|it| it.unchecked && it.votes).count();
+    let unchecked = observed.members.iter().filter(|it| it.is_unchecked && it.is_voter).count();
     out.text += &match health.verdict {
         Verdict::Unreached => {
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
@@ -287,21 +301,25 @@ pub(crate) fn told(observed: &Observed, health: &Health, history: Option<&Histor
     out
 }
 
-fn row(member: &ObservedMember, leader: Option<u64>, history: Option<&History>) -> Vec<String> {
-    let best = member.best();
+fn member_row(
+    member: &ObservedMember,
+    leader: Option<u64>,
+    history: Option<&HealthHistory>,
+) -> Vec<String> {
+    let best = member.best_probe();
     let status = member.status();
     let of = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let serves = match best.map(|seen| &seen.read) {
         Some(Ok(took)) => format!("{:.0} ms", took.as_secs_f64() * 1000.0),
-        _ if member.unchecked => "unknown".to_owned(),
+        _ if member.is_unchecked => "unknown".to_owned(),
         _ => "unavailable".to_owned(),
     };
     let failing = history.map(|history| history.streak(&member.label()));
-    let serves = match failing.filter(|streak| streak.fate == Fate::Fails) {
+    let serves = match failing.filter(|streak| streak.fate == DebouncedState::Fails) {
         Some(_) => format!("{serves}, marked as failed"),
         None => serves,
     };
-    let role = match (member.votes, member.id.is_some() && member.id == leader) {
+    let role = match (member.is_voter, member.id.is_some() && member.id == leader) {
         (false, _) if !member.is_listed() && !status.is_some_and(|it| it.is_learner) => "-",
         (false, _) => "learner",
         (true, true) => "leader",
@@ -317,22 +335,22 @@ fn row(member: &ObservedMember, leader: Option<u64>, history: Option<&History>) 
         of(status.map(|status| status.raft_applied_index.to_string())),
         of(status
             .map(|status| status.raft_index.saturating_sub(status.raft_applied_index).to_string())),
-        of(status.map(|status| output::bytes(status.db_size))),
-        of(best.and_then(|seen| Some(seen.certificate?.strftime("%Y-%m-%d").to_string()))),
+        of(status.map(|status| output::format_bytes(status.db_size))),
+        of(best.and_then(|seen| Some(seen.cert_expiry?.strftime("%Y-%m-%d").to_string()))),
     ]
 }
 
-fn member_json(member: &ObservedMember, history: Option<&History>) -> Value {
-    let best = member.best();
+fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> Value {
+    let best = member.best_probe();
     let status = member.status();
     let read = best.map(|seen| &seen.read);
     json!({
         "name": member.name,
         "id": member.id.map(|id| format!("{id:x}")),
         "endpoint": best.map(|seen| seen.endpoint.clone()),
-        "serves": member.serves(),
-        "unchecked": member.unchecked,
-        "votes": member.votes,
+        "serves": member.is_serving(),
+        "unchecked": member.is_unchecked,
+        "votes": member.is_voter,
         "readSeconds": read.and_then(|read| Some(read.as_ref().ok()?.as_secs_f64())),
         "error": best.and_then(|seen| seen.status.as_ref().err().or(seen.read.as_ref().err()).cloned()),
         "version": status.map(|it| it.version.clone()),
@@ -343,9 +361,9 @@ fn member_json(member: &ObservedMember, history: Option<&History>) -> Value {
         "dbSize": status.map(|it| it.db_size),
         "dbSizeInUse": status.map(|it| it.db_size_in_use),
         "dbSizeQuota": status.map(|it| it.db_size_quota),
-        "certificateExpires": best.and_then(|seen| seen.certificate),
-        "clockAheadSeconds": best.and_then(|seen| Some(seen.ahead?.as_secs_f64())),
-        "hash": best.and_then(|seen| Some(seen.hash.clone()?.ok()?.hash)),
-        "fails": history.map(|history| history.streak(&member.label()).fate == Fate::Fails),
+        "certificateExpires": best.and_then(|seen| seen.cert_expiry),
+        "clockAheadSeconds": best.and_then(|seen| Some(seen.clock_skew?.as_secs_f64())),
+        "hash": best.and_then(|seen| Some(seen.fetch_hash.clone()?.ok()?.hash)),
+        "fails": history.map(|history| history.streak(&member.label()).fate == DebouncedState::Fails),
     })
 }

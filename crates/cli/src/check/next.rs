@@ -2,204 +2,237 @@
 
 use crate::args::ConnectArgs;
 use crate::failure::Code;
-use crate::member::on_host::left_out;
-use crate::member::{Here, MemberArgs, local};
+use crate::member::on_host::excluded_marker_path;
+use crate::member::{LocalMember, MemberArgs, local};
 use rekindle_datadir::{RealDisk, fence_at};
-use rekindle_recovery::decide::{Decision, Member, Policy, Situation, State, Step, decide};
-use rekindle_recovery::health::{Fate, Health, History, Observed, ObservedMember, Thresholds};
-use rekindle_recovery::replace::Local;
+use rekindle_recovery::decide::{
+    MemberFacts, MemberState, RepairDecision, RepairInputs, RepairPolicy, RepairStep, decide,
+};
+use rekindle_recovery::health::{
+    DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
+};
+use rekindle_recovery::replace::DataDirState;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// Prefix of the fence IDs that `rekindle replace` creates.
-const REPLACEMENT: &str = "replace-";
+const REPLACE_FENCE_PREFIX: &str = "replace-";
 /// Restart limit for the decision. `check` always reports zero restarts, because the agent that
 /// performs them keeps the count.
 const RESTARTS_MAX: u32 = 1;
 
 /// The recommended next step, printable as text or JSON.
-pub(super) struct Next {
-    decision: Decision,
+pub(super) struct Recommendation {
+    decision: RepairDecision,
     /// Whether the step concerns this host's member.
-    is_here: bool,
+    is_local: bool,
 }
 
 /// Decides the next step, assuming that every repair that loses no data may run automatically.
-pub(super) fn next(
+pub(super) fn recommend(
     connect: &ConnectArgs,
-    observed: &Observed,
+    observed: &ObservedCluster,
     health: &Health,
-    history: &History,
+    history: &HealthHistory,
     thresholds: Thresholds,
-) -> Next {
-    if observed.may_serve_unseen() {
+) -> Recommendation {
+    if observed.may_serve_undetected() {
         let why = "no member is reachable from this host, but the cluster may still be available. Run \
              `rekindle check` on another member's host";
-        return Next { decision: Decision::Wait(why), is_here: false };
+        return Recommendation { decision: RepairDecision::Wait(why), is_local: false };
     }
     // While no member answers, the member list is only a remembered one: no basis for acting on this host's member.
-    let here = MemberArgs::default().find_place(connect).ok().filter(|_| !observed.is_silent());
+    let here =
+        MemberArgs::default().resolve_paths(connect).ok().filter(|_| !observed.is_unreachable());
     let found = |name: &str| health.findings.iter().any(|finding| finding.name == name);
     // A given endpoint that belongs to no listed member is a fault of the configuration, not a member to repair.
     let has_list = observed.members.iter().any(ObservedMember::is_listed);
     let listed = || observed.members.iter().filter(|member| member.is_listed() || !has_list);
-    let all_checked_serve = listed().all(|member| member.serves() || member.unchecked);
+    let all_checked_serve = listed().all(|member| member.is_serving() || member.is_unchecked);
     // A linearizable read needs a quorum, so members that do not answer here are running.
     let quorum_is_hidden = (1..health.quorum).contains(&health.serving);
     let members = listed().map(|member| {
         let streak = history.streak(&member.label());
         let times = match streak.fate {
-            Fate::Fails => thresholds.fails,
-            Fate::Well => streak.against,
+            DebouncedState::Fails => thresholds.failures,
+            DebouncedState::Well => streak.against,
         };
-        let is_believed = times >= thresholds.fails;
-        let own = here.as_ref().filter(|here| is_it(here, member));
-        let state = match state(member, health, own.filter(|_| is_believed)) {
-            State::Silent if member.unchecked && all_checked_serve => State::Serves,
-            State::Silent if member.unchecked || quorum_is_hidden => State::Unseen,
+        let is_believed = times >= thresholds.failures;
+        let own = here.as_ref().filter(|here| is_local_member(here, member));
+        let state = match member_state(member, health, own.filter(|_| is_believed)) {
+            MemberState::Unresponsive if member.is_unchecked && all_checked_serve => {
+                MemberState::Serving
+            }
+            MemberState::Unresponsive if member.is_unchecked || quorum_is_hidden => {
+                MemberState::UnreachableFromHere
+            }
             state => state,
         };
-        Member { name: member.label(), votes: member.votes, state, times }
+        MemberFacts {
+            name: member.label(),
+            is_voter: member.is_voter,
+            state,
+            consecutive_checks: times,
+        }
     });
     let mut members: Vec<_> = members.collect();
-    members.extend(here.as_ref().and_then(|here| taken_out(here, observed, thresholds)));
+    members.extend(here.as_ref().and_then(|here| removed_local_member(here, observed, thresholds)));
     let versions: BTreeSet<_> =
         observed.members.iter().filter_map(|it| Some(&it.status()?.version)).collect();
-    let situation = Situation {
+    let situation = RepairInputs {
         members,
-        upgrading: versions.len() > 1,
-        clocks_differ: found("Clock"),
-        elections: found("Elections"),
-        ..Situation::default()
+        is_upgrading: versions.len() > 1,
+        has_clock_skew: found("Clock"),
+        has_unstable_leader: found("Elections"),
+        ..RepairInputs::default()
     };
-    let policy = Policy { automatic: true, times: thresholds.fails, restarts_max: RESTARTS_MAX };
+    let policy = RepairPolicy {
+        is_automatic: true,
+        failure_threshold: thresholds.failures,
+        restarts_max: RESTARTS_MAX,
+    };
     let decision = decide(&situation, policy);
     let subject = match &decision {
-        Decision::Do(step) | Decision::Ask(_, step) => whose(step),
-        Decision::Nothing | Decision::Wait(_) => None,
+        RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
+        RepairDecision::NoAction | RepairDecision::Wait(_) => None,
     };
     let is_here = here.is_some_and(|here| subject.is_some_and(|name| name == here.name));
-    Next { decision, is_here }
+    Recommendation { decision, is_local: is_here }
 }
 
-fn is_it(here: &Here, member: &ObservedMember) -> bool {
+fn is_local_member(here: &LocalMember, member: &ObservedMember) -> bool {
     member.peer_urls.iter().any(|url| here.peer_urls.contains(url))
 }
 
 /// Returns this host's member if a replacement was interrupted after removing it and before adding
 /// it again, so that the member list lacks it.
-fn taken_out(here: &Here, observed: &Observed, thresholds: Thresholds) -> Option<Member> {
-    let fence = fence_at(&RealDisk, &here.place).ok().flatten();
-    let is_ours = fence.is_some_and(|id| id.starts_with(REPLACEMENT));
-    let is_listed = observed.members.iter().any(|member| is_it(here, member));
-    let is_it = is_ours && !is_listed && observed.unlisted.is_none();
-    let (name, times) = (here.name.clone(), thresholds.fails);
-    is_it.then_some(Member { name, votes: true, state: State::Lost, times })
+fn removed_local_member(
+    here: &LocalMember,
+    observed: &ObservedCluster,
+    thresholds: Thresholds,
+) -> Option<MemberFacts> {
+    let fence = fence_at(&RealDisk, &here.paths).ok().flatten();
+    let is_ours = fence.is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX));
+    let is_listed = observed.members.iter().any(|member| is_local_member(here, member));
+    let is_it = is_ours && !is_listed && observed.list_error.is_none();
+    let (name, times) = (here.name.clone(), thresholds.failures);
+    is_it.then_some(MemberFacts {
+        name,
+        is_voter: true,
+        state: MemberState::DataLost,
+        consecutive_checks: times,
+    })
 }
 
-fn state(member: &ObservedMember, health: &Health, own: Option<&Here>) -> State {
+fn member_state(
+    member: &ObservedMember,
+    health: &Health,
+    own: Option<&LocalMember>,
+) -> MemberState {
     let label = member.label();
     let found = |name: &str| {
         let mut findings = health.findings.iter();
         findings.any(|it| it.name == name && it.member.as_ref() == Some(&label))
     };
-    let own = || own.and_then(here_state);
-    match member.serves() {
-        _ if found("Corrupt") => State::Corrupt,
-        true if found("Slow") => State::Slow,
-        true => State::Serves,
-        false if found("NotStarted") => own().unwrap_or(State::NeverStarted),
-        false => own().unwrap_or(State::Silent),
+    let own = || own.and_then(local_state);
+    match member.is_serving() {
+        _ if found("Corrupt") => MemberState::Corrupt,
+        true if found("Slow") => MemberState::Slow,
+        true => MemberState::Serving,
+        false if found("NotStarted") => own().unwrap_or(MemberState::NeverStarted),
+        false => own().unwrap_or(MemberState::Unresponsive),
     }
 }
 
 /// The member's state according to its local data. `None` if etcd is running or an administrator
 /// seems to be working on the host.
-fn here_state(here: &Here) -> Option<State> {
-    if local::runs(&here.place).ok()? {
+fn local_state(here: &LocalMember) -> Option<MemberState> {
+    if local::is_running(&here.paths).ok()? {
         return None;
     }
-    let lies = local::look(&here.place).ok()?;
-    if left_out(&here.place).exists() {
-        return Some(State::Lost);
+    let lies = local::classify(&here.paths).ok()?;
+    if excluded_marker_path(&here.paths).exists() {
+        return Some(MemberState::DataLost);
     }
     // A manual stop or an unmounted disk is deliberate, so it must not trigger a repair.
-    if lies != Local::Fenced
-        && (here.host.is_stopped_by_hand().ok()? || local::lacks_its_mount(&here.place.data_dir))
+    if lies != DataDirState::Fenced
+        && (here.host.is_stopped_manually().ok()? || local::is_mount_missing(&here.paths.data_dir))
     {
         return None;
     }
     Some(match lies {
-        Local::Member(_) => match local::check(&here.place) {
-            Ok(()) => State::Crashed { here: Some(0) },
-            Err(fault) if fault.code == Code::BadData => State::Lost,
+        DataDirState::Member(_) => match local::verify_data(&here.paths) {
+            Ok(()) => MemberState::Crashed { here: Some(0) },
+            Err(fault) if fault.code == Code::BadData => MemberState::DataLost,
             // For example, etcd has started in the meantime.
             Err(_) => return None,
         },
-        Local::Unreadable | Local::Nothing => State::Lost,
+        DataDirState::Unreadable | DataDirState::Empty => MemberState::DataLost,
         // Only a replacement's fence counts as lost data. Other fences belong to other operations.
-        Local::Fenced => {
-            let fence = fence_at(&RealDisk, &here.place).ok()??;
-            fence.starts_with(REPLACEMENT).then_some(State::Lost)?
+        DataDirState::Fenced => {
+            let fence = fence_at(&RealDisk, &here.paths).ok()??;
+            fence.starts_with(REPLACE_FENCE_PREFIX).then_some(MemberState::DataLost)?
         }
     })
 }
 
-fn whose(step: &Step) -> Option<&str> {
+fn step_member(step: &RepairStep) -> Option<&str> {
     match step {
-        Step::Restart(name)
-        | Step::Replace(name)
-        | Step::Finish(name)
-        | Step::Remove(name)
-        | Step::Compare(name) => Some(name),
-        Step::Recover => None,
+        RepairStep::Restart(name)
+        | RepairStep::Replace(name)
+        | RepairStep::FinishReplacement(name)
+        | RepairStep::Remove(name)
+        | RepairStep::Compare(name) => Some(name),
+        RepairStep::Recover => None,
     }
 }
 
-impl Next {
+impl Recommendation {
     pub(super) fn json(&self) -> Value {
         let (word, why, step) = match &self.decision {
-            Decision::Nothing => ("nothing", None, None),
-            Decision::Wait(why) => ("wait", Some(*why), None),
-            Decision::Do(step) => ("do", None, Some(step)),
-            Decision::Ask(why, step) => ("ask", Some(*why), Some(step)),
+            RepairDecision::NoAction => ("nothing", None, None),
+            RepairDecision::Wait(why) => ("wait", Some(*why), None),
+            RepairDecision::Execute(step) => ("do", None, Some(step)),
+            RepairDecision::NeedsApproval(why, step) => ("ask", Some(*why), Some(step)),
         };
         let verb = step.map(|step| match step {
-            Step::Restart(_) => "restart",
-            Step::Replace(_) | Step::Finish(_) => "replace",
-            Step::Remove(_) => "remove",
-            Step::Compare(_) => "compare",
-            Step::Recover => "recover",
+            RepairStep::Restart(_) => "restart",
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => "replace",
+            RepairStep::Remove(_) => "remove",
+            RepairStep::Compare(_) => "compare",
+            RepairStep::Recover => "recover",
         });
         json!({
-            "decision": word, "why": why, "step": verb, "member": step.and_then(whose),
-            "here": self.is_here, "command": step.map(|step| self.command(step)),
+            "decision": word, "why": why, "step": verb, "member": step.and_then(step_member),
+            "here": self.is_local, "command": step.map(|step| self.command(step)),
         })
     }
 
     /// Describes the command for `step` and the host to run it on.
-    fn command(&self, step: &Step) -> String {
-        let on = |name: &str| match self.is_here {
+    fn command(&self, step: &RepairStep) -> String {
+        let on = |name: &str| match self.is_local {
             true => "on this host: ".to_owned(),
             false => format!("on the host of {name}: "),
         };
         match step {
-            Step::Restart(name) => {
+            RepairStep::Restart(name) => {
                 format!("{}restart etcd with its existing data", on(name))
             }
-            Step::Replace(name) | Step::Finish(name) => format!("{}rekindle replace", on(name)),
-            Step::Remove(name) => {
+            RepairStep::Replace(name) | RepairStep::FinishReplacement(name) => {
+                format!("{}rekindle replace", on(name))
+            }
+            RepairStep::Remove(name) => {
                 format!(
                     "run `etcdctl member remove ID`, with the ID of {name} from `rekindle check \
                      -w json`"
                 )
             }
-            Step::Compare(name) => format!(
+            RepairStep::Compare(name) => format!(
                 "run `rekindle save FILE` with only the endpoint of {name}, then `rekindle diff \
                  ARCHIVE FILE`. Replace the member only if the comparison shows that the member \
                  is missing data"
             ),
-            Step::Recover => {
+            RepairStep::Recover => {
                 "run `rekindle recover ARCHIVE --host ...` (add --dry-run to see the data loss \
                  first)"
                     .to_owned()
@@ -210,10 +243,10 @@ impl Next {
     /// Formats the recommendation. Empty if no action is needed.
     pub(super) fn text(&self) -> String {
         match &self.decision {
-            Decision::Nothing => String::new(),
-            Decision::Wait(why) => format!("no action yet: {why}\n"),
-            Decision::Do(step) => format!("next step: {}\n", self.command(step)),
-            Decision::Ask(why, step) => {
+            RepairDecision::NoAction => String::new(),
+            RepairDecision::Wait(why) => format!("no action yet: {why}\n"),
+            RepairDecision::Execute(step) => format!("next step: {}\n", self.command(step)),
+            RepairDecision::NeedsApproval(why, step) => {
                 format!("your decision is needed: {why}\nsuggested step: {}\n", self.command(step))
             }
         }

@@ -1,6 +1,6 @@
 //! Shows the latest member hashes that an archive has recorded, without querying the members.
 
-use crate::archive::{now, open_configured, shown};
+use crate::archive::{format_time, now, open_configured};
 use crate::configured;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -8,16 +8,16 @@ use rekindle_agent::config;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Identity};
 use rekindle_etcd::Revision;
-use rekindle_recovery::health::Observed;
+use rekindle_recovery::health::ObservedCluster;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Number of most recent member hashes to read.
-const NEWEST: usize = 50;
+const WITNESSES_READ_MAX: usize = 50;
 
 /// The latest recorded HashKV of one member.
-struct Said {
+struct RecordedHash {
     revision: Revision,
     at: Moment,
     /// Whether all hashes of this revision match. `None` if no other member reported one, or if the
@@ -26,30 +26,36 @@ struct Said {
 }
 
 /// Adds each member's latest recorded hash to the report.
-pub(super) fn add(out: &mut Output, observed: &Observed) -> Result<(), Failure> {
+pub(super) fn add_recorded_hashes(
+    out: &mut Output,
+    observed: &ObservedCluster,
+) -> Result<(), Failure> {
     let archive = configured::cluster().and_then(|cluster| cluster.archives.first());
     let archive = archive.ok_or_else(|| {
         Failure::usage("--show-recorded-hashes requires a configured archive")
             .remedy("add --config FILE with a configuration that lists the cluster's archives")
     })?;
-    let said = last(&unlocked(archive)?)?;
-    let of = |id: Option<u64>| id.and_then(|id| said.get(&id));
+    let latest = latest_hashes(&open_unlocked(archive)?)?;
+    let of = |id: Option<u64>| id.and_then(|id| latest.get(&id));
     let listed = out.json.get_mut("members").and_then(Value::as_array_mut);
     for (member, json) in observed.members.iter().zip(listed.into_iter().flatten()) {
         if let Some(json) = json.as_object_mut() {
-            json.insert("witness".to_owned(), of(member.id).map_or(Value::Null, Said::json));
+            json.insert(
+                "witness".to_owned(),
+                of(member.id).map_or(Value::Null, RecordedHash::json),
+            );
         }
     }
     for member in &observed.members {
-        let text =
-            of(member.id).map_or("no HashKV is recorded for this member".to_owned(), Said::text);
+        let text = of(member.id)
+            .map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
         out.text += &format!("{}: {text}\n", member.label());
     }
     Ok(())
 }
 
 /// Opens the archive, and unlocks it with the configured private keys if possible.
-fn unlocked(archive: &config::Archive) -> Result<Archive, Failure> {
+fn open_unlocked(archive: &config::Archive) -> Result<Archive, Failure> {
     let opened = open_configured(archive)?;
     let read = |path: &PathBuf| Identity::parse_file(&std::fs::read_to_string(path).ok()?).ok();
     let own: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
@@ -57,32 +63,32 @@ fn unlocked(archive: &config::Archive) -> Result<Archive, Failure> {
     Ok(unlocked.unwrap_or(opened))
 }
 
-fn last(archive: &Archive) -> Result<BTreeMap<u64, Said>, Failure> {
+fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failure> {
     let mut witnesses = archive.witnesses()?;
-    witnesses.sort_by_key(|entry| entry.facts.state);
-    let older = witnesses.len().saturating_sub(NEWEST);
+    witnesses.sort_by_key(|entry| entry.facts.state_at);
+    let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
     let newest = witnesses.split_off(older);
     let mut hashes: BTreeMap<_, Vec<Option<u32>>> = BTreeMap::new();
     for entry in &newest {
         let facts = &entry.facts;
-        let hash = archive.testimony(entry).ok().map(|said| said.hash);
+        let hash = archive.read_witness(entry).ok().map(|latest| latest.hash);
         hashes.entry((facts.timeline, facts.last, facts.compact)).or_default().push(hash);
     }
-    let mut said = BTreeMap::new();
+    let mut latest = BTreeMap::new();
     for entry in newest {
         let facts = entry.facts;
         let all = &hashes[&(facts.timeline, facts.last, facts.compact)];
         let is_known = all.len() > 1 && all.iter().all(Option::is_some);
         let is_equal = is_known.then(|| all.iter().all(|hash| *hash == all[0]));
-        let last = Said { revision: facts.last, at: facts.state, is_equal };
-        said.insert(facts.member.0, last);
+        let last = RecordedHash { revision: facts.last, at: facts.state_at, is_equal };
+        latest.insert(facts.member.0, last);
     }
-    Ok(said)
+    Ok(latest)
 }
 
-impl Said {
+impl RecordedHash {
     fn json(&self) -> Value {
-        json!({ "revision": self.revision.get(), "time": shown(self.at), "equal": self.is_equal })
+        json!({ "revision": self.revision.get(), "time": format_time(self.at), "equal": self.is_equal })
     }
 
     fn text(&self) -> String {

@@ -3,12 +3,12 @@
 use super::tokens::Invocation;
 use crate::configured;
 use crate::failure::Failure;
-use rekindle_agent::config::is_same;
+use rekindle_agent::config::is_same_location;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 /// Commands whose only required argument is an archive.
-const ONLY_ARGUMENT: [&str; 21] = [
+const ARCHIVE_ONLY_COMMANDS: [&str; 21] = [
     "save",
     "snapshot save",
     "status",
@@ -33,14 +33,17 @@ const ONLY_ARGUMENT: [&str; 21] = [
 ];
 
 /// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`.
-pub(super) fn fill_in(invocation: &mut Invocation) -> Result<(), Failure> {
-    let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has(flag));
-    let resumes_restore = invocation.command != "recover" && invocation.has("resume");
-    if !invocation.has("config") || has_any(&["storage-provider", "rollback"]) || resumes_restore {
+pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure> {
+    let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has_flag(flag));
+    let resumes_restore = invocation.command != "recover" && invocation.has_flag("resume");
+    if !invocation.has_flag("config")
+        || has_any(&["storage-provider", "rollback"])
+        || resumes_restore
+    {
         return Ok(());
     }
-    if invocation.command == "capture" && !invocation.has("archive") {
-        for archive in archives(invocation)? {
+    if invocation.command == "capture" && !invocation.has_flag("archive") {
+        for archive in configured_archives(invocation)? {
             invocation.push_flag("archive", archive.into());
         }
         return Ok(());
@@ -48,7 +51,7 @@ pub(super) fn fill_in(invocation: &mut Invocation) -> Result<(), Failure> {
     let sources = if invocation.command == "diff" { 2 } else { 1 };
     let points = (0..sources).filter(|index| is_point(invocation.positionals.get(*index)));
     let points: Vec<_> = points.filter(|_| takes_point(&invocation.command)).collect();
-    let missing = missing_argument(invocation).filter(|_| points.is_empty());
+    let missing = missing_archive_position(invocation).filter(|_| points.is_empty());
     if points.is_empty() && missing.is_none() {
         return Ok(());
     }
@@ -68,21 +71,23 @@ pub(super) fn fill_in(invocation: &mut Invocation) -> Result<(), Failure> {
 }
 
 /// The position of the archive argument, if it was left out.
-fn missing_argument(invocation: &Invocation) -> Option<usize> {
+fn missing_archive_position(invocation: &Invocation) -> Option<usize> {
     match (&*invocation.command, &invocation.positionals[..]) {
         // Otherwise `recover` prefers the members' data, and decides after inspecting the hosts.
         ("recover", []) => {
             let has_point = ["to-time", "to-revision", "latest", "timeline"];
             let from_backup = invocation.value("from").is_some_and(|from| from == "backup");
-            (from_backup || has_point.iter().any(|flag| invocation.has(flag))).then_some(0)
+            (from_backup || has_point.iter().any(|flag| invocation.has_flag(flag))).then_some(0)
         }
         // The result would be mistaken for that of the running cluster.
-        ("hashkv" | "status" | "snapshot status" | "keys", []) if invocation.has("endpoints") => {
+        ("hashkv" | "status" | "snapshot status" | "keys", [])
+            if invocation.has_flag("endpoints") =>
+        {
             None
         }
         // An archive must not be taken for a key, which would then never be erased.
         ("archive forget" | "history", [only]) if is_source(only) => None,
-        (command, []) => ONLY_ARGUMENT.contains(&command).then_some(0),
+        (command, []) => ARCHIVE_ONLY_COMMANDS.contains(&command).then_some(0),
         ("archive import", [_]) => Some(1),
         ("archive export" | "archive copy" | "archive forget" | "history", [_]) => Some(0),
         // With more arguments, a mistyped source would silently select another backup.
@@ -93,7 +98,7 @@ fn missing_argument(invocation: &Invocation) -> Option<usize> {
 
 fn is_same_archive(given: &OsStr, archive: &OsStr) -> bool {
     let given = given.to_string_lossy();
-    is_same(given.split('@').next().unwrap_or_default(), &archive.to_string_lossy())
+    is_same_location(given.split('@').next().unwrap_or_default(), &archive.to_string_lossy())
 }
 
 fn takes_point(command: &str) -> bool {
@@ -110,13 +115,13 @@ fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")
-        || before_point == crate::browse::LIVE
+        || before_point == crate::browse::LIVE_SOURCE
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 
 /// The selected cluster's archive. Fails if it has several: the choice is the user's.
 fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
-    match &archives(invocation)?[..] {
+    match &configured_archives(invocation)?[..] {
         [] => Ok(None),
         [archive] => Ok(Some(archive.into())),
         several => Err(Failure::usage("the configuration has more than one archive")
@@ -124,10 +129,10 @@ fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
     }
 }
 
-fn archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
+fn configured_archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let path = Path::new(invocation.value("config").unwrap_or_default());
     let name = invocation.value("config-cluster").map(OsStr::to_string_lossy);
     let config = configured::read(path)?;
-    let cluster = configured::select(&config, path, name.as_deref())?;
+    let cluster = configured::select_cluster(&config, path, name.as_deref())?;
     Ok(cluster.archives.iter().map(|archive| archive.place.clone()).collect())
 }

@@ -4,9 +4,9 @@ use clap::Command;
 use std::fmt::Write;
 
 /// A heading, and the name and summary of each command under it.
-type Group = (&'static str, &'static [(&'static str, &'static str)]);
+type HelpGroup = (&'static str, &'static [(&'static str, &'static str)]);
 
-pub(super) const GROUPS: [Group; 7] = [
+pub(super) const GROUPS: [HelpGroup; 7] = [
     (
         "Back up",
         &[

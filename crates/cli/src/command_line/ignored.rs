@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use clap::{Arg, ArgAction, Command};
 
 /// etcdctl's global flags that take a value.
-const CONNECTION_VALUES: [&str; 14] = [
+const CONNECTION_VALUE_FLAGS: [&str; 14] = [
     "--endpoints",
     "--cacert",
     "--cert",
@@ -36,10 +36,11 @@ const CONNECTION_SWITCHES: [&str; 5] = [
 ];
 
 /// Commands outside `archive` that write to or list an archive without decrypting it.
-const WITHOUT_IDENTITY: [&str; 5] = ["save", "snapshot save", "capture", "save-files", "records"];
+const COMMANDS_WITHOUT_IDENTITY: [&str; 5] =
+    ["save", "snapshot save", "capture", "save-files", "records"];
 
 /// Commands of etcdctl and etcdutl that Rekindle does not have, with the program that has them.
-const FOREIGN: [(&str, &str); 23] = [
+const FOREIGN_COMMANDS: [(&str, &str); 23] = [
     ("alarm disarm", "etcdctl"),
     ("auth", "etcdctl"),
     ("compact", "etcdctl"),
@@ -67,7 +68,7 @@ const FOREIGN: [(&str, &str); 23] = [
 
 /// Adds the ignored flags and the foreign commands, all hidden.
 pub(super) fn add_to(mut root: Command) -> Command {
-    for (names, _) in FOREIGN {
+    for (names, _) in FOREIGN_COMMANDS {
         let foreign = |name: &'static str| {
             let rest = Arg::new("rest").num_args(0..).trailing_var_arg(true);
             Command::new(name)
@@ -95,9 +96,9 @@ fn add_flags(command: Command, parent: &str, global: &[String]) -> Command {
     // The ID keeps the dashes, so that it differs from every field name.
     let flag = |flag: &'static str| Arg::new(flag).long(flag.trim_start_matches('-')).hide(true);
     let value = |name| flag(name).action(ArgAction::Append);
-    let mut flags: Vec<_> = CONNECTION_VALUES.map(value).into();
+    let mut flags: Vec<_> = CONNECTION_VALUE_FLAGS.map(value).into();
     flags.extend(CONNECTION_SWITCHES.map(|name| flag(name).action(ArgAction::SetTrue)));
-    if parent == "archive" || WITHOUT_IDENTITY.contains(&&*names) {
+    if parent == "archive" || COMMANDS_WITHOUT_IDENTITY.contains(&&*names) {
         flags.push(value("--identity"));
     }
     // There are no keys yet to compare a fingerprint with.
@@ -120,7 +121,7 @@ pub(super) fn refuse_etcdctl_command(invocation: &Invocation) -> Result<(), Fail
     let first = invocation.positionals.first().and_then(|word| word.to_str());
     let (names, program) = match (&*invocation.command, first) {
         ("check", Some(test @ ("perf" | "datascale"))) => (format!("check {test}"), "etcdctl"),
-        (names, _) => match FOREIGN.iter().find(|(foreign, _)| *foreign == names) {
+        (names, _) => match FOREIGN_COMMANDS.iter().find(|(foreign, _)| *foreign == names) {
             Some((_, program)) => (names.to_owned(), *program),
             None => return Ok(()),
         },

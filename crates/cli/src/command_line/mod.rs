@@ -18,7 +18,7 @@ pub(crate) use tokens::parse_switch;
 
 /// Why a command line gives no command to run.
 #[derive(Debug)]
-pub(crate) enum Rejected {
+pub(crate) enum ParseError {
     /// A usage error from clap, or a request for help or the version.
     Clap(clap::Error),
     /// An etcdctl command that Rekindle does not have, or an archive that cannot be determined.
@@ -31,17 +31,17 @@ pub(crate) fn definition() -> Command {
 }
 
 /// Parses the program name and its arguments.
-pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, Rejected> {
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
     let mut root = ignored::add_to(definition()).disable_help_subcommand(false);
     let arguments = match Invocation::scan(&root, &arguments) {
         Some(mut invocation) => {
-            ignored::refuse_etcdctl_command(&invocation).map_err(Rejected::Failure)?;
-            configured_archive::fill_in(&mut invocation).map_err(Rejected::Failure)?;
+            ignored::refuse_etcdctl_command(&invocation).map_err(ParseError::Failure)?;
+            configured_archive::insert_archive(&mut invocation).map_err(ParseError::Failure)?;
             invocation.into_arguments()
         }
         None => arguments,
     };
-    let matches = root.try_get_matches_from_mut(arguments).map_err(Rejected::Clap)?;
+    let matches = root.try_get_matches_from_mut(arguments).map_err(ParseError::Clap)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
-    args.map_err(Rejected::Clap)
+    args.map_err(ParseError::Clap)
 }

@@ -22,8 +22,8 @@ pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
         words[index + 1] = config.path().into();
     }
     parse(words).map_err(|rejected| match rejected {
-        Rejected::Clap(error) => error.to_string(),
-        Rejected::Failure(failure) => failure.to_string(),
+        ParseError::Clap(error) => error.to_string(),
+        ParseError::Failure(failure) => failure.to_string(),
     })
 }
 
@@ -89,7 +89,7 @@ fn unneeded_flags_are_ignored_only_where_that_cannot_mislead() {
 fn other_commands_of_etcdctl_name_that_program() {
     for line in ["put a b", "--endpoints a del --prefix /", "member add m --learner", "check perf"]
     {
-        let Err(Rejected::Failure(failure)) = parse(split(&format!("rekindle {line}"))) else {
+        let Err(ParseError::Failure(failure)) = parse(split(&format!("rekindle {line}"))) else {
             unreachable!("{line}")
         };
         assert!(failure.to_string().contains("run etcdctl "), "{line}: {failure}");

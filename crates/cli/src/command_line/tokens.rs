@@ -31,7 +31,7 @@ impl Invocation {
     /// Returns `None` for a line that is not understood. clap reports the error for such a line.
     pub(super) fn scan(root: &Command, arguments: &[OsString]) -> Option<Self> {
         let (program, arguments) = arguments.split_first()?;
-        let mut invocation = Self::scan_below(root, root, &[], arguments)?;
+        let mut invocation = Self::scan_subcommand(root, root, &[], arguments)?;
         invocation.program.clone_from(program);
         Some(invocation).filter(|invocation| !invocation.command.is_empty())
     }
@@ -40,7 +40,7 @@ impl Invocation {
     ///
     /// Only the final command knows which flags take a value, so each word that names a subcommand
     /// is tried until all words before it are complete flags.
-    fn scan_below(
+    fn scan_subcommand(
         root: &Command,
         command: &Command,
         leading: &[OsString],
@@ -56,7 +56,8 @@ impl Invocation {
                 break;
             }
             let leading = [leading, before].concat();
-            if let Some(mut found) = Self::scan_below(root, subcommand, &leading, &after[1..]) {
+            if let Some(mut found) = Self::scan_subcommand(root, subcommand, &leading, &after[1..])
+            {
                 let names = format!("{} {}", subcommand.get_name(), found.command);
                 found.command = names.trim_end().to_owned();
                 if found.unparsed.is_empty() {
@@ -74,11 +75,11 @@ impl Invocation {
             let unparsed = if arguments.is_empty() { leading } else { arguments }.to_vec();
             return Some(Self { unparsed, ..found });
         }
-        found.read(root, command, leading)?;
+        found.read_arguments(root, command, leading)?;
         if !found.positionals.is_empty() {
             return None;
         }
-        let is_valid = found.read(root, command, arguments).is_some()
+        let is_valid = found.read_arguments(root, command, arguments).is_some()
             && (!command.has_subcommands() || found.positionals.is_empty());
         if !is_valid {
             // The mistake goes first, so that clap reports it and not a flag before the command.
@@ -88,7 +89,12 @@ impl Invocation {
     }
 
     /// Adds flags and positional arguments. Returns `None` at an unknown or incomplete flag.
-    fn read(&mut self, root: &Command, command: &Command, arguments: &[OsString]) -> Option<()> {
+    fn read_arguments(
+        &mut self,
+        root: &Command,
+        command: &Command,
+        arguments: &[OsString],
+    ) -> Option<()> {
         let takes_anything = command.get_positionals().any(Arg::is_trailing_var_arg_set);
         let mut arguments = arguments.iter();
         while let Some(word) = arguments.next() {
@@ -104,7 +110,7 @@ impl Invocation {
                 let value = attached.or(separate.map(OsString::as_os_str)).map(OsStr::to_owned);
                 let name = arg.get_long().unwrap_or_default().to_owned();
                 let arguments = [word].into_iter().chain(separate).cloned().collect();
-                self.add(arg, Flag { name, value, arguments })?;
+                self.add_flag(arg, Flag { name, value, arguments })?;
             } else if !takes_anything {
                 return None;
             }
@@ -114,7 +120,7 @@ impl Invocation {
 
     /// Adds a flag with etcdctl's rules: `--switch=false` turns a switch off, and `--endpoints`
     /// can be repeated.
-    fn add(&mut self, arg: &Arg, mut flag: Flag) -> Option<()> {
+    fn add_flag(&mut self, arg: &Arg, mut flag: Flag) -> Option<()> {
         if matches!(arg.get_action(), ArgAction::SetTrue) {
             let is_on =
                 flag.value.as_deref().map_or(Some(true), |it| parse_switch(it.to_str()?))?;
@@ -136,7 +142,7 @@ impl Invocation {
         self.flags.push(Flag { name: name.to_owned(), value: Some(value), arguments });
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn has_flag(&self, name: &str) -> bool {
         self.flags.iter().any(|flag| flag.name == name)
     }
 

@@ -1,17 +1,17 @@
 //! `rekindle drill`: tests a backup by restoring it into a temporary etcd.
 
-use crate::archive::{Point, ReadKeys, parse_source, shown};
+use crate::archive::{PointSpec, ReadKeyArgs, format_time, parse_source};
 use crate::args::{ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
-use crate::restore::into_directory;
-use crate::source::{Access, Kind, Source, Users};
+use crate::output::{self, Output, group_digits};
+use crate::restore::restore_for_drill;
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::spool::Spool;
-use crate::terminal::{self, Calls};
+use crate::terminal::{self, CallRunner};
 use crate::time::parse_duration;
 use clap::Args as ClapArgs;
-use rekindle_agent::child::end_with_parent;
+use rekindle_agent::child::command_tied_to_parent;
 use rekindle_agent::config::Drill;
 use rekindle_agent::probe::Probe;
 use rekindle_archive::{BaseEntry, WitnessEntry};
@@ -30,13 +30,13 @@ mod native;
 mod quota;
 
 /// Interval between readiness polls of the temporary etcd.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of bytes read from the end of etcd's log when etcd fails to start.
-const SAID_BYTES: u64 = 2000;
+const LOG_TAIL_BYTES: u64 = 2000;
 /// The key that a drill writes into its throwaway etcd.
 const TEST_KEY: &str = "rekindle-drill";
 /// The note that marks a drill that ran without an etcd binary.
-pub(crate) const NOT_BOOTED: &str = "etcd was not started";
+pub(crate) const NOT_STARTED_NOTE: &str = "etcd was not started";
 
 /// Test a backup by restoring it into a temporary etcd
 ///
@@ -89,16 +89,17 @@ pub(crate) struct DrillArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(args: &DrillArgs) -> Result<(), Failure> {
-    crate::archive::keep_to_ourselves();
-    let calls = Calls::new(terminal::stop_flag()?)?;
-    let path = args.store.source(args.source.as_deref())?;
-    let Terms { program, probes, within } = Terms::new(args, configured(&path));
+    crate::archive::set_private_umask();
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
+    let path = args.store.source_path(args.source.as_deref())?;
+    let DrillSettings { etcd_binary: program, probes, max_duration } =
+        DrillSettings::new(args, configured_drill(&path));
     let program = find_etcd(program.as_deref(), !probes.is_empty())?;
     if program.is_none() {
         eprintln!(
@@ -106,85 +107,93 @@ pub(crate) fn run(args: &DrillArgs) -> Result<(), Failure> {
              use --etcd to name the etcd binary"
         );
     }
-    let path = if args.random { by_chance(&path, args)? } else { newest(path, args)? };
-    let site = Site::new(&Spool::new(args.spool.directory(), "drill")?)?;
-    let access = Access {
+    let path =
+        if args.random { pick_random_point(&path, args)? } else { resolve_latest(path, args)? };
+    let site = DrillDirectory::new(&Spool::new(args.spool.directory(), "drill")?)?;
+    let access = SourceOptions {
         store: &args.store,
         spool: args.spool.directory(),
         keys: &args.keys,
         point: None,
-        users: Users::OfPoint,
+        auth_policy: AuthPolicy::Unchecked,
     };
     let began = Instant::now();
     let source = Source::open_any(&path, None, &access)?;
     if !args.skip_hash_check {
         source.require_hash()?;
     }
-    let quota = quota::of_cluster(args);
-    let with_remains = |failure| source.with_what_remains(failure);
-    let history = quota::history(args, &source, quota).map_err(with_remains)?;
+    let quota = quota::cluster_bytes(args);
+    let with_remains = |failure| source.suggest_intact_point(failure);
+    let history = quota::select_history(args, &source, quota).map_err(with_remains)?;
     let want = history.expected_hash().map_err(with_remains)?;
-    let (client, peer) = (url(port()?), url(port()?));
+    let (client, peer) = (loopback_url(free_port()?), loopback_url(free_port()?));
     let restoring = Instant::now();
-    let size = into_directory(&history, quota.unwrap_or(u64::MAX), &site.data_dir(), &peer);
-    let quota = quota::for_etcd(quota, size.map_err(with_remains)?);
+    let size = restore_for_drill(&history, quota.unwrap_or(u64::MAX), &site.data_dir(), &peer);
+    let quota = quota::temporary_etcd_bytes(quota, size.map_err(with_remains)?);
     let restored = restoring.elapsed();
     let looking = Instant::now();
-    let seen = match &program {
+    let results = match &program {
         Some(program) => {
-            let etcd = site.start(program, &client, &peer, quota)?;
-            let trial = Trial { args, calls: &calls, client: &client, probes: &probes };
-            trial.ask(etcd, &want)?
+            let etcd = site.start_etcd(program, &client, &peer, quota)?;
+            let trial = EtcdChecks { args, calls: &calls, client_url: &client, probes: &probes };
+            trial.run(etcd, &want)?
         }
         None => {
-            let native::Seen { hash, witness } = native::look(&history, &site.data_dir())?;
+            let native::OfflineResults { hash, witness } =
+                native::check_data_dir(&history, &site.data_dir())?;
             let took = looking.elapsed();
-            Seen {
-                is_same: hash == want,
-                found: Vec::new(),
-                took,
+            DrillResults {
+                hash_matches: hash == want,
+                probe_counts: Vec::new(),
+                duration: took,
                 witness,
-                booted: false,
-                write: None,
+                has_started_etcd: false,
+                write_result: None,
             }
         }
     };
-    let report = Report { source: &source, want, restored, seen, all: began.elapsed() };
+    let report = DrillReport {
+        source: &source,
+        expected_hash: want,
+        restore_duration: restored,
+        results,
+        total_duration: began.elapsed(),
+    };
     report.output(&probes).print(args.output.format())?;
-    judge(within, &probes, &report.seen, report.all)
+    ensure_passed(max_duration, &probes, &report.results, report.total_duration)
 }
 
-fn url(port: u16) -> String {
+fn loopback_url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
 /// The results of checking the restored data.
-struct Seen {
+struct DrillResults {
     /// Whether the restored data has the same HashKV as the source.
-    is_same: bool,
+    hash_matches: bool,
     /// Number of keys found for each probe, in probe order.
-    found: Vec<i64>,
+    probe_counts: Vec<i64>,
     /// Time until etcd was ready or, without etcd, the duration of the file checks.
-    took: Duration,
+    duration: Duration,
     /// The recorded member hash that matched the restored data, if one was compared.
     witness: Option<WitnessEntry>,
     /// Whether an etcd was started on the restored data.
-    booted: bool,
+    has_started_etcd: bool,
     /// The result of the final write; `None` if it could not be tried.
-    write: Option<Result<(), String>>,
+    write_result: Option<Result<(), String>>,
 }
 
 /// The checks that run against the temporary etcd.
-struct Trial<'a> {
+struct EtcdChecks<'a> {
     args: &'a DrillArgs,
-    calls: &'a Calls,
-    client: &'a str,
+    calls: &'a CallRunner,
+    client_url: &'a str,
     probes: &'a [Probe],
 }
 
-impl Trial<'_> {
-    fn ask(&self, mut etcd: Etcd, want: &HashKv) -> Result<Seen, Failure> {
-        let Self { args, calls, client, probes } = self;
+impl EtcdChecks<'_> {
+    fn run(&self, mut etcd: EtcdProcess, want: &HashKv) -> Result<DrillResults, Failure> {
+        let Self { args, calls, client_url: client, probes } = self;
         let starting = Instant::now();
         let (endpoints, user) = (Some((*client).to_owned()), args.user.clone());
         let client = connect(&ConnectArgs { endpoints, user, ..ConnectArgs::default() })?.client;
@@ -192,9 +201,11 @@ impl Trial<'_> {
             match calls.wait(client.linearizable_revision()) {
                 Ok(_) => break,
                 Err(failure) if failure.code == Code::Interrupted => return Err(failure),
-                Err(failure) => etcd.check(&failure, starting.elapsed() >= args.start_timeout)?,
+                Err(failure) => {
+                    etcd.check_startup(&failure, starting.elapsed() >= args.start_timeout)?
+                }
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let took = starting.elapsed();
         let member = client.members().first().ok_or_else(|| {
@@ -219,73 +230,81 @@ impl Trial<'_> {
             }
             answer => Some(answer.map(drop).map_err(|error| error.to_string())),
         };
-        Ok(Seen { is_same, found, took, witness: None, booted: true, write })
+        Ok(DrillResults {
+            hash_matches: is_same,
+            probe_counts: found,
+            duration: took,
+            witness: None,
+            has_started_etcd: true,
+            write_result: write,
+        })
     }
 }
 
-fn judge(
-    within: Option<Duration>,
+fn ensure_passed(
+    max_duration: Option<Duration>,
     probes: &[Probe],
-    seen: &Seen,
+    results: &DrillResults,
     all: Duration,
 ) -> Result<(), Failure> {
-    if !seen.is_same {
-        let what = "HashKV mismatch: the restored data differs from the backup".to_owned();
-        return Err(Failure::new(Code::BadData, what).remedy(
+    if !results.hash_matches {
+        let message = "HashKV mismatch: the restored data differs from the backup".to_owned();
+        return Err(Failure::new(Code::BadData, message).remedy(
             "run rekindle archive verify --level proven to find the cause, and keep your other \
              backups",
         ));
     }
-    if let Some(Err(error)) = &seen.write {
-        let what = format!("the restored etcd rejects writes: {error}");
-        return Err(Failure::new(Code::BadData, what)
+    if let Some(Err(error)) = &results.write_result {
+        let message = format!("the restored etcd rejects writes: {error}");
+        return Err(Failure::new(Code::BadData, message)
             .remedy("run rekindle status on the backup to see its alarms and its size"));
     }
-    let missing = probes.iter().zip(&seen.found).find(|(probe, found)| **found < probe.least);
+    let missing =
+        probes.iter().zip(&results.probe_counts).find(|(probe, found)| **found < probe.min_count);
     if let Some((probe, found)) = missing {
-        let (prefix, least) = (&probe.prefix, probe.least);
-        let what = format!(
+        let (prefix, least) = (&probe.prefix, probe.min_count);
+        let message = format!(
             "probe failed: found {found} keys with prefix {prefix}, expected at least {least}"
         );
-        return Err(Failure::new(Code::BadData, what).remedy(
+        return Err(Failure::new(Code::BadData, message).remedy(
             "check that the cluster has these keys, and inspect the backup with rekindle status",
         ));
     }
-    match within.filter(|within| all > *within) {
+    match max_duration.filter(|max_duration| all > *max_duration) {
         None => Ok(()),
-        Some(within) => {
-            let (all, within) = (all.as_secs_f64(), within.as_secs_f64());
-            let what = format!(
-                "the drill took {all:.1} s, which exceeds the maximum duration of {within:.1} s"
+        Some(max_duration) => {
+            let (all, max_duration) = (all.as_secs_f64(), max_duration.as_secs_f64());
+            let message = format!(
+                "the drill took {all:.1} s, which exceeds the maximum duration of {max_duration:.1} s"
             );
-            Err(Failure::new(Code::Failed, what)
+            Err(Failure::new(Code::Failed, message)
                 .remedy("check the speed of the disk and of the connection to the storage backend"))
         }
     }
 }
 
 /// The effective drill settings. Flags override the configuration.
-struct Terms {
-    program: Option<PathBuf>,
+struct DrillSettings {
+    etcd_binary: Option<PathBuf>,
     probes: Vec<Probe>,
-    within: Option<Duration>,
+    max_duration: Option<Duration>,
 }
 
-impl Terms {
+impl DrillSettings {
     fn new(args: &DrillArgs, drill: Option<&Drill>) -> Self {
         let configured = drill.into_iter().flat_map(|drill| &drill.probes);
         let configured = configured.filter_map(|text| Probe::parse(text).ok()).collect();
         let etcd = args.etcd.clone().or_else(|| drill?.etcd.clone());
         Self {
-            program: etcd,
+            etcd_binary: etcd,
             probes: if args.probes.is_empty() { configured } else { args.probes.clone() },
-            within: args.within.or_else(|| Some(drill?.within.as_ref()?.0)),
+            max_duration: args.within.or_else(|| Some(drill?.within.as_ref()?.0)),
         }
     }
 }
 
 /// The configured drill settings for the archive that `source` names, if any.
-fn configured(source: &Path) -> Option<&'static Drill> {
+fn configured_drill(source: &Path) -> Option<&'static Drill> {
     let text = source.to_str()?;
     let cluster = crate::configured::cluster()?;
     let place = text.rsplit_once('@').map_or(text, |(place, _)| place);
@@ -298,10 +317,10 @@ pub(crate) fn find_etcd(named: Option<&Path>, probes: bool) -> Result<Option<Pat
     if let Some(named) = named {
         return find_program(named).map(Some);
     }
-    let found = in_path(Path::new("etcd"));
+    let found = find_in_path(Path::new("etcd"));
     if found.is_none() && probes {
-        let what = "etcd was not found in PATH, and probes require a running etcd".to_owned();
-        return Err(Failure::usage(what).remedy(
+        let message = "etcd was not found in PATH, and probes require a running etcd".to_owned();
+        return Err(Failure::usage(message).remedy(
             "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
              version, or remove the probes",
         ));
@@ -309,26 +328,26 @@ pub(crate) fn find_etcd(named: Option<&Path>, probes: bool) -> Result<Option<Pat
     Ok(found)
 }
 
-fn is_program(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     let found = path.metadata();
     found.is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
 }
 
-pub(crate) fn in_path(name: &Path) -> Option<PathBuf> {
+pub(crate) fn find_in_path(name: &Path) -> Option<PathBuf> {
     let folders = std::env::var_os("PATH")?;
-    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| is_program(path))
+    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| is_executable(path))
 }
 
 fn find_program(named: &Path) -> Result<PathBuf, Failure> {
     let is_path = named.components().count() > 1 || named.is_absolute();
     let found = match is_path {
-        true => Some(named.to_owned()).filter(|path| is_program(path)),
-        false => in_path(named),
+        true => Some(named.to_owned()).filter(|path| is_executable(path)),
+        false => find_in_path(named),
     };
     found.ok_or_else(|| {
-        let within = if is_path { "" } else { " in PATH" };
-        let what = format!("executable {} not found{within}", named.display());
-        Failure::usage(what).remedy(
+        let max_duration = if is_path { "" } else { " in PATH" };
+        let message = format!("executable {} not found{max_duration}", named.display());
+        Failure::usage(message).remedy(
             "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
              version",
         )
@@ -336,51 +355,52 @@ fn find_program(named: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// The outcome and timings of a drill.
-struct Report<'a> {
+struct DrillReport<'a> {
     source: &'a Source,
-    want: HashKv,
-    restored: Duration,
-    seen: Seen,
-    all: Duration,
+    expected_hash: HashKv,
+    restore_duration: Duration,
+    results: DrillResults,
+    total_duration: Duration,
 }
 
-impl Report<'_> {
+impl DrillReport<'_> {
     fn output(&self, probes: &[Probe]) -> Output {
-        let (seen, revision) = (&self.seen, self.want.revision.get());
-        let verdict = if seen.is_same { "OK" } else { "CONTRADICTS" };
+        let (results, revision) = (&self.results, self.expected_hash.revision.get());
+        let verdict = if results.hash_matches { "OK" } else { "CONTRADICTS" };
         let mut out = Output { simple: format!("{verdict}, {revision}"), ..Output::default() };
         out.add("verdict", "Verdict", verdict);
-        out.add("level", "Level", seen.level());
-        out.add("booted", "Booted", seen.booted);
+        out.add("level", "Level", results.level());
+        out.add("booted", "Booted", results.has_started_etcd);
         out.add("source", "Source", self.source.path.display().to_string());
         out.add("revision", "Revision", revision);
-        out.add("hash", "Hash", self.want.hash);
-        if !seen.booted {
-            let witness = seen.witness.as_ref().map(|entry| entry.facts.last.get());
+        out.add("hash", "Hash", self.expected_hash.hash);
+        if !results.has_started_etcd {
+            let witness = results.witness.as_ref().map(|entry| entry.facts.last.get());
             out.add("witnessRevision", "Witness revision", witness);
         }
         let seconds = |time: Duration| (time.as_secs_f64() * 1000.0).round() / 1000.0;
-        out.add("restoreSeconds", "Restore seconds", seconds(self.restored));
-        match seen.booted {
-            true => out.add("startSeconds", "Start seconds", seconds(seen.took)),
-            false => out.add("checkSeconds", "Check seconds", seconds(seen.took)),
+        out.add("restoreSeconds", "Restore seconds", seconds(self.restore_duration));
+        match results.has_started_etcd {
+            true => out.add("startSeconds", "Start seconds", seconds(results.duration)),
+            false => out.add("checkSeconds", "Check seconds", seconds(results.duration)),
         }
-        out.add("seconds", "Seconds", seconds(self.all));
+        out.add("seconds", "Seconds", seconds(self.total_duration));
         let told: Vec<_> = probes
             .iter()
-            .zip(&seen.found)
-            .map(|(probe, found)| json!({ "prefix": probe.prefix, "least": probe.least, "keys": found }))
+            .zip(&results.probe_counts)
+            .map(|(probe, found)| json!({ "prefix": probe.prefix, "least": probe.min_count, "keys": found }))
             .collect();
-        out.json.insert("writable".to_owned(), seen.write.as_ref().map(Result::is_ok).into());
+        out.json
+            .insert("writable".to_owned(), results.write_result.as_ref().map(Result::is_ok).into());
         out.json.insert("probes".to_owned(), told.into());
-        out.text = output::lines(&self.rows(probes, verdict));
+        out.text = output::key_value_lines(&self.rows(probes, verdict));
         out
     }
 
     fn rows(&self, probes: &[Probe], verdict: &str) -> Vec<(&'static str, String)> {
-        let (seen, hash) = (&self.seen, self.want.hash);
-        let revision = grouped(self.want.revision.get());
-        let (said, until) = match seen.booted {
+        let (results, hash) = (&self.results, self.expected_hash.hash);
+        let revision = group_digits(self.expected_hash.revision.get());
+        let (etcd_log, until) = match results.has_started_etcd {
             true => (
                 format!(
                     "{verdict}: etcd started; expected and actual HashKV were compared (backup: \
@@ -391,53 +411,53 @@ impl Report<'_> {
             false => (
                 format!(
                     "{verdict}: the restored files are valid; expected and actual HashKV were \
-                         compared (backup: {hash} at revision {revision}); {NOT_BOOTED}"
+                         compared (backup: {hash} at revision {revision}); {NOT_STARTED_NOTE}"
                 ),
                 "to check the restored files",
             ),
         };
         let took = format!(
             "{:.1} s in total ({:.1} s to restore, {:.1} s {until})",
-            self.all.as_secs_f64(),
-            self.restored.as_secs_f64(),
-            seen.took.as_secs_f64()
+            self.total_duration.as_secs_f64(),
+            self.restore_duration.as_secs_f64(),
+            results.duration.as_secs_f64()
         );
-        let mut rows = vec![("verdict", said)];
-        if let Kind::Base(base) = &self.source.kind {
-            let point = format!("revision {} ({})", base.revision(), shown(base.time()));
+        let mut rows = vec![("verdict", etcd_log)];
+        if let SourceKind::Base(base) = &self.source.kind {
+            let point = format!("revision {} ({})", base.revision(), format_time(base.time()));
             rows.push(("restore point", point));
         }
-        if !seen.booted {
-            rows.push(("member hash", seen.witnessed()));
+        if !results.has_started_etcd {
+            rows.push(("member hash", results.describe_witness()));
         }
-        if let Some(write) = &seen.write {
+        if let Some(write) = &results.write_result {
             rows.push((
                 "test write",
                 if write.is_ok() { "accepted" } else { "rejected" }.to_owned(),
             ));
         }
         rows.push(("duration", took));
-        for (probe, found) in probes.iter().zip(&seen.found) {
-            rows.push(("probe", format!("{}: {} keys", probe.prefix, grouped(found))));
+        for (probe, found) in probes.iter().zip(&results.probe_counts) {
+            rows.push(("probe", format!("{}: {} keys", probe.prefix, group_digits(found))));
         }
         rows
     }
 }
 
-impl Seen {
+impl DrillResults {
     /// The verification level that this drill established for the restore point.
     fn level(&self) -> &'static str {
-        match (self.booted, &self.witness) {
+        match (self.has_started_etcd, &self.witness) {
             (true, _) => "drilled",
             (false, Some(_)) => "proven",
             (false, None) => "read",
         }
     }
 
-    fn witnessed(&self) -> String {
+    fn describe_witness(&self) -> String {
         match &self.witness {
             Some(entry) => {
-                let (member, revision) = (entry.facts.member, grouped(entry.facts.last.get()));
+                let (member, revision) = (entry.facts.member, group_digits(entry.facts.last.get()));
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
             None => {
@@ -451,17 +471,17 @@ impl Seen {
 /// Resolves `latest` in an archive with several clusters. If the choice is ambiguous, picks the
 /// cluster with the most recent backup: a drill overwrites nothing, and a scheduled drill cannot
 /// prompt.
-fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
+fn resolve_latest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let source = parse_source(&path.display().to_string(), &args.store)?;
-    let Some((archive, Point::Latest)) = source else { return Ok(path) };
+    let Some((archive, PointSpec::Latest)) = source else { return Ok(path) };
     let bases = archive.list()?.bases;
-    let of_last = bases.iter().map(|base| &base.header.facts).max_by_key(|facts| facts.state);
+    let of_last = bases.iter().map(|base| &base.header.facts).max_by_key(|facts| facts.state_at);
     let Some(last) =
         of_last.filter(|last| bases.iter().any(|base| base.header.facts.cluster != last.cluster))
     else {
         return Ok(path);
     };
-    let cluster = match Point::Latest.base(&archive) {
+    let cluster = match PointSpec::Latest.find_base(&archive) {
         Ok(base) => base.header.facts.cluster,
         Err(failure) if failure.code == Code::Refused => {
             eprintln!("testing cluster {}, which has the most recent backup", last.cluster);
@@ -469,12 +489,12 @@ fn newest(path: PathBuf, args: &DrillArgs) -> Result<PathBuf, Failure> {
         }
         Err(failure) => return Err(failure),
     };
-    Ok(PathBuf::from(format!("{}@{cluster}:latest", archive.store().place())))
+    Ok(PathBuf::from(format!("{}@{cluster}:latest", archive.store().location())))
 }
 
 /// Picks a random base backup other than the newest, and a random revision in the change log after
 /// it. Uses the newest base backup if it is the only one.
-fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
+fn pick_random_point(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
     let text = path.display().to_string();
     let Some((archive, _)) = parse_source(&text, &args.store)? else {
         return Err(Failure::usage(format!(
@@ -502,11 +522,11 @@ fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
         ));
     };
     let facts = &base.header.facts;
-    let last = archive.following(base)?.last();
+    let last = archive.log_after(base)?.last();
     let span = last.get().abs_diff(facts.last.get()).saturating_add(1);
-    let behind = number(second) % span;
-    let place = archive.store().place();
-    Ok(match facts.last.later(behind).filter(|_| behind > 0) {
+    let offset = number(second) % span;
+    let place = archive.store().location();
+    Ok(match facts.last.later(offset).filter(|_| offset > 0) {
         Some(revision) => PathBuf::from(format!("{place}@{}:{revision}", facts.timeline)),
         None => {
             let name = base.name.rsplit('/').next().unwrap_or_default();
@@ -516,7 +536,7 @@ fn by_chance(path: &Path, args: &DrillArgs) -> Result<PathBuf, Failure> {
 }
 
 /// A loopback port that is currently free.
-fn port() -> Result<u16, Failure> {
+fn free_port() -> Result<u16, Failure> {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     port.map(|address| address.port()).map_err(|error| {
         Failure::new(
@@ -527,12 +547,12 @@ fn port() -> Result<u16, Failure> {
 }
 
 /// The drill's locked working directory, which is removed on drop.
-struct Site {
+struct DrillDirectory {
     directory: PathBuf,
     _lock: File,
 }
 
-impl Site {
+impl DrillDirectory {
     /// Locks and creates the directory, removing anything that an interrupted drill left.
     fn new(spool: &Spool) -> Result<Self, Failure> {
         let directory = spool.file.clone();
@@ -543,8 +563,8 @@ impl Site {
         let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
         let lock = lock.map_err(|error| Failure::io("opening", &path, &error))?;
         if lock.try_lock().is_err() {
-            let what = format!("another drill is already running in {}", parent.display());
-            return Err(Failure::new(Code::Transient, what));
+            let message = format!("another drill is already running in {}", parent.display());
+            return Err(Failure::new(Code::Transient, message));
         }
         let this = Self { directory, _lock: lock };
         this.clear().map_err(|error| Failure::io("removing", &this.directory, &error))?;
@@ -564,13 +584,19 @@ impl Site {
         self.directory.join("data")
     }
 
-    fn start(&self, program: &Path, client: &str, peer: &str, quota: i64) -> Result<Etcd, Failure> {
-        let said = self.directory.join("etcd.log");
+    fn start_etcd(
+        &self,
+        program: &Path,
+        client: &str,
+        peer: &str,
+        quota: i64,
+    ) -> Result<EtcdProcess, Failure> {
+        let etcd_log = self.directory.join("etcd.log");
         let mut options = OpenOptions::new();
-        let log = options.read(true).write(true).create(true).truncate(true).open(&said);
-        let log = log.map_err(|error| Failure::io("opening", &said, &error))?;
-        let output = log.try_clone().map_err(|error| Failure::io("opening", &said, &error))?;
-        let mut command = end_with_parent(program);
+        let log = options.read(true).write(true).create(true).truncate(true).open(&etcd_log);
+        let log = log.map_err(|error| Failure::io("opening", &etcd_log, &error))?;
+        let output = log.try_clone().map_err(|error| Failure::io("opening", &etcd_log, &error))?;
+        let mut command = command_tied_to_parent(program);
         command.args(["--name", "drill", "--data-dir"]).arg(self.data_dir());
         command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
@@ -581,52 +607,52 @@ impl Site {
             Failure::io("starting", program, &error)
                 .remedy("set --etcd to an etcd binary of the cluster's version")
         })?;
-        Ok(Etcd { child, log })
+        Ok(EtcdProcess { child, log })
     }
 }
 
-impl Drop for Site {
+impl Drop for DrillDirectory {
     fn drop(&mut self) {
         let _ = self.clear();
     }
 }
 
 /// The temporary etcd process, which is killed on drop.
-struct Etcd {
+struct EtcdProcess {
     child: Child,
     log: File,
 }
 
-impl Etcd {
+impl EtcdProcess {
     /// Handles a failed readiness poll. Fails with the end of etcd's log if etcd has exited or
     /// `is_late` is set; otherwise the caller polls again.
-    fn check(&mut self, failure: &Failure, is_late: bool) -> Result<(), Failure> {
+    fn check_startup(&mut self, failure: &Failure, is_late: bool) -> Result<(), Failure> {
         let ended = self.child.try_wait().ok().flatten();
-        let what = match ended {
+        let message = match ended {
             Some(status) => format!("etcd exited after starting on the restored data ({status})"),
             None if is_late => {
-                format!("etcd did not become ready on the restored data: {}", failure.what)
+                format!("etcd did not become ready on the restored data: {}", failure.message)
             }
             None => return Ok(()),
         };
         let end = self.log.seek(SeekFrom::End(0)).unwrap_or(0);
-        let mut said = Vec::new();
-        let _ = self.log.seek(SeekFrom::Start(end.saturating_sub(SAID_BYTES)));
-        let _ = self.log.read_to_end(&mut said);
-        let said = String::from_utf8_lossy(&said);
-        let last: Vec<_> = said.lines().rev().take(3).collect();
-        let what = format!(
-            "{what}. Last lines of etcd's log: {}",
+        let mut etcd_log = Vec::new();
+        let _ = self.log.seek(SeekFrom::Start(end.saturating_sub(LOG_TAIL_BYTES)));
+        let _ = self.log.read_to_end(&mut etcd_log);
+        let etcd_log = String::from_utf8_lossy(&etcd_log);
+        let last: Vec<_> = etcd_log.lines().rev().take(3).collect();
+        let message = format!(
+            "{message}. Last lines of etcd's log: {}",
             last.into_iter().rev().collect::<Vec<_>>().join(" ")
         );
-        Err(Failure::new(Code::BadData, what).remedy(
+        Err(Failure::new(Code::BadData, message).remedy(
             "check that --etcd matches the cluster's version. If it does, this restore point is \
              unusable: keep your other backups, and run rekindle archive verify --level proven",
         ))
     }
 }
 
-impl Drop for Etcd {
+impl Drop for EtcdProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

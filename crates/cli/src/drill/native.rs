@@ -2,31 +2,34 @@
 //! HashKV, and a recorded member hash.
 
 use crate::failure::{Code, Failure};
-use crate::restore::History;
-use crate::source::{Kind, Source};
+use crate::restore::CompactedSource;
+use crate::source::{Source, SourceKind};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction, Version};
 use std::path::Path;
 
 /// The result of checking the restored files.
-pub(super) struct Seen {
+pub(super) struct OfflineResults {
     pub hash: HashKv,
     /// The recorded member hash that matched; `None` if none applies to the restored data.
     pub witness: Option<WitnessEntry>,
 }
 
 /// Checks the database and WAL in `data_dir`, and computes the HashKV.
-pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failure> {
+pub(super) fn check_data_dir(
+    history: &CompactedSource<'_>,
+    data_dir: &Path,
+) -> Result<OfflineResults, Failure> {
     let source = history.source;
-    let restored = Source::open(data_dir, None)?.reading_ahead();
-    status::check_sound(&restored)?;
-    check_log(&restored)?;
+    let restored = Source::open(data_dir, None)?.with_read_ahead();
+    status::ensure_intact(&restored)?;
+    check_wal(&restored)?;
     let hash = restored.hash_kv(&history.hash_request())?;
     let witness = match &source.kind {
         // Member hashes include keys that were erased later, so compare only if nothing was erased.
-        Kind::Base(base)
-            if base.base.erased == 0 && !base.tail.as_ref().is_some_and(|it| it.erased) =>
+        SourceKind::Base(base)
+            if base.base.erased == 0 && !base.tail.as_ref().is_some_and(|it| it.has_erased) =>
         {
             let timeline = base.entry.header.facts.timeline;
             let mut witnesses = base.archive.witnesses()?;
@@ -40,51 +43,55 @@ pub(super) fn look(history: &History<'_>, data_dir: &Path) -> Result<Seen, Failu
             let compare = |entry: WitnessEntry| {
                 // A member hash from before the last compaction needs the history in the archive.
                 let has_history = entry.facts.compact >= hash.compact_revision;
-                hear(if has_history { &restored } else { source }, &base.archive, entry)
+                compare_with_witness(
+                    if has_history { &restored } else { source },
+                    &base.archive,
+                    entry,
+                )
             };
             newest.map(compare).transpose()?.flatten()
         }
         _ => None,
     };
-    Ok(Seen { hash, witness })
+    Ok(OfflineResults { hash, witness })
 }
 
 /// Checks the restored WAL, which etcd would read first at startup.
-fn check_log(restored: &Source) -> Result<(), Failure> {
-    let Kind::DataDir(log) = &restored.kind else { return Ok(()) };
-    let what = match &log.damage {
+fn check_wal(restored: &Source) -> Result<(), Failure> {
+    let SourceKind::DataDir(log) = &restored.kind else { return Ok(()) };
+    let message = match &log.damage {
         Some(damage) => format!("the restored WAL is corrupt: {damage}"),
         None if log.segments == 0 => "the restored data directory has no WAL".to_owned(),
         None => return Ok(()),
     };
-    Err(Failure::new(Code::BadData, what).at(&restored.path))
+    Err(Failure::new(Code::BadData, message).with_path(&restored.path))
 }
 
 /// Compares the restored data with a recorded member hash at that hash's revision. Returns `None`
 /// if the recorded hash is unreadable, which `archive verify` reports.
-fn hear(
+fn compare_with_witness(
     restored: &Source,
     archive: &Archive,
     entry: WitnessEntry,
 ) -> Result<Option<WitnessEntry>, Failure> {
-    let Ok(said) = archive.testimony(&entry) else { return Ok(None) };
+    let Ok(recorded) = archive.read_witness(&entry) else { return Ok(None) };
     let facts = &entry.facts;
-    let rule = Version::parse(&facts.etcd);
+    let rule = Version::parse(&facts.etcd_version);
     let request = HashRequest {
         revision: Some(facts.last),
         compact_revision: facts.compact,
         tombstones: rule.map_or_else(Default::default, TombstonesAtCompaction::of),
     };
     let got = restored.hash_kv(&request)?.hash;
-    if got == said.hash {
+    if got == recorded.hash {
         return Ok(Some(entry));
     }
-    let (member, said, revision) = (facts.member, said.hash, facts.last);
-    let what = format!(
-        "HashKV mismatch at revision {revision}: member {member} reported {said}, but the \
+    let (member, recorded, revision) = (facts.member, recorded.hash, facts.last);
+    let message = format!(
+        "HashKV mismatch at revision {revision}: member {member} reported {recorded}, but the \
          restored data has {got}"
     );
-    Err(Failure::new(Code::BadData, what).remedy(
+    Err(Failure::new(Code::BadData, message).remedy(
         "run rekindle archive verify --level proven to find the cause, and keep your other backups",
     ))
 }

@@ -1,10 +1,10 @@
 //! `member list` and `alarm list`.
 
-use super::report::{QueryArgs, Report, without_defaults};
-use crate::args::ENVIRONMENT;
+use super::report::{EtcdctlReport, QueryArgs, without_defaults};
+use crate::args::ENVIRONMENT_HELP;
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
-use crate::terminal::{Calls, stop_flag};
+use crate::terminal::{CallRunner, stop_flag};
 use clap::{Subcommand, ValueEnum};
 use rekindle_client::{AlarmKind, MemberList, Role};
 use serde_json::json;
@@ -12,7 +12,7 @@ use serde_json::json;
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members of the cluster.
-    #[command(after_help = ENVIRONMENT)]
+    #[command(after_help = ENVIRONMENT_HELP)]
     List {
         /// Read consistency.
         #[arg(long, value_enum, default_value_t = Consistency::L)]
@@ -34,13 +34,13 @@ pub(crate) enum Consistency {
 #[derive(Debug, Subcommand)]
 pub(crate) enum AlarmCommand {
     /// List the active alarms of the cluster (NOSPACE, CORRUPT).
-    #[command(after_help = ENVIRONMENT)]
+    #[command(after_help = ENVIRONMENT_HELP)]
     List(Box<QueryArgs>),
 }
 
 pub(crate) fn member(command: &MemberCommand) -> Result<(), Failure> {
     let MemberCommand::List { consistency, query } = command;
-    let calls = Calls::new(stop_flag()?)?;
+    let calls = CallRunner::new(stop_flag()?)?;
     let client = connect(&query.connect)?.client;
     if *consistency == Consistency::S {
         return print_members(query, &calls.wait(client.known_members())?);
@@ -59,8 +59,8 @@ pub(crate) fn member(command: &MemberCommand) -> Result<(), Failure> {
 
 fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
     let columns = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-    let mut report = Report::new(args, columns);
-    let (header, mut members) = (report.header(list.header), Vec::new());
+    let mut report = EtcdctlReport::new(args, columns);
+    let (header, mut members) = (report.add_header(list.header), Vec::new());
     for member in &list.members {
         let is_learner = member.role == Role::Learner;
         report.rows.push(vec![
@@ -71,17 +71,17 @@ fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
             member.client_urls.join(","),
             is_learner.to_string(),
         ]);
-        report.id_field("ID", member.id);
-        report.quoted_field("Name", &member.name);
+        report.add_id_field("ID", member.id);
+        report.add_quoted_field("Name", &member.name);
         for (name, urls) in [("PeerURL", &member.peer_urls), ("ClientURL", &member.client_urls)] {
             for url in urls {
-                report.quoted_field(name, url);
+                report.add_quoted_field(name, url);
             }
         }
-        report.field("IsLearner", is_learner);
+        report.add_field("IsLearner", is_learner);
         report.end_fields();
         members.push(without_defaults(json!({
-            "ID": report.id(member.id), "name": member.name, "peerURLs": member.peer_urls,
+            "ID": report.id_json(member.id), "name": member.name, "peerURLs": member.peer_urls,
             "clientURLs": member.client_urls, "isLearner": is_learner,
         })));
     }
@@ -89,11 +89,11 @@ fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
 }
 
 pub(crate) fn alarm(AlarmCommand::List(args): &AlarmCommand) -> Result<(), Failure> {
-    let calls = Calls::new(stop_flag()?)?;
+    let calls = CallRunner::new(stop_flag()?)?;
     let client = connect(&args.connect)?.client;
     let (header, active) = calls.wait(client.alarm_list())?;
-    let mut report = Report::new(args, &["MEMBER ID", "ALARM"]);
-    let (header, mut alarms, mut lines) = (report.header(header), Vec::new(), Vec::new());
+    let mut report = EtcdctlReport::new(args, &["MEMBER ID", "ALARM"]);
+    let (header, mut alarms, mut lines) = (report.add_header(header), Vec::new(), Vec::new());
     for alarm in active {
         let name = match alarm.kind {
             AlarmKind::NoSpace => "NOSPACE".to_owned(),
@@ -101,11 +101,12 @@ pub(crate) fn alarm(AlarmCommand::List(args): &AlarmCommand) -> Result<(), Failu
             other => other.number().to_string(),
         };
         lines.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
-        report.id_field("MemberID", alarm.member_id);
-        report.field("AlarmType", &name);
+        report.add_id_field("MemberID", alarm.member_id);
+        report.add_field("AlarmType", &name);
         report.end_fields();
-        alarms
-            .push(json!({ "memberID": report.id(alarm.member_id), "alarm": alarm.kind.number() }));
+        alarms.push(
+            json!({ "memberID": report.id_json(alarm.member_id), "alarm": alarm.kind.number() }),
+        );
         report.rows.push(vec![format!("{:x}", alarm.member_id), name]);
     }
     report.simple = Some(lines);

@@ -1,11 +1,11 @@
 //! `defrag`: defragments the given endpoints, whatever their free space.
 
-use super::targets::{query_all, targets};
-use crate::args::{ConnectArgs, ENVIRONMENT};
+use super::targets::{query_all, resolve_targets};
+use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
 use crate::connect::explain;
 use crate::failure::{Code, Failure};
 use crate::output::print;
-use crate::terminal::{Calls, stop_flag};
+use crate::terminal::{CallRunner, stop_flag};
 use clap::Args as ClapArgs;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use std::time::Instant;
 /// the leader last. Nothing starts unless every endpoint answers, and the first failure stops the
 /// run. `rekindle defragment` selects the members that need it and waits for each to catch up.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = ENVIRONMENT)]
+#[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct DefragArgs {
     /// Print the plan and change nothing.
     #[arg(long)]
@@ -36,12 +36,12 @@ pub(crate) fn defrag(args: &DefragArgs) -> Result<(), Failure> {
         return Err(Failure::usage("rekindle defrag works only on running members")
             .remedy("run etcdutl defrag --data-dir DIR to defragment a stopped member"));
     }
-    let calls = Calls::new(stop_flag()?)?;
-    let targets = targets(&args.connect, &calls)?;
+    let calls = CallRunner::new(stop_flag()?)?;
+    let targets = resolve_targets(&args.connect, &calls)?;
     let statuses = query_all(&calls, &targets, async |member| member.status().await)?;
     let mut plan = Vec::new();
     for (target, status) in targets.iter().zip(statuses) {
-        let status = status.map_err(|error| explain(error).and("no member was defragmented"))?;
+        let status = status.map_err(|error| explain(error).append("no member was defragmented"))?;
         let id = (status.header.cluster_id, status.header.member_id);
         if plan.iter().all(|(_, planned, _)| *planned != id) {
             plan.push((status.leader == status.header.member_id, id, target));
@@ -56,7 +56,7 @@ pub(crate) fn defrag(args: &DefragArgs) -> Result<(), Failure> {
         let began = Instant::now();
         calls.wait(target.member.defragment()).map_err(|mut failure| {
             if failure.code == Code::Interrupted {
-                failure.what = format!("interrupted; {} continues to defragment", target.name);
+                failure.message = format!("interrupted; {} continues to defragment", target.name);
             }
             failure
         })?;

@@ -28,7 +28,7 @@ impl QueryArgs {
 }
 
 /// A result under construction.
-pub(super) struct Report {
+pub(super) struct EtcdctlReport {
     hex: bool,
     columns: &'static [&'static str],
     pub rows: Vec<Vec<String>>,
@@ -37,26 +37,26 @@ pub(super) struct Report {
     fields: String,
 }
 
-impl Report {
+impl EtcdctlReport {
     pub(super) fn new(args: &QueryArgs, columns: &'static [&'static str]) -> Self {
         Self { hex: args.hex, columns, rows: Vec::new(), simple: None, fields: String::new() }
     }
 
     /// A member or cluster ID as a JSON value.
-    pub(super) fn id(&self, id: u64) -> Value {
+    pub(super) fn id_json(&self, id: u64) -> Value {
         if self.hex { format!("{id:x}").into() } else { id.into() }
     }
 
-    pub(super) fn field(&mut self, name: &str, value: impl Display) {
+    pub(super) fn add_field(&mut self, name: &str, value: impl Display) {
         let _ = writeln!(self.fields, "\"{name}\" : {value}");
     }
 
-    pub(super) fn quoted_field(&mut self, name: &str, text: &str) {
-        self.field(name, Value::from(text));
+    pub(super) fn add_quoted_field(&mut self, name: &str, text: &str) {
+        self.add_field(name, Value::from(text));
     }
 
-    pub(super) fn id_field(&mut self, name: &str, id: u64) {
-        self.field(name, if self.hex { format!("{id:x}") } else { id.to_string() });
+    pub(super) fn add_id_field(&mut self, name: &str, id: u64) {
+        self.add_field(name, if self.hex { format!("{id:x}") } else { id.to_string() });
     }
 
     /// Ends the fields of one member or endpoint.
@@ -65,21 +65,22 @@ impl Report {
     }
 
     /// Adds a response header to the fields, and returns its JSON.
-    pub(super) fn header(&mut self, header: Header) -> Value {
-        self.id_field("ClusterID", header.cluster_id);
-        self.id_field("MemberID", header.member_id);
+    pub(super) fn add_header(&mut self, header: Header) -> Value {
+        self.add_id_field("ClusterID", header.cluster_id);
+        self.add_id_field("MemberID", header.member_id);
         if header.revision != 0 {
-            self.field("Revision", header.revision);
+            self.add_field("Revision", header.revision);
         }
-        self.field("RaftTerm", header.raft_term);
+        self.add_field("RaftTerm", header.raft_term);
         without_defaults(json!({
-            "cluster_id": self.id(header.cluster_id), "member_id": self.id(header.member_id),
+            "cluster_id": self.id_json(header.cluster_id), "member_id": self.id_json(header.member_id),
             "revision": header.revision, "raft_term": header.raft_term,
         }))
     }
 
     pub(super) fn print(self, format: Format, json: &Value) -> Result<(), Failure> {
-        let escape_row = |row: &Vec<String>| row.iter().map(|cell| escaped(cell)).collect();
+        let escape_row =
+            |row: &Vec<String>| row.iter().map(|cell| escape_control_chars(cell)).collect();
         let rows: Vec<Vec<String>> = self.rows.iter().map(escape_row).collect();
         output::print(&match format {
             Format::Json => format!("{json}\n"),
@@ -87,7 +88,11 @@ impl Report {
             Format::Table => output::table(self.columns, &rows),
             Format::Simple => {
                 let joined = || rows.iter().map(|row| row.join(", ")).collect();
-                self.simple.unwrap_or_else(joined).iter().map(|line| escaped(line) + "\n").collect()
+                self.simple
+                    .unwrap_or_else(joined)
+                    .iter()
+                    .map(|line| escape_control_chars(line) + "\n")
+                    .collect()
             }
         })
     }
@@ -103,7 +108,7 @@ pub(super) fn without_defaults(mut object: Value) -> Value {
 }
 
 /// Escapes control characters, so that text from a server cannot control the terminal.
-fn escaped(text: &str) -> String {
+fn escape_control_chars(text: &str) -> String {
     let escape = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.into() };
     text.chars().map(escape).collect()
 }

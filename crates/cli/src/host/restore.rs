@@ -1,16 +1,18 @@
 //! `rekindle restore-files`: lists, compares and restores a host's saved files.
 
-use super::{parse_host, this_host};
-use crate::archive::{ReadKeys, open, shown, unlock};
+use super::{local_hostname, parse_host};
+use crate::archive::{ReadKeyArgs, format_time, open_archive, unlock};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::time;
 use clap::Args as ClapArgs;
-use rekindle_agent::files::{Put, PutFault, Putting, certificates, differences, put};
-use rekindle_archive::format::files::{FileEntry, FileKind, Files};
+use rekindle_agent::files::{
+    FileRestoreError, FileRestoreOptions, RestoredFiles, certificates, differences, restore_files,
+};
+use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, FilesEntry};
+use rekindle_archive::{Archive, HostFilesEntry};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -48,14 +50,14 @@ pub(crate) struct RestoreFilesArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
-    let archive = open(&args.archive, &args.store.clone().read_only())?;
-    let (found, unreadable) = archive.files()?;
+    let archive = open_archive(&args.archive, &args.store.clone().read_only())?;
+    let (found, unreadable) = archive.list_host_files()?;
     for name in &unreadable {
         eprintln!(
             "warning: archive object {name} is corrupt; run rekindle archive verify for \
@@ -63,10 +65,10 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
         );
     }
     let Some(host) = &args.host else {
-        hosts(&found).print(args.output.format())?;
-        return damaged(&unreadable);
+        hosts_output(&found).print(args.output.format())?;
+        return ensure_all_readable(&unreadable);
     };
-    let entry = choose(&found, host, args.at.as_deref())?;
+    let entry = select_backup(&found, host, args.at.as_deref())?;
     // Object names sort by time. If a newer backup is corrupt, do not silently use an older one.
     let is_newer = |name: &&String| {
         name.strip_prefix("host/")
@@ -75,23 +77,23 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
             && **name > entry.name
     };
     if args.at.is_none() && unreadable.iter().any(|name| is_newer(&name)) {
-        let what = format!(
+        let message = format!(
             "the newest file backup of host {host} is corrupt; the previous readable backup is \
              from {}",
-            shown(entry.at)
+            format_time(entry.saved_at)
         );
-        return Err(Failure::new(Code::BadData, what).remedy(format!(
+        return Err(Failure::new(Code::BadData, message).remedy(format!(
             "repair the archive from a copy with rekindle archive repair, or use the older backup \
              with --to-time {}",
-            shown(entry.at)
+            format_time(entry.saved_at)
         )));
     }
     let archive: Archive = unlock(archive, &args.keys)?;
-    let files = archive.read_files(entry)?;
+    let files = archive.read_host_files(entry)?;
     let out = match (&args.to, &args.diff) {
-        (Some(to), _) => restored(&files, entry, to, args.replace)?,
-        (None, Some(root)) => compared(&files, entry, root)?,
-        (None, None) if args.list => listed(&files, entry),
+        (Some(to), _) => write_files(&files, entry, to, args.replace)?,
+        (None, Some(root)) => diff_files(&files, entry, root)?,
+        (None, None) if args.list => list_files(&files, entry),
         (None, None) => {
             return Err(Failure::usage("no action was specified for the host's files")
                 .remedy("add --to DIR, --list or --diff"));
@@ -100,7 +102,7 @@ pub(crate) fn run(args: &RestoreFilesArgs) -> Result<(), Failure> {
     out.print(args.output.format())
 }
 
-fn damaged(unreadable: &[String]) -> Result<(), Failure> {
+fn ensure_all_readable(unreadable: &[String]) -> Result<(), Failure> {
     match unreadable.len() {
         0 => Ok(()),
         count => Err(Failure::new(
@@ -112,20 +114,23 @@ fn damaged(unreadable: &[String]) -> Result<(), Failure> {
 }
 
 /// Selects the newest file backup of `host`, or the newest one at or before `at`.
-fn choose<'a>(
-    found: &'a [FilesEntry],
+fn select_backup<'a>(
+    found: &'a [HostFilesEntry],
     host: &str,
     at: Option<&str>,
-) -> Result<&'a FilesEntry, Failure> {
+) -> Result<&'a HostFilesEntry, Failure> {
     let of_host = || found.iter().filter(|entry| entry.host == host);
-    let latest = at.map(moment).transpose()?.unwrap_or(Moment(i64::MAX));
-    if let Some(entry) = of_host().rfind(|entry| entry.at <= latest) {
+    let latest = at.map(parse_moment).transpose()?.unwrap_or(Moment(i64::MAX));
+    if let Some(entry) = of_host().rfind(|entry| entry.saved_at <= latest) {
         return Ok(entry);
     }
-    let (what, remedy) = match of_host().next() {
+    let (message, remedy) = match of_host().next() {
         Some(first) => (
             format!("no file backup of host {host} exists at or before the requested time"),
-            format!("choose a later time; the oldest backup is from {}", shown(first.at)),
+            format!(
+                "choose a later time; the oldest backup is from {}",
+                format_time(first.saved_at)
+            ),
         ),
         None => {
             let mut hosts: Vec<_> = found.iter().map(|entry| &*entry.host).collect();
@@ -136,47 +141,57 @@ fn choose<'a>(
             )
         }
     };
-    Err(Failure::new(Code::NotFound, what).remedy(remedy))
+    Err(Failure::new(Code::NotFound, message).remedy(remedy))
 }
 
-fn moment(text: &str) -> Result<Moment, Failure> {
+fn parse_moment(text: &str) -> Result<Moment, Failure> {
     // A duration of zero is accepted here, unlike in a restore point.
     let text = if time::parse_duration(text).is_ok_and(|age| age.is_zero()) { "now" } else { text };
     Ok(Moment(time::parse_time(text, jiff::Timestamp::now())?.as_millisecond()))
 }
 
-fn hosts(found: &[FilesEntry]) -> Output {
+fn hosts_output(found: &[HostFilesEntry]) -> Output {
     let mut out = Output::default();
-    let told = |it: &FilesEntry| {
+    let to_json = |it: &HostFilesEntry| {
         json!({
-            "host": it.host, "time": shown(it.at), "entries": it.count, "bytes": it.logical_bytes,
+            "host": it.host, "time": format_time(it.saved_at), "entries": it.count, "bytes": it.logical_bytes,
             "file": it.name,
         })
     };
-    out.json.insert("files".to_owned(), found.iter().map(told).collect::<Vec<_>>().into());
-    let row = |it: &FilesEntry| {
-        out.simple += &format!("{}, {}, {}\n", it.host, shown(it.at), it.count);
-        vec![it.host.clone(), shown(it.at), grouped(it.count), output::bytes(it.logical_bytes)]
+    out.json.insert("files".to_owned(), found.iter().map(to_json).collect::<Vec<_>>().into());
+    let row = |it: &HostFilesEntry| {
+        out.simple += &format!("{}, {}, {}\n", it.host, format_time(it.saved_at), it.count);
+        vec![
+            it.host.clone(),
+            format_time(it.saved_at),
+            group_digits(it.count),
+            output::format_bytes(it.logical_bytes),
+        ]
     };
     let rows: Vec<_> = found.iter().map(row).collect();
     out.text = output::table(&["HOST", "TIME", "ENTRIES", "SIZE"], &rows);
-    let this = this_host();
+    let this = local_hostname();
     if !found.iter().any(|it| it.host == this) {
-        out.text += &output::lines(&[("this host", format!("{this} has no files in the archive"))]);
+        out.text += &output::key_value_lines(&[(
+            "this host",
+            format!("{this} has no files in the archive"),
+        )]);
     }
     out
 }
 
 /// Starts the output with the fields common to all actions, and warns about paths that the backup
 /// lacks.
-fn begun(files: &Files, entry: &FilesEntry) -> Output {
-    let mut out =
-        Output { simple: format!("{}, {}", files.host, shown(entry.at)), ..Output::default() };
+fn common_output(files: &HostFilesBackup, entry: &HostFilesEntry) -> Output {
+    let mut out = Output {
+        simple: format!("{}, {}", files.host, format_time(entry.saved_at)),
+        ..Output::default()
+    };
     out.add("host", "Host", files.host.clone());
-    out.add("time", "Time", shown(entry.at));
+    out.add("time", "Time", format_time(entry.saved_at));
     out.add("entries", "Entries", files.entries.len());
-    out.json.insert("leftOut".to_owned(), files.left_out.clone().into());
-    for path in &files.left_out {
+    out.json.insert("leftOut".to_owned(), files.skipped.clone().into());
+    for path in &files.skipped {
         eprintln!(
             "warning: {path} is not in this backup: it was missing or unreadable when the \
                    files were saved"
@@ -185,21 +200,21 @@ fn begun(files: &Files, entry: &FilesEntry) -> Output {
     out
 }
 
-fn kind(entry: &FileEntry) -> String {
-    match &entry.what {
+fn describe_kind(entry: &FileEntry) -> String {
+    match &entry.kind {
         FileKind::Directory => "directory".to_owned(),
-        FileKind::File(bytes) => output::bytes(bytes.len() as u64),
+        FileKind::File(bytes) => output::format_bytes(bytes.len() as u64),
         FileKind::Link(target) => format!("-> {target}"),
     }
 }
 
-fn listed(files: &Files, entry: &FilesEntry) -> Output {
-    let mut out = begun(files, entry);
-    let told = |it: &FileEntry| {
+fn list_files(files: &HostFilesBackup, entry: &HostFilesEntry) -> Output {
+    let mut out = common_output(files, entry);
+    let to_json = |it: &FileEntry| {
         let mode = format!("{:04o}", it.mode);
-        json!({ "path": it.path, "mode": mode, "owner": it.owner, "group": it.group, "what": kind(it) })
+        json!({ "path": it.path, "mode": mode, "owner": it.uid, "group": it.gid, "what": describe_kind(it) })
     };
-    let all: Vec<_> = files.entries.iter().map(told).collect();
+    let all: Vec<_> = files.entries.iter().map(to_json).collect();
     out.json.insert("files".to_owned(), all.into());
     let expiry = certificates(files);
     let row = |it: &FileEntry| {
@@ -207,8 +222,8 @@ fn listed(files: &Files, entry: &FilesEntry) -> Output {
         let expires = of_file.map(|found| found.not_after).min();
         vec![
             format!("{:04o}", it.mode),
-            format!("{}:{}", it.owner, it.group),
-            kind(it),
+            format!("{}:{}", it.uid, it.gid),
+            describe_kind(it),
             it.path.clone(),
             expires.map(|at| format!("expires {at}")).unwrap_or_default(),
         ]
@@ -218,66 +233,77 @@ fn listed(files: &Files, entry: &FilesEntry) -> Output {
     out
 }
 
-fn compared(files: &Files, entry: &FilesEntry, root: &Path) -> Result<Output, Failure> {
+fn diff_files(
+    files: &HostFilesBackup,
+    entry: &HostFilesEntry,
+    root: &Path,
+) -> Result<Output, Failure> {
     let failure = |error| Failure::io("reading files under", root, &error);
     let mut found = differences(files, root).map_err(failure)?;
-    found.extend(added(files, root));
+    found.extend(added_files(files, root));
     found.sort_by(|a, b| a.0.cmp(&b.0));
-    let mut out = begun(files, entry);
+    let mut out = common_output(files, entry);
     out.simple = found.len().to_string();
     out.add("different", "Different", found.len());
-    let told = |(path, is): &(String, rekindle_agent::files::Difference)| json!({ "path": path, "difference": is.word() });
-    let all: Vec<Value> = found.iter().map(told).collect();
+    let to_json = |(path, is): &(String, rekindle_agent::files::Difference)| json!({ "path": path, "difference": is.as_str() });
+    let all: Vec<Value> = found.iter().map(to_json).collect();
     out.json.insert("differences".to_owned(), all.into());
     let rows: Vec<_> =
         found.iter().map(|(path, is)| vec![is.label().to_owned(), path.clone()]).collect();
     out.text = output::table(&["DIFFERENCE", "PATH"], &rows);
     let count = format!(
         "{} of {} files and directories differ",
-        grouped(found.len()),
-        grouped(files.entries.len())
+        group_digits(found.len()),
+        group_digits(files.entries.len())
     );
-    out.text += &output::lines(&[("compared", count)]);
+    out.text += &output::key_value_lines(&[("compared", count)]);
     Ok(out)
 }
 
 /// Files under the saved paths that exist on this host but not in the backup. Empty unless `root`
 /// is `/`.
-fn added(files: &Files, root: &Path) -> Vec<(String, rekindle_agent::files::Difference)> {
+fn added_files(
+    files: &HostFilesBackup,
+    root: &Path,
+) -> Vec<(String, rekindle_agent::files::Difference)> {
     if root != Path::new("/") {
         return Vec::new();
     }
-    let Ok(here) = rekindle_agent::files::collect(&files.host, &files.asked) else {
+    let Ok(local) = rekindle_agent::files::collect(&files.host, &files.requested) else {
         return Vec::new();
     };
     let is_new = |entry: &FileEntry| {
         files.entries.binary_search_by(|kept| kept.path.cmp(&entry.path)).is_err()
     };
-    let new = here.files.entries.into_iter().filter(is_new);
+    let new = local.files.entries.into_iter().filter(is_new);
     new.map(|entry| (entry.path, rekindle_agent::files::Difference::Added)).collect()
 }
 
-fn restored(
-    files: &Files,
-    entry: &FilesEntry,
+fn write_files(
+    files: &HostFilesBackup,
+    entry: &HostFilesEntry,
     to: &Path,
     replace: bool,
 ) -> Result<Output, Failure> {
     let to = std::path::absolute(to).map_err(|error| Failure::io("resolving", to, &error))?;
-    let aside = format!(".before-{}", time::for_names());
+    let aside = format!(".before-{}", time::filename_timestamp());
     let done =
-        put(files, Putting { root: &to, replace, aside: &aside }).map_err(|fault| match fault {
-            PutFault::InTheWay(what) => Failure::refused(what).remedy(
+        restore_files(files, FileRestoreOptions { root: &to, replace, backup_suffix: &aside })
+            .map_err(|fault| {
+                match fault {
+            FileRestoreError::Conflict(message) => Failure::refused(message).remedy(
                 "compare the files with --diff, then add --replace to rename the existing files, \
                  or restore into an empty directory",
             ),
-            PutFault::Failed(what) => Failure::new(Code::Failed, what).remedy(
+            FileRestoreError::Failed(message) => Failure::new(Code::Failed, message).remedy(
                 "fix the problem and run the command again; files that were already restored are \
                  kept",
             ),
-        })?;
-    let Put { written, same, aside, not_owned } = &done;
-    let mut out = begun(files, entry);
+        }
+            })?;
+    let RestoredFiles { written, unchanged: same, renamed: aside, chown_failures: not_owned } =
+        &done;
+    let mut out = common_output(files, entry);
     out.add("written", "Written", written.len());
     out.add("same", "Same", *same);
     let moved: Vec<_> = aside.iter().map(|path| path.display().to_string()).collect();
@@ -286,21 +312,21 @@ fn restored(
         "restored",
         format!(
             "{} files and directories of host {} (saved {}) under {}; {} were already identical",
-            grouped(written.len()),
+            group_digits(written.len()),
             files.host,
-            shown(entry.at),
+            format_time(entry.saved_at),
             to.display(),
-            grouped(same)
+            group_digits(same)
         ),
     )];
     rows.extend(moved.into_iter().map(|path| ("old file", path)));
     if *not_owned > 0 {
-        let what = format!(
+        let message = format!(
             "cannot set the owner of {} file(s): only root can change owners",
-            grouped(not_owned)
+            group_digits(not_owned)
         );
-        rows.push(("owners", what));
+        rows.push(("owners", message));
     }
-    out.text = output::lines(&rows);
+    out.text = output::key_value_lines(&rows);
     Ok(out)
 }

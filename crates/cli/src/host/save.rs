@@ -1,17 +1,19 @@
 //! `rekindle save-files`: saves this host's files to an archive if they have changed.
 
-use super::{parse_host, this_host};
-use crate::archive::{Pin, WriteKeys, keep_to_ourselves, now, open, shown, with_signing_key};
+use super::{local_hostname, parse_host};
+use crate::archive::{
+    KeyPin, WriteKeyArgs, format_time, now, open_archive, set_private_umask, with_signing_key,
+};
 use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::spool::Spool;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
-use rekindle_agent::files::{Certificate, Collected, certificates, collect, usual};
+use rekindle_agent::files::{Certificate, CollectedFiles, certificates, collect, default_paths};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, FilesEntry};
+use rekindle_archive::{Archive, HostFilesEntry};
 use rekindle_etcd::digest::SnapshotDigest;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -41,84 +43,91 @@ pub(crate) struct SaveFilesArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: WriteKeys,
+    pub keys: WriteKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(args: &SaveFilesArgs) -> Result<(), Failure> {
-    keep_to_ourselves();
+    set_private_umask();
     let spool = Spool::new(args.spool.directory(), "files")?;
-    let archive = open(&args.archive, &args.store)?;
+    let archive = open_archive(&args.archive, &args.store)?;
     let said = configured::fingerprint(args.keys.fingerprint, archive.store());
-    let pin = Pin::check(spool.directory(), &archive, said)?;
+    let pin = KeyPin::check(spool.directory(), &archive, said)?;
     let archive = with_signing_key(archive, &args.keys)?;
-    let asked = asked(args)?;
-    let host = args.host.clone().unwrap_or_else(this_host);
-    let found = collect(&host, &asked).map_err(Failure::usage)?;
+    let requested = requested_paths(args)?;
+    let host = args.host.clone().unwrap_or_else(local_hostname);
+    let found = collect(&host, &requested).map_err(Failure::usage)?;
     if found.files.entries.is_empty() {
-        let what = format!("no files to save: none of {} exists on this host", asked.join(", "));
-        return Err(Failure::new(Code::NotFound, what)
+        let message =
+            format!("no files to save: none of {} exists on this host", requested.join(", "));
+        return Err(Failure::new(Code::NotFound, message)
             .remedy("list the files or directories to save as arguments"));
     }
-    let known = Known::new(spool.directory(), &archive, &host);
+    let known = LastSaveRecord::new(spool.directory(), &archive, &host);
     let mut digest = SnapshotDigest::new();
     digest.update(&found.files.encode());
     let digest = digest.of_all().to_string();
-    let there = match args.force {
+    let existing = match args.force {
         true => None,
-        false => known.unchanged(&archive, &digest)?,
+        false => known.find_unchanged(&archive, &digest)?,
     };
-    let saved = match there {
-        Some(entry) => Saved { name: entry.name, unchanged_since: Some(shown(entry.at)) },
+    let saved = match existing {
+        Some(entry) => {
+            SavedFiles { name: entry.name, unchanged_since: Some(format_time(entry.saved_at)) }
+        }
         None => {
             // Write the local digest first: if that keeps failing, every run would upload the files
             // again.
             let now = now();
-            known.remember(&archive, &digest, now)?;
-            let name = archive.add_files(&found.files, now)?;
-            Saved { name, unchanged_since: None }
+            known.write(&archive, &digest, now)?;
+            let name = archive.add_host_files(&found.files, now)?;
+            SavedFiles { name, unchanged_since: None }
         }
     };
-    pin.keep()?;
-    output(&found, &saved).print(args.output.format())?;
-    whole(&found)
+    pin.save()?;
+    saved_output(&found, &saved).print(args.output.format())?;
+    ensure_complete(&found)
 }
 
-fn asked(args: &SaveFilesArgs) -> Result<Vec<String>, Failure> {
+fn requested_paths(args: &SaveFilesArgs) -> Result<Vec<String>, Failure> {
     if args.paths.is_empty() {
-        return Ok(usual());
+        return Ok(default_paths());
     }
-    let asked = args.paths.iter().map(|path| {
+    let requested = args.paths.iter().map(|path| {
         let whole =
             std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
         let text = whole.into_os_string().into_string();
         text.map_err(|path| Failure::usage(format!("path {} is not valid UTF-8", path.display())))
     });
-    asked.collect()
+    requested.collect()
 }
 
 /// The archive object that holds the files, whether new or reused.
-struct Saved {
+struct SavedFiles {
     name: String,
     unchanged_since: Option<String>,
 }
 
 /// A local record of this host's last save. The host has no private key, so it cannot compare its
 /// files with the archive's contents.
-struct Known {
+struct LastSaveRecord {
     path: PathBuf,
     host: String,
 }
 
-impl Known {
+impl LastSaveRecord {
     fn new(directory: &Path, archive: &Archive, host: &str) -> Self {
         Self { path: directory.join(format!("{}.files", archive.id())), host: host.to_owned() }
     }
 
     /// The host's newest backup in the archive, if the local record shows that it has this
     /// `digest`.
-    fn unchanged(&self, archive: &Archive, digest: &str) -> Result<Option<FilesEntry>, Failure> {
+    fn find_unchanged(
+        &self,
+        archive: &Archive,
+        digest: &str,
+    ) -> Result<Option<HostFilesEntry>, Failure> {
         let read = std::fs::read(&self.path).unwrap_or_default();
         let known: Value = serde_json::from_slice(&read).unwrap_or_default();
         let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
@@ -127,12 +136,13 @@ impl Known {
         if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
             return Ok(None);
         }
-        let newest = archive.files()?.0.into_iter().rfind(|entry| entry.host == self.host);
+        let newest =
+            archive.list_host_files()?.0.into_iter().rfind(|entry| entry.host == self.host);
         let at = known.get("at").and_then(Value::as_i64);
-        Ok(newest.filter(|entry| at == Some(entry.at.0)))
+        Ok(newest.filter(|entry| at == Some(entry.saved_at.0)))
     }
 
-    fn remember(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
+    fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
         let failure = |error| Failure::io("writing", &self.path, &error);
         let part = self.path.with_added_extension("part");
         let made = self.path.parent().map_or(Ok(()), |parent| {
@@ -153,20 +163,20 @@ impl Known {
 }
 
 /// Fails if a requested path was missing or unreadable. Called after the other files are saved.
-fn whole(found: &Collected) -> Result<(), Failure> {
+fn ensure_complete(found: &CollectedFiles) -> Result<(), Failure> {
     if let Some((path, why)) = found.skipped.iter().find(|(path, _)| !is_special_file(path)) {
-        let what = format!("cannot save {path} (all other files were saved): {why}");
-        return Err(Failure::new(Code::Failed, what)
+        let message = format!("cannot save {path} (all other files were saved): {why}");
+        return Err(Failure::new(Code::Failed, message)
             .remedy("run the command as a user who can read this path"));
     }
     match &found.missing[..] {
         [] => Ok(()),
         missing => {
-            let what = format!(
+            let message = format!(
                 "cannot save {}: not found (all other files were saved)",
                 missing.join(", ")
             );
-            Err(Failure::new(Code::NotFound, what).remedy(
+            Err(Failure::new(Code::NotFound, message).remedy(
                 "mount or restore the missing paths, or remove them from the list of paths to save",
             ))
         }
@@ -179,7 +189,7 @@ fn is_special_file(path: &str) -> bool {
         .is_ok_and(|found| !found.is_file() && !found.is_dir() && !found.is_symlink())
 }
 
-fn output(found: &Collected, saved: &Saved) -> Output {
+fn saved_output(found: &CollectedFiles, saved: &SavedFiles) -> Output {
     let files = &found.files;
     let certificates = certificates(files);
     let soonest = certificates.iter().min_by_key(|it| it.not_after);
@@ -203,7 +213,7 @@ fn output(found: &Collected, saved: &Saved) -> Output {
             "files",
             format!(
                 "{word}: {} files and directories of host {}",
-                grouped(files.entries.len()),
+                group_digits(files.entries.len()),
                 files.host
             ),
         ),
@@ -216,6 +226,6 @@ fn output(found: &Collected, saved: &Saved) -> Output {
             format!("{not_after} (in {days} days): certificate {subject} in {path}"),
         ));
     }
-    out.text = output::lines(&rows);
+    out.text = output::key_value_lines(&rows);
     out
 }

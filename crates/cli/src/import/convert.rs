@@ -3,12 +3,12 @@
 use crate::failure::{Code, Failure};
 use crate::output::print;
 use clap::{Args as ClapArgs, ValueEnum};
-use rekindle_import::Form;
+use rekindle_import::OutputForm;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of bytes read from the input. Real settings files are much smaller.
-const SETTINGS_MAX: u64 = 4 << 20;
+const MAX_INPUT_BYTES: u64 = 4 << 20;
 
 /// Convert another backup tool's settings to an agent or operator configuration
 ///
@@ -23,21 +23,22 @@ pub(crate) struct ConvertArgs {
     /// Output format: a configuration file for rekindle agent, or an EtcdBackupConfiguration
     /// resource for rekindle operator
     #[arg(long = "as", value_name = "FORMAT", default_value = "agent")]
-    pub form: FormArg,
+    pub form: ConvertFormat,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum FormArg {
+pub(crate) enum ConvertFormat {
     Agent,
     Resource,
 }
 
 pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
-    let text = read(&args.file).map_err(|error| Failure::io("reading", &args.file, &error))?;
+    let text =
+        read_input(&args.file).map_err(|error| Failure::io("reading", &args.file, &error))?;
     let name = args.file.display().to_string();
     let form = match args.form {
-        FormArg::Agent => Form::Agent,
-        FormArg::Resource => Form::Resource,
+        ConvertFormat::Agent => OutputForm::Agent,
+        ConvertFormat::Resource => OutputForm::Resource,
     };
     let converted = rekindle_import::convert(&text, &name, form).map_err(|fault| {
         Failure::new(Code::BadData, format!("{name}: {fault}"))
@@ -46,13 +47,13 @@ pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
     print(&converted)
 }
 
-fn read(path: &Path) -> std::io::Result<String> {
+fn read_input(path: &Path) -> std::io::Result<String> {
     let input: Box<dyn Read> = match path.to_str() {
         Some("-") => Box::new(std::io::stdin()),
         _ => Box::new(std::fs::File::open(path)?),
     };
     let mut text = String::new();
-    if input.take(SETTINGS_MAX + 1).read_to_string(&mut text)? as u64 > SETTINGS_MAX {
+    if input.take(MAX_INPUT_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_INPUT_BYTES {
         let message = "the file is larger than 4 MiB, the limit for settings";
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, message));
     }
@@ -81,12 +82,12 @@ mod tests {
     #[test]
     fn oversized_settings_are_rejected_instead_of_truncated() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(super::SETTINGS_MAX + 1).unwrap();
-        assert!(super::read(file.path()).is_err());
+        file.as_file().set_len(super::MAX_INPUT_BYTES + 1).unwrap();
+        assert!(super::read_input(file.path()).is_err());
     }
 
     #[test]
-    fn what_is_made_is_a_configuration() {
+    fn output_is_a_valid_configuration() {
         for (name, text) in samples(".agent.yaml") {
             let parsed = Config::parse(&text);
             assert!(parsed.is_ok(), "{name}: {:?}", parsed.err());
@@ -95,24 +96,24 @@ mod tests {
 
     /// A converted resource must have no unknown fields, because the API server would drop them.
     #[test]
-    fn what_is_made_is_a_resource() {
+    fn output_is_a_valid_resource() {
         for (name, text) in samples(".resource.yaml") {
-            for said in serde_saphyr::from_multiple::<Value>(&text).unwrap() {
-                check_resource(&name, &said);
+            for converted in serde_saphyr::from_multiple::<Value>(&text).unwrap() {
+                check_resource(&name, &converted);
             }
         }
     }
 
     #[track_caller]
-    fn check_resource(name: &str, said: &Value) {
-        let parsed: EtcdBackupConfiguration = serde_json::from_value(said.clone()).unwrap();
+    fn check_resource(name: &str, converted: &Value) {
+        let parsed: EtcdBackupConfiguration = serde_json::from_value(converted.clone()).unwrap();
         let mut kept = serde_json::to_value(&parsed).unwrap();
         // Omitted fields are serialized as false or empty, so remove them before the comparison.
-        if said["spec"].get("paused").is_none() {
+        if converted["spec"].get("paused").is_none() {
             kept["spec"].as_object_mut().unwrap().remove("paused");
         }
         let s3 = |whole: &str| format!("/spec/remoteStorage/s3{whole}");
-        if said.pointer(&s3("/skipTLSVerify")).is_none()
+        if converted.pointer(&s3("/skipTLSVerify")).is_none()
             && let Some(s3) = kept.pointer_mut(&s3(""))
         {
             s3.as_object_mut().unwrap().remove("skipTLSVerify");
@@ -122,6 +123,6 @@ mod tests {
             encryption.remove("unencrypted");
             encryption.insert("recipients".to_owned(), serde_json::json!([]));
         }
-        assert_eq!(said, &kept, "{name}");
+        assert_eq!(converted, &kept, "{name}");
     }
 }

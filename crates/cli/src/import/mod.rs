@@ -8,23 +8,25 @@ mod into;
 mod objects;
 mod snapshots;
 
-use crate::archive::{Point, WriteKeys, now, open_at, shown, with_signing_key};
+use crate::archive::{
+    PointSpec, WriteKeyArgs, format_time, now, open_archive_at, with_signing_key,
+};
 use crate::args::{OtherStoreArgs, OutputArgs, SpoolArgs, StoreArgs};
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::source::split_entry;
 use crate::spool::Spool;
 use crate::terminal;
 use clap::Args as ClapArgs;
 pub(crate) use convert::{ConvertArgs, run as convert};
-use into::{Imported, Into};
-pub(crate) use objects::{Objects, room, too_large, unsealed};
+use into::{ImportedSet, Importer};
+pub(crate) use objects::{BrctlBackups, available_space, decrypt_to_spool, too_large_error};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Place, Store};
+use rekindle_archive::{Archive, Location, Store};
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{ClusterId, Revision};
-use rekindle_import::{Kind, Set, SetFault, SetName};
-use snapshots::Snapshots;
+use rekindle_import::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};
+use snapshots::PlainSnapshots;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -69,7 +71,7 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     pub other: OtherStoreArgs,
     #[command(flatten)]
-    pub keys: WriteKeys,
+    pub keys: WriteKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -85,63 +87,66 @@ fn parse_revision(text: &str) -> Result<Revision, String> {
 }
 
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
-    let place = Place::parse(split_entry(&args.from).0)?;
-    let other = args.store.other(&args.other);
-    let Some(mut objects) = Objects::find(&place, &other)? else {
-        return import_snapshots(args, &Snapshots::find(&place, &other)?);
+    let location = Location::parse(split_entry(&args.from).0)?;
+    let other = args.store.for_second(&args.other);
+    let Some(mut objects) = BrctlBackups::find(&location, &other)? else {
+        return import_snapshots(args, &PlainSnapshots::find(&location, &other)?);
     };
     if let Some(to) = args.to_revision {
         // Fail if the revision is unreachable. Snapshots that end after it are skipped entirely.
-        Set::choose(&objects.names, Some(to)).map_err(|fault| no_way(&objects.store, &fault))?;
+        SnapshotChain::choose(&objects.names, Some(to))
+            .map_err(|fault| set_failure(&objects.store, &fault))?;
         objects.names.retain(|it| it.last <= to);
     }
-    let sets = Set::all(&objects.names);
+    let sets = SnapshotChain::all(&objects.names);
     if sets.is_empty() {
-        return Err(no_way(&objects.store, &SetFault::NoFull));
+        return Err(set_failure(&objects.store, &ChainError::NoFullSnapshot));
     }
-    let (archive, spool) = target(args)?;
-    eprint!("{}", plan(&sets));
+    let (archive, spool) = open_destination(args)?;
+    eprint!("{}", plan_text(&sets));
     if args.dry_run {
         return Ok(());
     }
-    let imported = import(&archive, &objects.store, &sets, &spool, Options::of(args))?;
-    summary(&archive, &imported).print(args.output.format())
+    let imported =
+        import_sets(&archive, &objects.store, &sets, &spool, ImportOptions::from_args(args))?;
+    summary_output(&archive, &imported).print(args.output.format())
 }
 
 /// Opens the destination archive and its staging file in the spool.
-fn target(args: &ImportArgs) -> Result<(Archive, Spool), Failure> {
-    let archive = with_signing_key(open_at(&args.archive, &args.store.first())?, &args.keys)?;
+fn open_destination(args: &ImportArgs) -> Result<(Archive, Spool), Failure> {
+    let archive =
+        with_signing_key(open_archive_at(&args.archive, &args.store.for_first())?, &args.keys)?;
     let spool = Spool::new(args.spool.directory(), &format!("import-{}.db", archive.id()))?;
     Ok((archive, spool))
 }
 
-fn import_snapshots(args: &ImportArgs, snapshots: &Snapshots) -> Result<(), Failure> {
+fn import_snapshots(args: &ImportArgs, snapshots: &PlainSnapshots) -> Result<(), Failure> {
     if snapshots.is_empty() {
-        let what = format!("no snapshots or etcdbrctl backups found in {}", args.from);
-        return Err(Failure::new(Code::NotFound, what).remedy(
+        let message = format!("no snapshots or etcdbrctl backups found in {}", args.from);
+        return Err(Failure::new(Code::NotFound, message).remedy(
             "specify the directory or URL that contains the snapshots; for etcdbrctl, specify the \
              parent of its v2 directory",
         ));
     }
     if args.to_revision.is_some() {
-        let what = "--to-revision cannot be used with plain snapshots, because their names do not \
+        let message = "--to-revision cannot be used with plain snapshots, because their names do not \
              contain a revision";
-        return Err(Failure::usage(what).remedy(
+        return Err(Failure::usage(message).remedy(
             "remove --to-revision, and import the snapshot files that you need one by one",
         ));
     }
-    let (archive, spool) = target(args)?;
-    eprint!("{}", snapshots.plan());
+    let (archive, spool) = open_destination(args)?;
+    eprint!("{}", snapshots.plan_text());
     if args.dry_run {
         return Ok(());
     }
     let (stop, done) = (terminal::stop_flag()?, AtomicU64::new(0));
-    let into = Into {
+    let into = Importer {
         archive: &archive,
         spool: &spool,
         cluster: args.cluster_id,
         skip_hash_check: args.skip_hash_check,
-        done: &done,
+        progress_bytes: &done,
         stop: &stop,
     };
     snapshots.import(args, into)?.print(&archive, args)
@@ -149,38 +154,39 @@ fn import_snapshots(args: &ImportArgs, snapshots: &Snapshots) -> Result<(), Fail
 
 /// The choices that apply to every imported set.
 #[derive(Clone, Copy)]
-struct Options {
+struct ImportOptions {
     cluster: Option<ClusterId>,
     skip_hash_check: bool,
 }
 
-impl Options {
-    fn of(args: &ImportArgs) -> Self {
+impl ImportOptions {
+    fn from_args(args: &ImportArgs) -> Self {
         Self { cluster: args.cluster_id, skip_hash_check: args.skip_hash_check }
     }
 }
 
-fn import(
+fn import_sets(
     archive: &Archive,
     store: &Store,
-    sets: &[Set],
+    sets: &[SnapshotChain],
     spool: &Spool,
-    Options { cluster, skip_hash_check }: Options,
-) -> Result<Vec<Imported>, Failure> {
+    ImportOptions { cluster, skip_hash_check }: ImportOptions,
+) -> Result<Vec<ImportedSet>, Failure> {
     let (stop, done) = (terminal::stop_flag()?, AtomicU64::new(0));
-    let into = Into { archive, spool, cluster, skip_hash_check, done: &done, stop: &stop };
-    let work = || sets.iter().map(|set| into.add(store, set)).collect();
+    let into =
+        Importer { archive, spool, cluster, skip_hash_check, progress_bytes: &done, stop: &stop };
+    let work = || sets.iter().map(|set| into.import_set(store, set)).collect();
     terminal::watching("importing", None, || done.load(Ordering::Relaxed), work)
 }
 
 /// Formats the import plan for display.
-fn plan(sets: &[Set]) -> String {
+fn plan_text(sets: &[SnapshotChain]) -> String {
     let mut text = String::new();
     for (index, set) in sets.iter().enumerate() {
         if let Some(before) = index.checked_sub(1).and_then(|index| sets.get(index)) {
             text += &format!(
                 "gap: the backups contain no changes between revisions {} and {}\n",
-                before.last(),
+                before.last_revision(),
                 set.full.last
             );
         }
@@ -188,29 +194,29 @@ fn plan(sets: &[Set]) -> String {
             "will import a full snapshot at revision {} and the changes up to revision {} ({} \
              delta snapshots)\n",
             set.full.last,
-            set.last(),
-            grouped(set.deltas.len())
+            set.last_revision(),
+            group_digits(set.deltas.len())
         );
     }
     text
 }
 
-fn summary(archive: &Archive, imported: &[Imported]) -> Output {
-    let place = archive.store().place().to_owned();
+fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
+    let location = archive.store().location().to_owned();
     let last = imported.last();
-    let revision = last.map_or(0, |last| last.last.get());
-    let leases: usize = imported.iter().map(|it| it.leases).sum();
-    let simple = format!("{place} has what was backed up, up to revision {revision}");
+    let revision = last.map_or(0, |last| last.last_revision.get());
+    let leases: usize = imported.iter().map(|it| it.unknown_leases).sum();
+    let simple = format!("{location} has what was backed up, up to revision {revision}");
     let mut out = Output { simple, ..Output::default() };
-    out.add("archive", "Archive", place.clone());
+    out.add("archive", "Archive", location.clone());
     out.add("revision", "Revision", revision);
     out.add("bases", "Bases", imported.len());
     out.add("leases", "Leases", leases);
-    let mut lines = vec![("archive", place)];
+    let mut lines = vec![("archive", location)];
     for it in imported {
-        let (first, last) = (it.base.last, it.last);
+        let (first, last) = (it.base.last, it.last_revision);
         // The end time is known only for data that this run imported.
-        let at = if it.is_new { format!(" ({})", shown(it.at)) } else { String::new() };
+        let at = if it.is_new { format!(" ({})", format_time(it.at)) } else { String::new() };
         lines.push(("revisions", format!("all from {first} to {last}{at}")));
         lines.push(("cluster", it.base.cluster.to_string()));
     }
@@ -223,30 +229,30 @@ fn summary(archive: &Archive, imported: &[Imported]) -> Output {
             "nothing: the archive already contains all these backups".to_owned(),
         ));
     }
-    out.text = output::lines(&lines);
+    out.text = output::key_value_lines(&lines);
     out
 }
 
 fn leases_line(count: usize) -> String {
     format!(
         "the backups do not record the TTL of {} lease(s), so a TTL of {UNKNOWN_LEASE_S} s is used",
-        grouped(count)
+        group_digits(count)
     )
 }
 
-fn no_way(store: &Store, fault: &SetFault) -> Failure {
+fn set_failure(store: &Store, fault: &ChainError) -> Failure {
     let remedy = match fault {
-        SetFault::NoFull => "specify a location that also contains the full snapshots",
-        SetFault::TooEarly { .. } => {
+        ChainError::NoFullSnapshot => "specify a location that also contains the full snapshots",
+        ChainError::TooEarly { .. } => {
             "choose a later revision, or specify a location that also contains older snapshots"
         }
         _ => "choose an earlier revision, or omit the revision to use the newest restorable one",
     };
-    Failure::new(Code::NotFound, format!("{}: {fault}", store.place())).remedy(remedy)
+    Failure::new(Code::NotFound, format!("{}: {fault}", store.location())).remedy(remedy)
 }
 
 /// A temporary archive in the spool. Dropping `directory` removes it.
-pub(crate) struct Temporary {
+pub(crate) struct TemporaryArchive {
     pub archive: Archive,
     pub directory: TempDir,
     /// Whether the full snapshot that it was built from has no SHA-256.
@@ -254,30 +260,30 @@ pub(crate) struct Temporary {
 }
 
 /// Imports the snapshots that `point` needs into a temporary archive.
-pub(crate) fn for_a_restore(
-    objects: &Objects,
-    point: &Point,
+pub(crate) fn import_for_restore(
+    objects: &BrctlBackups,
+    point: &PointSpec,
     spool: Option<&Path>,
-) -> Result<Temporary, Failure> {
+) -> Result<TemporaryArchive, Failure> {
     let (mut names, mut to) = (objects.names.clone(), None);
     match point {
-        Point::Latest => {}
-        Point::Revision(revision) => to = Some(*revision),
+        PointSpec::Latest => {}
+        PointSpec::Revision(revision) => to = Some(*revision),
         // Each change has its own timestamp. A full snapshot has only the time in its name.
-        Point::Time(time) => {
-            let made = |it: &SetName| it.made.saturating_mul(1000);
-            let fulls = names.iter().filter(|it| it.kind == Kind::Full);
+        PointSpec::Time(time) => {
+            let made = |it: &SnapshotName| it.created_secs.saturating_mul(1000);
+            let fulls = names.iter().filter(|it| it.kind == SnapshotKind::Full);
             let first = fulls.map(made).min().filter(|first| *first > time.0);
             if let Some(first) = first {
-                let what = format!(
+                let message = format!(
                     "no backup exists at the requested time: the oldest full snapshot is from {}",
-                    shown(Moment(first))
+                    format_time(Moment(first))
                 );
-                return Err(point.explain_time(Failure::new(Code::NotFound, what).remedy(
+                return Err(point.explain_time(Failure::new(Code::NotFound, message).remedy(
                     "choose a later time, or specify a location that also contains older snapshots",
                 )));
             }
-            names.retain(|it| it.kind == Kind::Delta || made(it) <= time.0);
+            names.retain(|it| it.kind == SnapshotKind::Delta || made(it) <= time.0);
         }
         _ => {
             return Err(Failure::usage(
@@ -286,11 +292,12 @@ pub(crate) fn for_a_restore(
             .remedy("select the restore point by revision, by time, or with --latest"));
         }
     }
-    let set = Set::choose(&names, to).map_err(|fault| no_way(&objects.store, &fault))?;
+    let set =
+        SnapshotChain::choose(&names, to).map_err(|fault| set_failure(&objects.store, &fault))?;
     if to.is_none()
         && let Some(lost) = set.unreachable.first()
     {
-        let missing = set.last().later(1).unwrap_or_default();
+        let missing = set.last_revision().later(1).unwrap_or_default();
         eprintln!(
             "warning: revision {missing} is missing from the backups, so the changes from \
              revision {} onward cannot be restored",
@@ -310,12 +317,12 @@ pub(crate) fn for_a_restore(
     std::fs::create_dir(&place).map_err(|error| Failure::io("creating", &place, &error))?;
     let archive = Archive::init_unencrypted(Store::scratch(&place)?, now())?;
     // The command decides whether it accepts a missing SHA-256: see `Source::require_hash`.
-    let options = Options { cluster: None, skip_hash_check: true };
-    let imported = import(&archive, &objects.store, &[set], &spool, options)?;
-    let leases = imported.iter().map(|it| it.leases).sum();
+    let options = ImportOptions { cluster: None, skip_hash_check: true };
+    let imported = import_sets(&archive, &objects.store, &[set], &spool, options)?;
+    let leases = imported.iter().map(|it| it.unknown_leases).sum();
     if leases > 0 {
         eprintln!("warning: {}", leases_line(leases));
     }
     let lacks_hash = imported.iter().any(|set| set.lacks_hash);
-    Ok(Temporary { archive, directory, lacks_hash })
+    Ok(TemporaryArchive { archive, directory, lacks_hash })
 }

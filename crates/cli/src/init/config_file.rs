@@ -1,27 +1,27 @@
 //! Renders the agent's configuration file, with comments.
 
-use super::paths::Paths;
-use rekindle_archive::Place;
+use super::paths::SetupPaths;
+use rekindle_archive::Location;
 use std::path::Path;
 
 /// Keys of one YAML mapping, with values that are already quoted.
-pub(super) type Entries = Vec<(String, String)>;
+pub(super) type YamlEntries = Vec<(String, String)>;
 
 /// Everything that varies between configuration files.
-pub(super) struct Settings<'a> {
+pub(super) struct ConfigValues<'a> {
     pub name: &'a str,
     pub listen: &'a str,
-    pub paths: &'a Paths,
-    pub archive: &'a Place,
-    pub etcd: &'a Entries,
-    pub storage: &'a Entries,
-    pub storage_env: &'a Entries,
+    pub paths: &'a SetupPaths,
+    pub archive: &'a Location,
+    pub etcd: &'a YamlEntries,
+    pub storage: &'a YamlEntries,
+    pub storage_env: &'a YamlEntries,
     /// Whether the host's certificates and manifests are backed up too.
     pub host_files: bool,
 }
 
-pub(super) fn render(settings: &Settings<'_>) -> String {
-    let Settings { paths, storage, storage_env, .. } = settings;
+pub(super) fn render(settings: &ConfigValues<'_>) -> String {
+    let ConfigValues { paths, storage, storage_env, .. } = settings;
     let mut text = format!(
         "# Configuration of rekindle agent, created by rekindle init. `rekindle agent --reference` lists all keys.
 # After a change, run `rekindle agent --check --strict` with this file, and reload the agent.
@@ -64,7 +64,7 @@ clusters:
 "
 }
 
-fn indented(spaces: usize, entries: &Entries) -> String {
+fn indented(spaces: usize, entries: &YamlEntries) -> String {
     entries.iter().map(|(key, value)| format!("{:spaces$}{key}: {value}\n", "")).collect()
 }
 

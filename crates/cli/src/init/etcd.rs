@@ -1,26 +1,27 @@
 //! Turns the etcd connection of the command line into configuration keys and a password file.
 
-use super::config_file::{Entries, file_reference, quote, quote_path};
+use super::config_file::{YamlEntries, file_reference, quote, quote_path};
 use super::files::PlannedFile;
-use super::paths::{Paths, absolute};
+use super::paths::{SetupPaths, absolute};
 use crate::args::ConnectArgs;
-use crate::connect::{self, Resolved};
+use crate::connect::{self, ResolvedConnection};
 use crate::failure::Failure;
 use rekindle_client::Client;
 use std::path::PathBuf;
 
 /// How the agent will connect to etcd.
-pub(super) struct Etcd {
+pub(super) struct EtcdSetup {
     pub client: Client,
-    pub entries: Entries,
+    pub entries: YamlEntries,
     pub password: Option<PlannedFile>,
     pub manifest: Option<PathBuf>,
     /// The manifest and certificates that the agent must be able to read.
     pub inputs: Vec<PathBuf>,
 }
 
-pub(super) fn resolve(args: &ConnectArgs, paths: &Paths) -> Result<Etcd, Failure> {
-    let Resolved { config, manifest, from_manifest } = connect::resolve(args)?;
+pub(super) fn resolve(args: &ConnectArgs, paths: &SetupPaths) -> Result<EtcdSetup, Failure> {
+    let ResolvedConnection { build_config: config, load_manifest: manifest, from_manifest } =
+        connect::resolve(args)?;
     let tls = config.tls.clone().unwrap_or_default();
     if tls.insecure_skip_verify {
         return Err(Failure::usage("the agent does not support --insecure-skip-tls-verify")
@@ -28,7 +29,7 @@ pub(super) fn resolve(args: &ConnectArgs, paths: &Paths) -> Result<Etcd, Failure
     }
     let client = Client::new(config.clone())?;
     let manifest = manifest.as_deref().map(absolute).transpose()?;
-    let (mut entries, mut inputs) = (Entries::new(), Vec::from_iter(manifest.clone()));
+    let (mut entries, mut inputs) = (YamlEntries::new(), Vec::from_iter(manifest.clone()));
     entries.extend(manifest.iter().map(|path| ("manifest".to_owned(), quote_path(path))));
     // Values that the manifest provides are left out, so that the agent follows changes to it.
     if from_manifest.as_ref().is_none_or(|it| it.endpoints != config.endpoints) {
@@ -56,5 +57,5 @@ pub(super) fn resolve(args: &ConnectArgs, paths: &Paths) -> Result<Etcd, Failure
         entries.push(("password".to_owned(), file_reference(&path)));
         password = Some(PlannedFile::secret(path, "etcd password", credentials.password())?);
     }
-    Ok(Etcd { client, entries, password, manifest, inputs })
+    Ok(EtcdSetup { client, entries, password, manifest, inputs })
 }

@@ -1,31 +1,31 @@
-//! Carries out a [`Plan`].
+//! Carries out a [`SetupPlan`].
 
 use super::files::{PlannedFile, create_directory};
-use super::plan::{Plan, directory_of, read_key};
+use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
-use crate::archive::{check_for_archive, keep_to_ourselves, now};
+use crate::archive::{check_for_archive, now, set_private_umask};
 use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
 use rekindle_archive::format::Fingerprint;
-use rekindle_archive::{Archive, Protection, Sealing};
+use rekindle_archive::{Archive, EncryptionMode, Protection};
 use serde::Deserialize;
 use std::process::{Command, Stdio};
 
 /// The result of a successful setup.
-pub(super) struct Outcome {
+pub(super) struct SetupOutcome {
     pub fingerprint: Fingerprint,
     /// The backup that this run took, if any.
-    pub backup: Option<Backup>,
+    pub backup: Option<SaveOutput>,
 }
 
 /// Part of the JSON output of `rekindle save`.
 #[derive(Deserialize)]
-pub(super) struct Backup {
+pub(super) struct SaveOutput {
     pub revision: i64,
 }
 
-pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure> {
-    keep_to_ourselves();
+pub(super) fn execute(plan: &SetupPlan, store: &StoreArgs) -> Result<SetupOutcome, Failure> {
+    set_private_umask();
     create_directory(&plan.paths.state, 0o700)?;
     create_directory(&plan.paths.state.join("clusters"), 0o700)?;
     let archive = match &plan.existing {
@@ -34,7 +34,7 @@ pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure
     };
     plan.files.iter().try_for_each(PlannedFile::write)?;
 
-    let place = plan.place.to_string();
+    let place = plan.location.to_string();
     let mut backup = None;
     if plan.takes_backup {
         let fingerprint = format!("--fingerprint={}", archive.fingerprint());
@@ -51,19 +51,21 @@ pub(super) fn execute(plan: &Plan, store: &StoreArgs) -> Result<Outcome, Failure
         run_step(plan, "verification of the backup", &verify, Stdio::inherit())?;
     }
     run_step(plan, "the configuration check", &["agent", "--check", "--strict"], Stdio::piped())?;
-    Ok(Outcome { fingerprint: archive.fingerprint(), backup })
+    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup })
 }
 
 /// Key files are never removed after a failure: the archive may exist even if the storage reported an error.
-fn create_archive(plan: &Plan, store: &StoreArgs) -> Result<Archive, Failure> {
-    if let Some(path) = directory_of(&plan.place) {
+fn create_archive(plan: &SetupPlan, store: &StoreArgs) -> Result<Archive, Failure> {
+    if let Some(path) = directory_of(&plan.location) {
         create_directory(path, 0o700)?;
     }
-    let store = store.open(&plan.place)?;
+    let store = store.open(&plan.location)?;
     check_for_archive(&store)?;
     plan.keys.iter().try_for_each(PlannedFile::write)?;
-    let protection =
-        Protection { sealing: Sealing::To(plan.recipients.clone()), signers: Vec::new() };
+    let protection = Protection {
+        encryption: EncryptionMode::Recipients(plan.recipients.clone()),
+        signers: Vec::new(),
+    };
     let archive = Archive::init(store, now(), &protection)?;
     for file in &plan.keys {
         archive.clone().with_identities(&read_key(&file.path)?)?;
@@ -73,10 +75,15 @@ fn create_archive(plan: &Plan, store: &StoreArgs) -> Result<Archive, Failure> {
 
 /// Runs a command as the agent will: with the written configuration, and without credentials in the environment. Returns
 /// its standard output. If `stderr` is piped, the error of a failed command is printed after its report.
-fn run_step(plan: &Plan, step: &str, words: &[&str], stderr: Stdio) -> Result<Vec<u8>, Failure> {
+fn run_step(
+    plan: &SetupPlan,
+    step: &str,
+    arguments: &[&str],
+    stderr: Stdio,
+) -> Result<Vec<u8>, Failure> {
     let kept = NETWORK_VARIABLES.into_iter().chain(["PATH", "NO_COLOR"]);
     let output = Command::new(&plan.program)
-        .args(words)
+        .args(arguments)
         .arg("--config")
         .arg(&plan.paths.config)
         .env_clear()
@@ -93,10 +100,10 @@ fn run_step(plan: &Plan, step: &str, words: &[&str], stderr: Stdio) -> Result<Ve
     eprint!("{}{messages}", String::from_utf8_lossy(&output.stdout));
     let code = match output.status.code() {
         Some(code) if code == Code::Interrupted as i32 => Code::Interrupted,
-        code => Code::of_exit(code),
+        code => Code::from_exit_code(code),
     };
-    let what =
+    let message =
         format!("setup is incomplete: {step} failed. The archive, keys and configuration are kept");
-    Err(Failure::new(code, what)
+    Err(Failure::new(code, message)
         .remedy("fix the problem shown above, and run the same rekindle init command again"))
 }

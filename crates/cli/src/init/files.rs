@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 /// Mode of a file that contains a secret.
-pub(super) const PRIVATE: u32 = 0o600;
+pub(super) const PRIVATE_MODE: u32 = 0o600;
 /// Mode of any other file. The service runs as another user than `init`.
-pub(super) const PUBLIC: u32 = 0o644;
+pub(super) const PUBLIC_MODE: u32 = 0o644;
 
 /// A file that the setup needs.
 pub(super) struct PlannedFile {
@@ -35,19 +35,19 @@ impl PlannedFile {
                 .remedy("set the value to a single line of text"));
         }
         let line = Zeroizing::new(format!("{value}\n"));
-        Self::new(path, purpose, PRIVATE, line.as_bytes()).unless_identical()
+        Self::new(path, purpose, PRIVATE_MODE, line.as_bytes()).keep_if_identical()
     }
 
     /// Marks the file as existing.
-    pub(super) fn kept(self) -> Self {
+    pub(super) fn into_existing(self) -> Self {
         Self { content: None, ..self }
     }
 
     /// Keeps an existing file that has the planned content, and refuses one that differs.
-    pub(super) fn unless_identical(self) -> Result<Self, Failure> {
+    pub(super) fn keep_if_identical(self) -> Result<Self, Failure> {
         let Some(found) = read_existing(&self.path)? else { return Ok(self) };
         if self.content.as_ref().is_some_and(|it| it.trim_ascii_end() == found.trim_ascii_end()) {
-            return Ok(self.kept());
+            return Ok(self.into_existing());
         }
         let (path, purpose) = (self.path.display(), &self.purpose);
         Err(Failure::refused(format!("{path} already exists and differs from the given {purpose}"))

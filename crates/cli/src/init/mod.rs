@@ -13,12 +13,12 @@ mod report;
 mod storage;
 mod systemd;
 
-use crate::args::{ConnectArgs, ENVIRONMENT, Format, OutputArgs, StoreArgs};
+use crate::args::{ConnectArgs, ENVIRONMENT_HELP, Format, OutputArgs, StoreArgs};
 use crate::failure::Failure;
 use crate::output::print;
 use crate::terminal;
 use clap::Args as ClapArgs;
-use plan::Plan;
+use plan::SetupPlan;
 use rekindle_archive::Recipient;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 /// configuration, takes and verifies the first backup, and prints how to start the agent. Passwords and storage credentials
 /// are copied to files with mode 0600. No file is overwritten, and the command can be run again after a failure.
 #[derive(Debug, ClapArgs)]
-#[command(after_help = ENVIRONMENT)]
+#[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct SetupArgs {
     /// Location of the archive: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
     #[arg(required_unless_present = "storage_provider")]
@@ -76,7 +76,7 @@ pub(crate) fn run(
             .remedy("remove --config"));
     }
     let name = args.cluster_name.as_deref().or(cluster).unwrap_or("main");
-    let plan = Plan::new(args, args.write_config.as_deref().or(config), name)?;
+    let plan = SetupPlan::new(args, args.write_config.as_deref().or(config), name)?;
     let format = args.output.format();
     if args.dry_run {
         return report::output(&plan, None).print(format);

@@ -1,14 +1,14 @@
 //! The locations of the files that `init` creates.
 
 use super::SetupArgs;
-use crate::agent::CONFIG;
-use crate::connect::Env;
+use crate::agent::DEFAULT_CONFIG_PATH;
+use crate::connect::EnvLookup;
 use crate::failure::Failure;
 use rekindle_agent::surroundings::RECOVERY_KEY_FILE;
 use std::path::{Component, Path, PathBuf};
 
 /// The state directory of root, and of the systemd service.
-pub(super) const SYSTEM_STATE: &str = "/var/lib/rekindle";
+pub(super) const SYSTEM_STATE_DIR: &str = "/var/lib/rekindle";
 
 /// The names that Rekindle or the file system creates directly in a state directory.
 const STATE_ENTRIES: [&str; 12] = [
@@ -28,18 +28,18 @@ const STATE_ENTRIES: [&str; 12] = [
 
 /// Absolute paths that can be written to a configuration file.
 #[derive(Debug)]
-pub(super) struct Paths {
+pub(super) struct SetupPaths {
     pub config: PathBuf,
     pub keys: PathBuf,
     pub state: PathBuf,
 }
 
-impl Paths {
+impl SetupPaths {
     pub(super) fn new(
         args: &SetupArgs,
         config: Option<&Path>,
         is_root: bool,
-        env: Env<'_>,
+        env: EnvLookup<'_>,
     ) -> Result<Self, Failure> {
         let below = |variable: &str, in_home: &str, flag: &str| {
             let set = env(variable).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -51,12 +51,12 @@ impl Paths {
         };
         let config = absolute(&match config {
             Some(path) => path.to_owned(),
-            None if is_root => CONFIG.into(),
+            None if is_root => DEFAULT_CONFIG_PATH.into(),
             None => below("XDG_CONFIG_HOME", ".config", "--write-config")?.join("config.yaml"),
         })?;
         let state = absolute(&match &args.state_dir {
             Some(path) => path.clone(),
-            None if is_root => SYSTEM_STATE.into(),
+            None if is_root => SYSTEM_STATE_DIR.into(),
             None => below("XDG_STATE_HOME", ".local/state", "--state-dir")?,
         })?;
         let keys = absolute(args.keys_dir.as_deref().or(config.parent()).unwrap_or(&config))?;
@@ -78,7 +78,7 @@ impl Paths {
         if let Some(archive) = archive {
             refuse_inside_etcd(archive, "choose an archive location")?;
         }
-        let (state, archive) = (resolved(&self.state), archive.map(resolved));
+        let (state, archive) = (canonical_path(&self.state), archive.map(canonical_path));
         // The last value is whether the path must be outside the state directory, whose files the agent replaces.
         for (path, flag, avoids_state) in [
             (&self.config, "--write-config", true),
@@ -87,7 +87,7 @@ impl Paths {
         ] {
             let action = format!("pass {flag} with a location");
             refuse_inside_etcd(path, &action)?;
-            let real = resolved(path);
+            let real = canonical_path(path);
             let container = if archive.as_ref().is_some_and(|archive| real.starts_with(archive)) {
                 "the archive"
             } else if avoids_state && real.starts_with(&state) {
@@ -107,18 +107,18 @@ impl Paths {
         let Some(other) = entries.map(|it| it.path()).find(|path| !is_own(path)) else {
             return Ok(());
         };
-        let what = format!(
+        let message = format!(
             "state directory {} contains files that do not belong to Rekindle, such as {}",
             self.state.display(),
             other.display()
         );
-        Err(Failure::refused(what).remedy("pass --state-dir with a new or empty directory"))
+        Err(Failure::refused(message).remedy("pass --state-dir with a new or empty directory"))
     }
 }
 
 /// Refuses a path inside an etcd data directory. `action` is the start of the remedy.
 fn refuse_inside_etcd(path: &Path, action: &str) -> Result<(), Failure> {
-    let real = resolved(path);
+    let real = canonical_path(path);
     let Some(data) = real.ancestors().find(|it| it.join("member/snap/db").exists()) else {
         return Ok(());
     };
@@ -134,18 +134,18 @@ fn refuse_inside_etcd(path: &Path, action: &str) -> Result<(), Failure> {
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     let full = std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
     let full: PathBuf = match full.components().any(|part| part == Component::ParentDir) {
-        true => resolved(&full),
+        true => canonical_path(&full),
         false => full.components().collect(),
     };
     if full.to_str().is_none_or(|text| text.contains(char::is_control)) {
-        let what = format!("invalid path {full:?}: it must be UTF-8 without control characters");
-        return Err(Failure::usage(what).remedy("choose another path"));
+        let message = format!("invalid path {full:?}: it must be UTF-8 without control characters");
+        return Err(Failure::usage(message).remedy("choose another path"));
     }
     Ok(full)
 }
 
 /// An absolute path without symbolic links or `..`. The path does not have to exist.
-fn resolved(path: &Path) -> PathBuf {
+fn canonical_path(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::new(), |mut path, part| {
         match part {
             Component::ParentDir => _ = path.pop(),
@@ -166,7 +166,7 @@ mod tests {
             panic!("not init")
         };
         let env = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
-        let Paths { config, keys, state } = Paths::new(&args, None, is_root, &env)?;
+        let SetupPaths { config, keys, state } = SetupPaths::new(&args, None, is_root, &env)?;
         Ok([config, keys, state].map(|path| path.display().to_string()))
     }
 

@@ -1,29 +1,29 @@
 //! Decides what `init` will do. Reads from etcd, the storage and this host, and changes nothing.
 
-use super::config_file::{self, Settings};
-use super::files::{PRIVATE, PUBLIC, PlannedFile, read_existing};
-use super::paths::{Paths, absolute};
-use super::systemd::{self, Access, Installed, Service};
+use super::config_file::{self, ConfigValues};
+use super::files::{PRIVATE_MODE, PUBLIC_MODE, PlannedFile, read_existing};
+use super::paths::{SetupPaths, absolute};
+use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupArgs, etcd, storage};
 use crate::agent::{check_dashboard, check_etcd};
-use crate::archive::{Pin, ReadKeys, ensure_empty, identities};
+use crate::archive::{KeyPin, ReadKeyArgs, ensure_empty, load_identities};
 use crate::args::StoreArgs;
-use crate::connect::environment;
+use crate::connect::env_var;
 use crate::failure::{Code, Failure};
-use crate::manifest::KUBEADM;
-use crate::recover::quoted;
+use crate::manifest::KUBEADM_PATH;
+use crate::recover::shell_quote;
 use rekindle_agent::config::{Cluster, Config, EffectiveRetention};
-use rekindle_archive::{Archive, Error, Identity, Place, Recipient};
+use rekindle_archive::{Archive, Error, Identity, Location, Recipient};
 use rustix::process::geteuid;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Everything that `init` will do.
-pub(super) struct Plan {
-    pub paths: Paths,
+pub(super) struct SetupPlan {
+    pub paths: SetupPaths,
     /// This executable.
     pub program: PathBuf,
-    pub place: Place,
+    pub location: Location,
     /// The archive, if it already exists.
     pub existing: Option<Archive>,
     /// The recipients of a new archive.
@@ -38,34 +38,34 @@ pub(super) struct Plan {
     /// the agent could not read that file.
     pub verifies: bool,
     /// Description of the cluster.
-    pub etcd: String,
+    pub cluster_description: String,
     pub retention: Vec<EffectiveRetention>,
     pub host_files: bool,
     /// Commands that start the agent under systemd. Empty unless `init` runs as root.
     pub service_commands: Vec<String>,
 }
 
-impl Plan {
+impl SetupPlan {
     pub(super) fn new(
         args: &SetupArgs,
         config: Option<&Path>,
         name: &str,
     ) -> Result<Self, Failure> {
         let is_root = geteuid().is_root();
-        let paths = Paths::new(args, config, is_root, &environment)?;
-        let place = match Place::parse(&args.store.place(args.archive.as_deref())?)? {
-            Place::Directory(path) => Place::Directory(absolute(&path)?),
+        let paths = SetupPaths::new(args, config, is_root, &env_var)?;
+        let location = match Location::parse(&args.store.location(args.archive.as_deref())?)? {
+            Location::Directory(path) => Location::Directory(absolute(&path)?),
             bucket => bucket,
         };
-        paths.check(directory_of(&place))?;
+        paths.check(directory_of(&location))?;
         let etcd = etcd::resolve(&args.connect, &paths)?;
-        let storage = storage::resolve(&args.store, &place, &paths)?;
-        let host_files = etcd.manifest.as_deref() == Some(Path::new(KUBEADM));
-        let (config_file, config) = plan_config(&Settings {
+        let storage = storage::resolve(&args.store, &location, &paths)?;
+        let host_files = etcd.manifest.as_deref() == Some(Path::new(KUBEADM_PATH));
+        let (config_file, config) = plan_config(&ConfigValues {
             name,
             listen: &args.listen,
             paths: &paths,
-            archive: &place,
+            archive: &location,
             etcd: &etcd.entries,
             storage: &storage.entries,
             storage_env: &storage.env,
@@ -76,8 +76,8 @@ impl Plan {
         let mut plan = Self {
             program: program
                 .map_err(|error| Failure::io("locating", Path::new("rekindle"), &error))?,
-            etcd: check_etcd(&etcd.client)?,
-            existing: find_archive(&args.store, &place)?,
+            cluster_description: check_etcd(&etcd.client)?,
+            existing: find_archive(&args.store, &location)?,
             recipients: args.recipients.clone(),
             keys: Vec::new(),
             files: etcd.password.into_iter().chain(storage.files).chain([config_file]).collect(),
@@ -86,12 +86,12 @@ impl Plan {
             retention: config.clusters.iter().flat_map(Cluster::retention).collect(),
             service_commands: Vec::new(),
             paths,
-            place,
+            location,
             host_files,
         };
-        let spool = config.clusters.first().map(|it| config.spool_of(it)).unwrap_or_default();
+        let spool = config.clusters.first().map(|it| config.spool_dir_of(it)).unwrap_or_default();
         match plan.existing.clone() {
-            Some(archive) => plan.adopt(&archive, &spool)?,
+            Some(archive) => plan.adopt_archive(&archive, &spool)?,
             None => plan.plan_keys(&spool)?,
         }
         if is_root {
@@ -113,18 +113,19 @@ impl Plan {
 
     /// Plans the keys of a new archive. Key files of an earlier run are used again.
     fn plan_keys(&mut self, spool: &Path) -> Result<(), Failure> {
-        Pin::refuse_lost(spool, &self.place.to_string())?;
-        let mut wanted = vec![(self.paths.identity(), AGENT_KEY)];
+        KeyPin::ensure_not_pinned(spool, &self.location.to_string())?;
+        let mut wanted = vec![(self.paths.identity(), AGENT_KEY_PURPOSE)];
         if self.recipients.is_empty() {
             wanted.push((self.paths.recovery_key(), "private key for disaster recovery"));
         }
         for (path, purpose) in wanted {
             let new = Identity::generate();
-            let mut file = PlannedFile::new(path, purpose, PRIVATE, new.file_text().as_bytes());
+            let mut file =
+                PlannedFile::new(path, purpose, PRIVATE_MODE, new.file_text().as_bytes());
             let mut keys = vec![new];
             if file.path.exists() {
                 keys = read_key(&file.path)?;
-                file = file.kept();
+                file = file.into_existing();
             }
             self.recipients.extend(keys.iter().map(Identity::public));
             self.keys.push(file);
@@ -135,11 +136,11 @@ impl Plan {
     }
 
     /// Accepts an existing archive only if this host's private key decrypts it.
-    fn adopt(&mut self, archive: &Archive, spool: &Path) -> Result<(), Failure> {
-        let (place, path) = (&self.place, self.paths.identity());
-        if !archive.is_sealed() || !archive.signers().is_empty() {
+    fn adopt_archive(&mut self, archive: &Archive, spool: &Path) -> Result<(), Failure> {
+        let (place, path) = (&self.location, self.paths.identity());
+        if !archive.is_encrypted() || !archive.signers().is_empty() {
             let kind =
-                if archive.is_sealed() { "requires signed backups" } else { "is not encrypted" };
+                if archive.is_encrypted() { "requires signed backups" } else { "is not encrypted" };
             return Err(Failure::refused(format!("archive {place} already exists and {kind}"))
                 .remedy(
                     "choose an empty location, or write the configuration for this archive by hand",
@@ -168,27 +169,29 @@ impl Plan {
             ))
             .remedy(format!(
                 "add the public key to the archive: rekindle archive rekey {} --add {key} --identity {}",
-                quoted(&place.to_string()),
-                quoted(&path.to_string_lossy())
+                shell_quote(&place.to_string()),
+                shell_quote(&path.to_string_lossy())
             )));
         }
-        self.takes_backup = Pin::check(spool, archive, None)?.is_new();
+        self.takes_backup = KeyPin::check(spool, archive, None)?.is_new();
         let owner = directory_of(place).and_then(|path| path.metadata().ok()).map(|it| it.uid());
         self.verifies = self.takes_backup || owner.is_none_or(|uid| uid == geteuid().as_raw());
-        self.keys.push(PlannedFile::new(path, AGENT_KEY, PRIVATE, &[]).kept());
+        self.keys
+            .push(PlannedFile::new(path, AGENT_KEY_PURPOSE, PRIVATE_MODE, &[]).into_existing());
         Ok(())
     }
 
     fn plan_service(&mut self, inputs: &[PathBuf]) -> Result<(), Failure> {
-        let private = self.keys.iter().take(1).chain(&self.files).filter(|it| it.mode == PRIVATE);
-        let access = Access {
+        let private =
+            self.keys.iter().take(1).chain(&self.files).filter(|it| it.mode == PRIVATE_MODE);
+        let access = ServiceAccess {
             paths: &self.paths,
-            archive: directory_of(&self.place),
+            archive: directory_of(&self.location),
             secrets: private.map(|file| file.path.as_path()).collect(),
             inputs: inputs.iter().map(PathBuf::as_path).collect(),
         };
-        let Service { files, commands } =
-            systemd::service(&access, &Installed::detect(&self.program));
+        let ServiceSetup { files, commands } =
+            systemd::plan_service(&access, &InstalledService::detect(&self.program));
         self.service_commands = commands;
         for file in files {
             let found = read_existing(&file.path)?;
@@ -198,39 +201,39 @@ impl Plan {
                     "warning: keeping {path}, which differs from the {purpose} for these settings. Remove the file and run rekindle init again to regenerate it"
                 );
             }
-            self.files.push(if found.is_some() { file.kept() } else { file });
+            self.files.push(if found.is_some() { file.into_existing() } else { file });
         }
         Ok(())
     }
 }
 
-const AGENT_KEY: &str = "private key for the agent";
+const AGENT_KEY_PURPOSE: &str = "private key for the agent";
 
-pub(super) fn directory_of(place: &Place) -> Option<&Path> {
-    match place {
-        Place::Directory(path) => Some(path),
-        Place::Bucket { .. } => None,
+pub(super) fn directory_of(location: &Location) -> Option<&Path> {
+    match location {
+        Location::Directory(path) => Some(path),
+        Location::Bucket { .. } => None,
     }
 }
 
 pub(super) fn read_key(path: &Path) -> Result<Vec<Identity>, Failure> {
-    identities("", &ReadKeys::default(), vec![path.to_owned()])
+    load_identities("", &ReadKeyArgs::default(), vec![path.to_owned()])
 }
 
 /// Renders and validates the configuration. An existing file is kept if it has the same settings, and refused otherwise.
-fn plan_config(settings: &Settings<'_>) -> Result<(PlannedFile, Config), Failure> {
+fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Failure> {
     let (path, text) = (&settings.paths.config, config_file::render(settings));
-    let config = Config::parse(&text).map_err(|faults| {
-        let faults: String =
-            faults.iter().map(|it| format!("\n  {}: {}", it.path, it.what)).collect();
-        Failure::usage(format!("the given flags produce an invalid configuration:{faults}"))
+    let config = Config::parse(&text).map_err(|problems| {
+        let problems: String =
+            problems.iter().map(|it| format!("\n  {}: {}", it.path, it.message)).collect();
+        Failure::usage(format!("the given flags produce an invalid configuration:{problems}"))
     })?;
-    let file = PlannedFile::new(path.clone(), "agent configuration", PUBLIC, text.as_bytes());
+    let file = PlannedFile::new(path.clone(), "agent configuration", PUBLIC_MODE, text.as_bytes());
     let Some(found) = read_existing(path)? else { return Ok((file, config)) };
     if Config::parse(&String::from_utf8_lossy(&found)).is_ok_and(|found| found == config) {
-        return Ok((file.kept(), config));
+        return Ok((file.into_existing(), config));
     }
-    let path = quoted(&path.to_string_lossy());
+    let path = shell_quote(&path.to_string_lossy());
     Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(format!(
         "rename the file, or pass another path with --write-config. To keep the existing settings, test \
          them with rekindle agent --config {path} --check --strict"
@@ -250,9 +253,9 @@ fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
 }
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
-fn find_archive(args: &StoreArgs, place: &Place) -> Result<Option<Archive>, Failure> {
-    let store = match args.open(place) {
-        Err(failure) if failure.code == Code::NotFound && directory_of(place).is_some() => {
+fn find_archive(args: &StoreArgs, location: &Location) -> Result<Option<Archive>, Failure> {
+    let store = match args.open(location) {
+        Err(failure) if failure.code == Code::NotFound && directory_of(location).is_some() => {
             return Ok(None);
         }
         store => store?,

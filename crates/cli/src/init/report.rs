@@ -1,20 +1,20 @@
 //! Formats the plan and the result of `init`.
 
-use super::execute::Outcome;
-use super::files::{PRIVATE, PlannedFile};
-use super::plan::Plan;
-use crate::output::{Output, lines};
-use crate::recover::quoted;
+use super::execute::SetupOutcome;
+use super::files::{PRIVATE_MODE, PlannedFile};
+use super::plan::SetupPlan;
+use crate::output::{Output, key_value_lines};
+use crate::recover::shell_quote;
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// The result in every format. Without an outcome, it is the plan of a dry run.
-pub(super) fn output(plan: &Plan, outcome: Option<&Outcome>) -> Output {
+pub(super) fn output(plan: &SetupPlan, outcome: Option<&SetupOutcome>) -> Output {
     let shown = |path: &Path| path.display().to_string();
     let text = outcome.map_or_else(|| plan_text(plan), |outcome| result_text(plan, outcome));
     let mut out = Output { simple: shown(&plan.paths.config), text, ..Output::default() };
     out.add("dryRun", "Dry run", outcome.is_none());
-    out.add("archive", "Archive", plan.place.to_string());
+    out.add("archive", "Archive", plan.location.to_string());
     out.add("newArchive", "New archive", plan.existing.is_none());
     out.add("config", "Configuration", shown(&plan.paths.config));
     out.add("stateDir", "State directory", shown(&plan.paths.state));
@@ -32,19 +32,20 @@ pub(super) fn output(plan: &Plan, outcome: Option<&Outcome>) -> Output {
 }
 
 /// Whether the recovery key is on this host, or will be.
-fn has_recovery_key(plan: &Plan) -> bool {
+fn has_recovery_key(plan: &SetupPlan) -> bool {
     let path = plan.paths.recovery_key();
     path.exists() || plan.keys.iter().any(|file| file.path == path)
 }
 
-pub(super) fn plan_text(plan: &Plan) -> String {
+pub(super) fn plan_text(plan: &SetupPlan) -> String {
     let archive = match plan.existing {
-        Some(_) => format!("will use the existing encrypted archive {}", plan.place),
-        None => format!("will test the storage and create the encrypted archive {}", plan.place),
+        Some(_) => format!("will use the existing encrypted archive {}", plan.location),
+        None => format!("will test the storage and create the encrypted archive {}", plan.location),
     };
     let file = |file: &PlannedFile| {
         let action = if file.content.is_some() { "create" } else { "keep" };
-        let mode = if file.content.is_some() && file.mode == PRIVATE { ", mode 0600" } else { "" };
+        let mode =
+            if file.content.is_some() && file.mode == PRIVATE_MODE { ", mode 0600" } else { "" };
         format!("will {action} {} ({}{mode})\n", file.path.display(), file.purpose)
     };
     let backup = match plan.takes_backup {
@@ -60,7 +61,7 @@ pub(super) fn plan_text(plan: &Plan) -> String {
             "\nbackup of this node's certificates, manifests and keys for encryption at rest";
     }
     let rows = [
-        ("etcd", plan.etcd.clone()),
+        ("etcd", plan.cluster_description.clone()),
         ("archive", archive),
         ("files", plan.all_files().map(file).collect()),
         ("state", format!("will use {}", plan.paths.state.display())),
@@ -68,17 +69,17 @@ pub(super) fn plan_text(plan: &Plan) -> String {
         ("schedule", schedule),
         ("retention", plan.retention.iter().map(|it| format!("{}\n", it.summary)).collect()),
     ];
-    format!("Setup plan\n{}", lines(&rows))
+    format!("Setup plan\n{}", key_value_lines(&rows))
 }
 
-fn result_text(plan: &Plan, outcome: &Outcome) -> String {
+fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
     let backup = match &outcome.backup {
         Some(backup) => format!("saved and verified revision {}", backup.revision),
         None if plan.verifies => "verified the latest backup".to_owned(),
         None => "kept the existing backups".to_owned(),
     };
     let rows = [
-        ("archive", plan.place.to_string()),
+        ("archive", plan.location.to_string()),
         ("fingerprint", outcome.fingerprint.to_string()),
         ("backup", backup),
         ("configuration", format!("{} (all checks passed)", plan.paths.config.display())),
@@ -96,7 +97,7 @@ fn result_text(plan: &Plan, outcome: &Outcome) -> String {
         "\nSetup is complete.\n{}\nNext steps\n1. {key}\n   \
          If this host is lost, no backup can be restored without that key.\n\
          2. Start the agent. Continuous backup and scheduled jobs run only while the agent runs.\n",
-        lines(&rows)
+        key_value_lines(&rows)
     );
     if !plan.service_commands.is_empty() {
         text += "   As a systemd service:\n";
@@ -105,6 +106,6 @@ fn result_text(plan: &Plan, outcome: &Outcome) -> String {
     }
     text + &format!(
         "     rekindle agent --config {}\n",
-        quoted(&plan.paths.config.to_string_lossy())
+        shell_quote(&plan.paths.config.to_string_lossy())
     )
 }

@@ -1,13 +1,13 @@
 //! Turns storage flags and environment variables into configuration keys and secret files, so that the agent needs no
 //! environment.
 
-use super::config_file::{Entries, file_reference, quote, quote_path};
-use super::files::{PUBLIC, PlannedFile};
-use super::paths::{Paths, absolute};
+use super::config_file::{YamlEntries, file_reference, quote, quote_path};
+use super::files::{PUBLIC_MODE, PlannedFile};
+use super::paths::{SetupPaths, absolute};
 use crate::args::{LockMode, StoreArgs};
 use crate::failure::Failure;
 use rekindle_agent::config::{Bytes, Period};
-use rekindle_archive::{Place, Provider, StoreOptions};
+use rekindle_archive::{Location, Provider, StoreOptions};
 use std::path::{Path, PathBuf};
 
 /// Variables that select a proxy or the trusted CAs. The configuration has no keys for them.
@@ -26,19 +26,23 @@ pub(super) const NETWORK_VARIABLES: [&str; 10] = [
 
 /// How the agent will connect to the object storage. Empty for a local directory.
 #[derive(Default)]
-pub(super) struct Storage {
-    pub entries: Entries,
-    pub env: Entries,
+pub(super) struct StorageSetup {
+    pub entries: YamlEntries,
+    pub env: YamlEntries,
     pub files: Vec<PlannedFile>,
     /// Existing files that the agent must be able to read.
     pub inputs: Vec<PathBuf>,
     pub warnings: Vec<String>,
 }
 
-pub(super) fn resolve(args: &StoreArgs, place: &Place, paths: &Paths) -> Result<Storage, Failure> {
-    let mut storage = Storage::default();
-    let Place::Bucket { provider, .. } = place else { return Ok(storage) };
-    let options = args.resolve(place)?;
+pub(super) fn resolve(
+    args: &StoreArgs,
+    location: &Location,
+    paths: &SetupPaths,
+) -> Result<StorageSetup, Failure> {
+    let mut storage = StorageSetup::default();
+    let Location::Bucket { provider, .. } = location else { return Ok(storage) };
+    let options = args.resolve(location)?;
     let mut add = |key: &str, value: Option<String>| {
         storage.entries.extend(value.map(|value| (key.to_owned(), value)));
     };
@@ -76,12 +80,12 @@ pub(super) fn resolve(args: &StoreArgs, place: &Place, paths: &Paths) -> Result<
     Ok(storage)
 }
 
-impl Storage {
+impl StorageSetup {
     fn add_ca(
         &mut self,
         args: &StoreArgs,
         options: &StoreOptions,
-        paths: &Paths,
+        paths: &SetupPaths,
     ) -> Result<(), Failure> {
         let Some(ca) = &options.ca else { return Ok(()) };
         let named =
@@ -91,8 +95,9 @@ impl Storage {
             // etcdbrctl's credential files contain the certificate itself.
             None => {
                 let path = paths.keys.join("storage-ca.crt");
-                let file = PlannedFile::new(path.clone(), "storage CA certificate", PUBLIC, ca);
-                self.files.push(file.unless_identical()?);
+                let file =
+                    PlannedFile::new(path.clone(), "storage CA certificate", PUBLIC_MODE, ca);
+                self.files.push(file.keep_if_identical()?);
                 path
             }
         };
@@ -101,7 +106,7 @@ impl Storage {
         Ok(())
     }
 
-    fn add_variable(&mut self, name: &str, value: &str, paths: &Paths) -> Result<(), Failure> {
+    fn add_variable(&mut self, name: &str, value: &str, paths: &SetupPaths) -> Result<(), Failure> {
         let is_path = name.ends_with("_FILE")
             || name.ends_with("_PATH")
             || ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"].contains(&name);
@@ -116,7 +121,7 @@ impl Storage {
         } else if is_secret {
             let path = paths.keys.join(name.to_ascii_lowercase().replace('_', "-"));
             let entry = file_reference(&path);
-            self.files.push(PlannedFile::secret(path, name, &one_line(value))?);
+            self.files.push(PlannedFile::secret(path, name, &to_single_line(value))?);
             entry
         } else {
             quote(value)
@@ -133,7 +138,7 @@ impl Storage {
 }
 
 /// Removes the line breaks from a JSON object, such as a Google service account key.
-fn one_line(value: &str) -> String {
+fn to_single_line(value: &str) -> String {
     match serde_json::from_str(value) {
         Ok(object @ serde_json::Value::Object(_)) => object.to_string(),
         _ => value.to_owned(),

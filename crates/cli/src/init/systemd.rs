@@ -3,10 +3,10 @@
 //! The unit in `dist/systemd` runs as the user `rekindle` in a sandbox. A drop-in opens the sandbox only as far as the
 //! configuration requires.
 
-use super::files::{PUBLIC, PlannedFile};
-use super::paths::{Paths, SYSTEM_STATE};
-use crate::agent::CONFIG;
-use crate::recover::quoted;
+use super::files::{PUBLIC_MODE, PlannedFile};
+use super::paths::{SYSTEM_STATE_DIR, SetupPaths};
+use crate::agent::DEFAULT_CONFIG_PATH;
+use crate::recover::shell_quote;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const UNIT_DIRECTORIES: [&str; 3] =
     ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
 /// The parts of the service that are already installed.
-pub(super) struct Installed {
+pub(super) struct InstalledService {
     /// The program that the installed unit runs. `None` if the unit is not installed.
     unit_program: Option<PathBuf>,
     has_user: bool,
@@ -26,7 +26,7 @@ pub(super) struct Installed {
     program: PathBuf,
 }
 
-impl Installed {
+impl InstalledService {
     pub(super) fn detect(program: &Path) -> Self {
         let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
         let read =
@@ -44,8 +44,8 @@ impl Installed {
 }
 
 /// The files that the agent must have access to.
-pub(super) struct Access<'a> {
-    pub paths: &'a Paths,
+pub(super) struct ServiceAccess<'a> {
+    pub paths: &'a SetupPaths,
     /// The archive, if it is a local directory.
     pub archive: Option<&'a Path>,
     /// Private files that `init` creates for the agent.
@@ -56,13 +56,16 @@ pub(super) struct Access<'a> {
 
 /// The files to create next to the configuration, and the shell commands that install them and start the service.
 #[derive(Default)]
-pub(super) struct Service {
+pub(super) struct ServiceSetup {
     pub files: Vec<PlannedFile>,
     pub commands: Vec<String>,
 }
 
-pub(super) fn service(access: &Access<'_>, installed: &Installed) -> Service {
-    let shell = |path: &Path| quoted(&path.to_string_lossy());
+pub(super) fn plan_service(
+    access: &ServiceAccess<'_>,
+    installed: &InstalledService,
+) -> ServiceSetup {
+    let shell = |path: &Path| shell_quote(&path.to_string_lossy());
     let list = |paths: &[&Path]| paths.iter().map(|it| shell(it)).collect::<Vec<_>>().join(" ");
     let (mut files, mut commands) = (Vec::new(), Vec::new());
     if !installed.has_user {
@@ -87,14 +90,14 @@ pub(super) fn service(access: &Access<'_>, installed: &Installed) -> Service {
         let Some(text) = text else { continue };
         let path = access.paths.config.with_file_name(name);
         commands.push(format!("install -D -m 644 {} /etc/systemd/system/{target}", shell(&path)));
-        files.push(PlannedFile::new(path, purpose, PUBLIC, text.as_bytes()));
+        files.push(PlannedFile::new(path, purpose, PUBLIC_MODE, text.as_bytes()));
     }
     commands
         .extend(["systemctl daemon-reload", "systemctl enable --now rekindle"].map(str::to_owned));
-    Service { files, commands }
+    ServiceSetup { files, commands }
 }
 
-impl Access<'_> {
+impl ServiceAccess<'_> {
     fn writable(&self) -> Vec<&Path> {
         [self.paths.state.as_path()].into_iter().chain(self.archive).collect()
     }
@@ -102,12 +105,13 @@ impl Access<'_> {
     /// Returns `None` if the unit works unchanged.
     fn drop_in(&self, program: &Path) -> Option<String> {
         let (config, mut text) = (self.paths.config.as_path(), String::new());
-        if config != Path::new(CONFIG) {
-            let [program, config] = [program, config].map(|it| unit_quoted(it).replace('$', "$$"));
+        if config != Path::new(DEFAULT_CONFIG_PATH) {
+            let [program, config] =
+                [program, config].map(|it| quote_for_unit(it).replace('$', "$$"));
             text += &format!("ExecStart=\nExecStart={program} agent --config {config}\n");
         }
-        for path in self.writable().into_iter().filter(|path| !path.starts_with(SYSTEM_STATE)) {
-            text += &format!("ReadWritePaths={}\n", unit_quoted(path));
+        for path in self.writable().into_iter().filter(|path| !path.starts_with(SYSTEM_STATE_DIR)) {
+            text += &format!("ReadWritePaths={}\n", quote_for_unit(path));
         }
         let own = [&self.writable()[..], &self.secrets].concat();
         let mut shared = [&self.inputs[..], &[config]].concat();
@@ -143,7 +147,7 @@ fn is_open_to_others(path: &Path) -> bool {
 }
 
 /// Quotes a path for a unit file, where `%` starts a specifier.
-fn unit_quoted(path: &Path) -> String {
+fn quote_for_unit(path: &Path) -> String {
     let text = path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"");
     format!("\"{}\"", text.replace('%', "%%"))
 }
@@ -152,18 +156,18 @@ fn unit_quoted(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    fn packaged(archive: Option<&str>, inputs: &[&Path]) -> Service {
-        let paths = Paths {
-            config: CONFIG.into(),
+    fn packaged_service(archive: Option<&str>, inputs: &[&Path]) -> ServiceSetup {
+        let paths = SetupPaths {
+            config: DEFAULT_CONFIG_PATH.into(),
             keys: "/etc/rekindle".into(),
-            state: SYSTEM_STATE.into(),
+            state: SYSTEM_STATE_DIR.into(),
         };
         let identity = paths.identity();
         let (archive, secrets) = (archive.map(Path::new), vec![identity.as_path()]);
-        let access = Access { paths: &paths, archive, secrets, inputs: inputs.to_vec() };
-        service(
+        let access = ServiceAccess { paths: &paths, archive, secrets, inputs: inputs.to_vec() };
+        plan_service(
             &access,
-            &Installed {
+            &InstalledService {
                 unit_program: Some("/usr/bin/rekindle".into()),
                 has_user: true,
                 program: "/usr/bin/rekindle".into(),
@@ -171,13 +175,13 @@ mod tests {
         )
     }
 
-    fn drop_in(service: &Service) -> String {
+    fn drop_in(service: &ServiceSetup) -> String {
         String::from_utf8(service.files[0].content.as_ref().unwrap().to_vec()).unwrap()
     }
 
     #[test]
     fn the_packaged_unit_needs_no_drop_in_for_a_bucket() {
-        let service = packaged(None, &[]);
+        let service = packaged_service(None, &[]);
         assert!(service.files.is_empty());
         let commands = [
             "chown rekindle: /etc/rekindle/identity.txt",
@@ -191,11 +195,11 @@ mod tests {
 
     #[test]
     fn the_drop_in_grants_only_the_access_that_is_needed() {
-        let local = drop_in(&packaged(Some("/backup/100% etcd"), &[]));
+        let local = drop_in(&packaged_service(Some("/backup/100% etcd"), &[]));
         assert!(local.ends_with("[Service]\nReadWritePaths=\"/backup/100%% etcd\"\n"), "{local}");
         let key = tempfile::NamedTempFile::new().unwrap();
         assert!(
-            drop_in(&packaged(None, &[key.path()]))
+            drop_in(&packaged_service(None, &[key.path()]))
                 .contains("AmbientCapabilities=CAP_DAC_READ_SEARCH")
         );
     }

@@ -10,16 +10,16 @@ mod pod;
 mod remembered;
 
 use crate::failure::{Code, Failure};
-use pod::{Etcd, Pod, has_reference};
-use rekindle_recovery::host::{Flags, Settings, manifest_now, patch, variable};
+use pod::{EtcdContainer, Pod, has_reference};
+use rekindle_recovery::host::{Flags, StartSettings, current_manifest_path, env_var_name, patch};
 use std::path::{Path, PathBuf};
 
 /// Path of kubeadm's etcd manifest.
-pub(crate) const KUBEADM: &str = "/etc/kubernetes/manifests/etcd.yaml";
+pub(crate) const KUBEADM_PATH: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// Maximum size of a manifest, in bytes.
-const SIZE_MAX: u64 = 1 << 20;
+const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 /// The remedy for an etcd that cannot be started with other flags.
-pub(crate) const USE_COMMANDS: &str = "use --start-command and --stop-command instead; the start command must pass \
+pub(crate) const USE_COMMANDS_REMEDY: &str = "use --start-command and --stop-command instead; the start command must pass \
      $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE to etcd";
 
 /// A parsed manifest: etcd's flags, keyed by name without dashes, and its volume mounts.
@@ -27,7 +27,7 @@ pub(crate) const USE_COMMANDS: &str = "use --start-command and --stop-command in
 pub(crate) struct Manifest {
     pub path: PathBuf,
     yaml: String,
-    etcd: Etcd,
+    etcd: EtcdContainer,
 }
 
 impl Manifest {
@@ -37,21 +37,24 @@ impl Manifest {
                 .remedy("set the path of etcd's static pod manifest with --from-manifest=FILE")
         };
         // During a recovery, the manifest is moved out of the kubelet's directory.
-        let now = manifest_now(path);
+        let now = current_manifest_path(path);
         let size = std::fs::metadata(&now).map_err(io)?.len();
-        if size > SIZE_MAX {
-            return Err(bad(path, "the file is larger than the limit of 1 MiB"));
+        if size > MAX_MANIFEST_BYTES {
+            return Err(invalid_manifest_error(path, "the file is larger than the limit of 1 MiB"));
         }
         Self::parse(path, &std::fs::read_to_string(&now).map_err(io)?)
     }
 
     fn parse(path: &Path, yaml: &str) -> Result<Self, Failure> {
         let pod: Pod = serde_saphyr::from_str(yaml)
-            .map_err(|error| bad(path, &format!("not a valid Pod: {error}")))?;
+            .map_err(|error| invalid_manifest_error(path, &format!("not a valid Pod: {error}")))?;
         if pod.kind != "Pod" {
-            return Err(bad(path, &format!("expected kind Pod, found \"{}\"", pod.kind)));
+            return Err(invalid_manifest_error(
+                path,
+                &format!("expected kind Pod, found \"{}\"", pod.kind),
+            ));
         }
-        let etcd = pod.etcd().map_err(|why| bad(path, why))?;
+        let etcd = pod.resolve_etcd().map_err(|reason| invalid_manifest_error(path, reason))?;
         Ok(Self { path: path.to_owned(), yaml: yaml.to_owned(), etcd })
     }
 
@@ -66,11 +69,12 @@ impl Manifest {
     }
 
     /// Whether the manifest sets a flag, directly or in the script that starts etcd.
-    pub(crate) fn mentions(&self, name: &str) -> bool {
+    pub(crate) fn mentions_flag(&self, name: &str) -> bool {
         let in_script =
-            [format!("--{name}="), format!("--{name} "), format!("{}=", variable(name))];
+            [format!("--{name}="), format!("--{name} "), format!("{}=", env_var_name(name))];
         self.flag(name).is_some()
-            || self.etcd.opaque.is_some() && in_script.iter().any(|text| self.yaml.contains(text))
+            || self.etcd.opaque_reason.is_some()
+                && in_script.iter().any(|text| self.yaml.contains(text))
     }
 
     /// Whether a volume is mounted over the WAL directory inside a data directory.
@@ -81,35 +85,36 @@ impl Manifest {
     /// The path that a flag names: on the host if it can be mapped, else as in the container.
     pub(crate) fn path_flag(&self, name: &str) -> Option<PathBuf> {
         let inside = Path::new(self.flag(name)?);
-        Some(self.etcd.on_host(inside).unwrap_or_else(|_| inside.to_owned()))
+        Some(self.etcd.host_path(inside).unwrap_or_else(|_| inside.to_owned()))
     }
 
     /// The value that etcd will use; `None` if it will use its default. Refuses if the manifest does not determine that.
     pub(crate) fn setting(&self, name: &str) -> Result<Option<&str>, Failure> {
-        let why = match (&self.etcd.opaque, self.flag(name), self.etcd.incomplete) {
-            (Some(why), ..) => why.clone(),
+        let reason = match (&self.etcd.opaque_reason, self.flag(name), self.etcd.incomplete_reason)
+        {
+            (Some(reason), ..) => reason.clone(),
             (None, Some(value), _) if has_reference(value) => {
                 format!(
                     "the value \"{value}\" depends on a variable that is set only in the running \
                      pod"
                 )
             }
-            (None, None, Some(why)) => why.to_owned(),
+            (None, None, Some(reason)) => reason.to_owned(),
             (None, value, _) => return Ok(value.filter(|value| !value.is_empty())),
         };
-        Err(self.unresolved(name, &why))
+        Err(self.unresolved_error(name, &reason))
     }
 
     /// [`Self::setting`] for a directory, as it is on the host.
     pub(crate) fn directory(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
-        let on_host = self.setting(name)?.map(|inside| self.etcd.on_host(Path::new(inside)));
-        on_host.transpose().map_err(|why| self.unresolved(name, &why))
+        let on_host = self.setting(name)?.map(|inside| self.etcd.host_path(Path::new(inside)));
+        on_host.transpose().map_err(|reason| self.unresolved_error(name, &reason))
     }
 
     /// The refusal for a setting that the command line has to supply.
-    pub(crate) fn unresolved(&self, name: &str, why: &str) -> Failure {
+    pub(crate) fn unresolved_error(&self, name: &str, reason: &str) -> Failure {
         let path = self.path.display();
-        let remedy = match self.etcd.opaque.is_some() && name != "quota-backend-bytes" {
+        let remedy = match self.etcd.opaque_reason.is_some() && name != "quota-backend-bytes" {
             true => {
                 "set --name, --data-dir and --initial-advertise-peer-urls to the values that etcd \
                  uses, and --wal-dir if etcd has a separate WAL directory"
@@ -117,7 +122,7 @@ impl Manifest {
             }
             false => format!("set --{name} on the command line"),
         };
-        Failure::refused(format!("cannot determine --{name} from manifest {path}: {why}"))
+        Failure::refused(format!("cannot determine --{name} from manifest {path}: {reason}"))
             .remedy(remedy)
     }
 
@@ -126,7 +131,7 @@ impl Manifest {
         let known = |(name, value): (&String, &String)| {
             let value = match &**name {
                 "data-dir" | "wal-dir" => {
-                    self.etcd.on_host(Path::new(value)).ok()?.display().to_string()
+                    self.etcd.host_path(Path::new(value)).ok()?.display().to_string()
                 }
                 _ => value.clone(),
             };
@@ -137,40 +142,41 @@ impl Manifest {
 
     /// Refuses if flags that are added to the manifest may not reach etcd.
     pub(crate) fn ensure_takes_flags(&self) -> Result<(), Failure> {
-        self.etcd.opaque.as_deref().map_or(Ok(()), |why| Err(self.cannot_patch(why)))
+        self.etcd.opaque_reason.as_deref().map_or(Ok(()), |reason| Err(self.patch_error(reason)))
     }
 
     /// Refuses unless etcd starts with `settings` once they are patched into the manifest.
-    pub(crate) fn ensure_patch_applies(&self, settings: &Settings) -> Result<(), Failure> {
-        if self.etcd.opaque.is_some() {
+    pub(crate) fn ensure_patch_applies(&self, settings: &StartSettings) -> Result<(), Failure> {
+        if self.etcd.opaque_reason.is_some() {
             return Ok(());
         }
-        let patched = patch(&self.yaml, settings).map_err(|why| self.cannot_patch(&why))?;
+        let patched = patch(&self.yaml, settings).map_err(|reason| self.patch_error(&reason))?;
         let patched = Self::parse(&self.path, &patched);
         for (name, value) in settings {
             if self.etcd.from_env.contains_key(*name) {
-                let why = format!(
+                let reason = format!(
                     "the manifest sets {}, which etcd rejects in combination with --{name}",
-                    variable(name)
+                    env_var_name(name)
                 );
-                return Err(self.cannot_patch(&why));
+                return Err(self.patch_error(&reason));
             }
             if !patched.as_ref().is_ok_and(|patched| patched.setting(name) == Ok(Some(value))) {
                 return Err(self
-                    .cannot_patch(&format!("--{name} would not be passed to the etcd container")));
+                    .patch_error(&format!("--{name} would not be passed to the etcd container")));
             }
         }
         Ok(())
     }
 
-    fn cannot_patch(&self, why: &str) -> Failure {
-        let what = format!("cannot set etcd's flags in manifest {}: {why}", self.path.display());
-        Failure::refused(what).remedy(USE_COMMANDS)
+    fn patch_error(&self, reason: &str) -> Failure {
+        let message =
+            format!("cannot set etcd's flags in manifest {}: {reason}", self.path.display());
+        Failure::refused(message).remedy(USE_COMMANDS_REMEDY)
     }
 }
 
-fn bad(path: &Path, what: &str) -> Failure {
-    Failure::new(Code::BadData, format!("invalid manifest {}: {what}", path.display()))
+fn invalid_manifest_error(path: &Path, message: &str) -> Failure {
+    Failure::new(Code::BadData, format!("invalid manifest {}: {message}", path.display()))
         .remedy("pass etcd's settings as flags instead of using --from-manifest")
 }
 
@@ -230,7 +236,7 @@ spec:
     }
 
     #[test]
-    fn flags_from_the_environment_give_way_to_the_command_line() {
+    fn command_line_overrides_environment() {
         let yaml = "
 kind: Pod
 spec:
@@ -315,7 +321,7 @@ spec:
 
     #[test]
     fn a_patch_that_would_not_reach_etcd_is_refused() {
-        let settings = Settings::from([("initial-cluster-state", "existing".to_owned())]);
+        let settings = StartSettings::from([("initial-cluster-state", "existing".to_owned())]);
         let applies = |yaml: &str| parse(yaml).unwrap().ensure_patch_applies(&settings).is_ok();
         assert!(applies(KUBEADM_YAML));
         let sidecar =
@@ -326,16 +332,16 @@ spec:
     }
 
     #[test]
-    fn what_is_no_etcd_pod_is_refused() {
-        let says = |yaml: &str| parse(yaml).unwrap_err().what;
-        assert!(says("").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
-        assert!(says("a: [").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
+    fn rejects_non_etcd_pod() {
+        let error_text = |yaml: &str| parse(yaml).unwrap_err().message;
+        assert!(error_text("").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
+        assert!(error_text("a: [").starts_with("invalid manifest etcd.yaml: not a valid Pod: "));
         assert_eq!(
-            says("kind: Service\nspec: {containers: []}"),
+            error_text("kind: Service\nspec: {containers: []}"),
             "invalid manifest etcd.yaml: expected kind Pod, found \"Service\""
         );
         assert_eq!(
-            says(
+            error_text(
                 "kind: Pod\nspec: {containers: [{name: kube-scheduler, command: [kube-scheduler]}]}"
             ),
             "invalid manifest etcd.yaml: no container in the pod runs etcd"
@@ -343,9 +349,9 @@ spec:
     }
 
     /// A seeded pseudo-random number generator (splitmix64).
-    struct Numbers(u64);
+    struct SplitMix64(u64);
 
-    impl Numbers {
+    impl SplitMix64 {
         fn below(&mut self, limit: usize) -> usize {
             self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mut z = self.0;
@@ -355,7 +361,7 @@ spec:
         }
 
         /// Returns `text` with random bytes changed, deleted, duplicated or inserted.
-        fn mutated(&mut self, text: &str) -> String {
+        fn mutate(&mut self, text: &str) -> String {
             const SIGNS: [&str; 16] = [
                 "&a ", "*a", "<<: *a", "- ", ": ", "? ", "{", "}", "[", "]", "|", "!!", "'",
                 "---\n", "\t", "\0",
@@ -380,10 +386,10 @@ spec:
     /// The manifest parser reads untrusted text and lives in the binary, where no fuzz target
     /// reaches it.
     #[test]
-    fn no_manifest_makes_it_panic() {
+    fn mutated_manifests_do_not_panic() {
         let mut accepted = 0;
         for seed in 0..10_000 {
-            let yaml = Numbers(seed).mutated(KUBEADM_YAML);
+            let yaml = SplitMix64(seed).mutate(KUBEADM_YAML);
             match parse(&yaml) {
                 Ok(manifest) => {
                     accepted += 1;
@@ -392,7 +398,7 @@ spec:
                     }
                 }
                 Err(failure) => {
-                    assert!(failure.what.starts_with("invalid manifest etcd.yaml: "), "{yaml}");
+                    assert!(failure.message.starts_with("invalid manifest etcd.yaml: "), "{yaml}");
                 }
             }
         }
@@ -401,7 +407,7 @@ spec:
     }
 
     #[test]
-    fn aliases_of_aliases_are_no_way_to_fill_the_memory() {
+    fn nested_yaml_aliases_do_not_exhaust_memory() {
         let mut yaml = "kind: Pod\na0: &a0 [etcd]\n".to_owned();
         for n in 1..12 {
             let aliases = vec![format!("*a{}", n - 1); 20].join(",");
@@ -410,9 +416,9 @@ spec:
         yaml += "spec: {containers: [{name: etcd, command: *a11}]}\n";
         let failure = parse(&yaml).unwrap_err();
         assert!(
-            failure.what.starts_with("invalid manifest etcd.yaml: not a valid Pod: "),
+            failure.message.starts_with("invalid manifest etcd.yaml: not a valid Pod: "),
             "{}",
-            failure.what
+            failure.message
         );
     }
 }

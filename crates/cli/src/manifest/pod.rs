@@ -1,6 +1,6 @@
 //! The pod fields that determine how etcd starts, interpreted as the kubelet does.
 
-use rekindle_recovery::host::{Flags, is_etcd, of_variables, of_words};
+use rekindle_recovery::host::{Flags, flags_from_args, flags_from_env, is_etcd};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -72,16 +72,16 @@ struct HostPath {
 
 /// The etcd container, as the kubelet would start it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Etcd {
+pub(super) struct EtcdContainer {
     pub image: Option<String>,
     /// Flags of the command line and of the environment. A value that only the running pod knows remains as `$(NAME)`.
     pub flags: Flags,
     /// The flags that the environment sets.
     pub from_env: Flags,
     /// The reason why the command line and environment do not determine etcd's settings, if any.
-    pub opaque: Option<String>,
+    pub opaque_reason: Option<String>,
     /// The reason why a flag missing from `flags` may still be set at run time, if any.
-    pub incomplete: Option<&'static str>,
+    pub incomplete_reason: Option<&'static str>,
     working_dir: Option<PathBuf>,
     /// Volume mounts as (container path, host path if known), deepest container path first.
     mounts: Vec<(PathBuf, Option<PathBuf>)>,
@@ -89,16 +89,16 @@ pub(super) struct Etcd {
 
 impl Pod {
     /// Resolves the etcd container. The error explains why the pod has no single etcd container.
-    pub(super) fn etcd(&self) -> Result<Etcd, &'static str> {
+    pub(super) fn resolve_etcd(&self) -> Result<EtcdContainer, &'static str> {
         let container = self.etcd_container()?;
         let variables = container.variables();
-        let words: Vec<_> = container.words().map(|word| expand(word, &variables)).collect();
+        let argv: Vec<_> = container.argv().map(|word| expand(word, &variables)).collect();
         // etcd ignores an empty variable.
         let set = variables.iter().filter(|(_, value)| !value.is_empty());
-        let from_env = of_variables(set.map(|(name, value)| (*name, value.as_str())));
+        let from_env = flags_from_env(set.map(|(name, value)| (*name, value.as_str())));
         let mut flags = from_env.clone();
-        flags.extend(of_words(words.iter().map(String::as_str)));
-        let mut opaque = container.indirection(&words);
+        flags.extend(flags_from_args(argv.iter().map(String::as_str)));
+        let mut opaque = container.indirection_reason(&argv);
         if let Some(file) = flags.get("config-file").filter(|file| !file.is_empty()) {
             opaque = Some(format!("etcd reads all its settings from --config-file {file}"));
             flags.clear();
@@ -111,11 +111,19 @@ impl Pod {
             None
         };
         let mount =
-            |mount: &VolumeMount| (mount.mount_path.clone(), self.source(mount, &variables));
+            |mount: &VolumeMount| (mount.mount_path.clone(), self.mount_source(mount, &variables));
         let mut mounts: Vec<_> = container.volume_mounts.iter().map(mount).collect();
         mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
         let (image, working_dir) = (container.image.clone(), container.working_dir.clone());
-        Ok(Etcd { image, flags, from_env, opaque, incomplete, working_dir, mounts })
+        Ok(EtcdContainer {
+            image,
+            flags,
+            from_env,
+            opaque_reason: opaque,
+            incomplete_reason: incomplete,
+            working_dir,
+            mounts,
+        })
     }
 
     fn etcd_container(&self) -> Result<&Container, &'static str> {
@@ -131,7 +139,7 @@ impl Pod {
 
     /// The host directory behind a mount; `None` unless the volume is a `hostPath` with a fixed
     /// path.
-    fn source(&self, mount: &VolumeMount, variables: &Variables<'_>) -> Option<PathBuf> {
+    fn mount_source(&self, mount: &VolumeMount, variables: &Variables<'_>) -> Option<PathBuf> {
         let volume = self.spec.volumes.iter().find(|volume| volume.name == mount.name)?;
         let expanded = mount.sub_path_expr.as_deref().map(|text| expand(text, variables));
         let below = expanded.or_else(|| mount.sub_path.clone()).unwrap_or_default();
@@ -143,14 +151,14 @@ impl Pod {
 type Variables<'a> = BTreeMap<&'a str, String>;
 
 impl Container {
-    fn words(&self) -> impl Iterator<Item = &str> {
+    fn argv(&self) -> impl Iterator<Item = &str> {
         self.command.iter().chain(&self.args).map(String::as_str)
     }
 
     fn runs_etcd(&self) -> bool {
-        let mut words = self.words();
-        words.next().is_some_and(is_etcd)
-            && words.next().is_none_or(|word| word.starts_with(['-', '$']))
+        let mut argv = self.argv();
+        argv.next().is_some_and(is_etcd)
+            && argv.next().is_none_or(|word| word.starts_with(['-', '$']))
     }
 
     /// Expands the container's environment. Each value can refer to the variables before it.
@@ -167,15 +175,15 @@ impl Container {
     }
 
     /// The reason why the expanded `words` are not simply etcd and its flags, if any.
-    fn indirection(&self, words: &[String]) -> Option<String> {
-        let arguments = match words.split_first() {
+    fn indirection_reason(&self, argv: &[String]) -> Option<String> {
+        let arguments = match argv.split_first() {
             Some((program, arguments)) if is_etcd(program) => arguments,
             Some((program, _)) if !self.command.is_empty() || !program.starts_with('-') => {
                 return Some(format!(
                     "the container runs {program} instead of running etcd directly"
                 ));
             }
-            _ => words,
+            _ => argv,
         };
         let mut expects_value = false;
         let is_no_flag = arguments.iter().any(|word| {
@@ -192,13 +200,13 @@ impl Container {
     }
 }
 
-impl Etcd {
+impl EtcdContainer {
     pub(super) fn mounts_wal(&self) -> bool {
         self.mounts.iter().any(|(mount, _)| mount.ends_with("member/wal"))
     }
 
     /// Maps a container path to the host. The error explains why the host path is unknown.
-    pub(super) fn on_host(&self, path: &Path) -> Result<PathBuf, String> {
+    pub(super) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();
         let inside = match &self.working_dir {
             _ if path.is_absolute() => path.to_owned(),
@@ -241,7 +249,7 @@ pub(super) fn has_reference(value: &str) -> bool {
 }
 
 /// Size limit of an expanded value, in bytes: Linux accepts no longer argument. Later references remain unexpanded.
-const VALUE_MAX: usize = 128 << 10;
+const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// Expands `$(NAME)` as the kubelet does: `$$` is `$`, and an undefined reference remains.
 fn expand(text: &str, variables: &Variables<'_>) -> String {
@@ -250,7 +258,7 @@ fn expand(text: &str, variables: &Variables<'_>) -> String {
         expanded += before;
         let reference = after.strip_prefix('(').and_then(|after| after.split_once(')'));
         let value = reference.and_then(|(name, after)| Some((variables.get(name)?, after)));
-        rest = match value.filter(|(value, _)| expanded.len() + value.len() <= VALUE_MAX) {
+        rest = match value.filter(|(value, _)| expanded.len() + value.len() <= MAX_VALUE_BYTES) {
             Some((value, after)) => {
                 expanded += value;
                 after

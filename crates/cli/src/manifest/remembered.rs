@@ -8,20 +8,20 @@ use crate::failure::{Code, Failure};
 use std::io::{self, Write};
 use std::path::Path;
 
-const FILE: &str = "manifest.yaml";
+const CACHE_FILE: &str = "manifest.yaml";
 
 impl Manifest {
     /// Reads a manifest and keeps a copy in `state`. Uses that copy while the manifest is missing.
     /// Only for connecting: a command that changes data must read the manifest itself.
-    pub(crate) fn read_or_remembered(path: &Path, state: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read_or_cached(path: &Path, state: &Path) -> Result<Self, Failure> {
         // A copy of another path must not be used after the configuration changes.
         let heading = format!("# Copy of {path:?}\n");
-        let copy = std::fs::read_to_string(state.join(FILE)).unwrap_or_default();
+        let copy = std::fs::read_to_string(state.join(CACHE_FILE)).unwrap_or_default();
         match (Self::read(path), copy.strip_prefix(&heading)) {
             (Ok(manifest), remembered) => {
                 if remembered != Some(&manifest.yaml) {
                     // Without the copy, commands fail only while the manifest is missing.
-                    let _ = replace(state, &(heading + &manifest.yaml));
+                    let _ = write_cache(state, &(heading + &manifest.yaml));
                 }
                 Ok(manifest)
             }
@@ -39,9 +39,9 @@ impl Manifest {
 }
 
 /// Replaces the copy atomically. Its mode is 0600, because a manifest may contain secrets.
-fn replace(state: &Path, text: &str) -> io::Result<()> {
+fn write_cache(state: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(state)?;
     file.write_all(text.as_bytes())?;
-    file.persist(state.join(FILE))?;
+    file.persist(state.join(CACHE_FILE))?;
     Ok(())
 }

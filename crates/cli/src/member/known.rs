@@ -1,41 +1,42 @@
 //! Queries archives for an earlier cluster before etcd starts, and exchanges notes between hosts
 //! through the archives' storage.
 
-use crate::archive::{ReadKeys, find};
+use crate::archive::{ReadKeyArgs, try_open_archive};
 use crate::args::StoreArgs;
 use crate::failure::Failure;
-use crate::source::{Access, Kind, Source, Users};
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
-use rekindle_archive::{Archive, StoreFault, StoreFaultKind};
+use rekindle_archive::{Archive, StoreError, StoreErrorKind};
 use rekindle_etcd::{ClusterFault, ClusterId, InitialCluster};
 use rekindle_recovery::reconfigure::{
-    Known, Note, Said, amends, count_gone, is_said, last_cluster,
+    ArchiveState, HostNote, NoteState, correcting_note, count_lost_hosts, is_already_noted,
+    last_cluster,
 };
 use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 /// Storage prefix of the notes that hosts exchange.
-const NOTES: &str = "recovery/starts";
+const NOTES_PREFIX: &str = "recovery/starts";
 /// Storage prefix of an archive's timelines.
-const TIMELINES: &str = "timelines";
+const TIMELINES_PREFIX: &str = "timelines";
 /// Maximum time that storage may delay the start of an etcd with intact data.
-const AMENDS_WITHIN: Duration = Duration::from_secs(10);
+const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All archives that may hold the cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Archives {
-    pub places: Vec<String>,
-    pub meeting: Meeting,
+pub(super) struct CandidateArchives {
+    pub locations: Vec<String>,
+    pub rendezvous: Rendezvous,
     pub store: StoreArgs,
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
 }
 
 /// The hosts of one intended cluster. Hosts with a different member list would restore a different
 /// cluster, so they use a different directory.
 #[derive(Clone, Debug)]
-pub(super) struct Meeting {
+pub(super) struct Rendezvous {
     /// Names of all members.
     members: Vec<String>,
     /// Storage directory in which the hosts record the state of their data.
@@ -48,76 +49,82 @@ pub(super) struct NewestPoint {
     pub revision: i64,
     pub timeline: TimelineId,
     /// Whether the point belongs to the cluster that these hosts were last part of.
-    is_of_last: bool,
+    is_from_last_cluster: bool,
 }
 
-impl Meeting {
-    pub(super) fn of(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
+impl Rendezvous {
+    pub(super) fn new(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
         // Derive the ID without a token, because every restored cluster gets a new token.
         let id = cluster.with_token("")?.id;
         let members = cluster.iter().map(|(name, _)| name.to_owned()).collect();
-        Ok(Self { members, directory: format!("{NOTES}/{id}") })
+        Ok(Self { members, directory: format!("{NOTES_PREFIX}/{id}") })
     }
 
-    fn notes(&self, archive: &Archive) -> Result<Vec<Note>, StoreFault> {
+    fn read_notes(&self, archive: &Archive) -> Result<Vec<HostNote>, StoreError> {
         let listed = archive.store().list(&self.directory)?;
-        let name = |it: &str| Note::parse(it.strip_prefix(&*self.directory)?.strip_prefix('/')?);
+        let name =
+            |it: &str| HostNote::parse(it.strip_prefix(&*self.directory)?.strip_prefix('/')?);
         Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
     }
 
     /// Publishes a note about `member` to all hosts that use this archive.
-    pub(super) fn say(
+    pub(super) fn publish_note(
         &self,
         archive: &Archive,
         member: &str,
-        said: Said,
-    ) -> Result<(), StoreFault> {
-        let note = Note { member: member.to_owned(), at: Timestamp::now().as_millisecond(), said };
+        state: NoteState,
+    ) -> Result<(), StoreError> {
+        let note =
+            HostNote { member: member.to_owned(), at_ms: Timestamp::now().as_millisecond(), state };
         let name = format!("{}/{}", self.directory, note.name());
         match archive.store().create(&name, b"{}\n".to_vec()) {
-            Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(()),
+            Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(()),
             created => created,
         }
     }
 }
 
-impl Archives {
+impl CandidateArchives {
     /// Looks for an earlier cluster in the archives. If one exists, records there that this host's
     /// data is lost.
     ///
-    /// A single unreachable archive makes the result [`Known::Away`], because restoring from
+    /// A single unreachable archive makes the result [`ArchiveState::Unreachable`], because restoring from
     /// another archive could lose newer writes.
-    pub(super) fn know(&self, own: &str) -> Result<(Known, Option<NewestPoint>), Failure> {
-        if self.places.is_empty() {
-            return Ok((Known::NoArchive, None));
+    pub(super) fn find_prior_cluster(
+        &self,
+        own_name: &str,
+    ) -> Result<(ArchiveState, Option<NewestPoint>), Failure> {
+        if self.locations.is_empty() {
+            return Ok((ArchiveState::NoArchive, None));
         }
-        let point = match self.newest() {
-            (_, Some(away)) => return Ok((Known::Away(away), None)),
-            (None, None) => return Ok((Known::Nothing, None)),
+        let point = match self.newest_point() {
+            (_, Some(away)) => return Ok((ArchiveState::Unreachable(away), None)),
+            (None, None) => return Ok((ArchiveState::Empty, None)),
             (Some(point), None) => point,
         };
         // Only notes in the same archive count, because hosts that use different archives would
         // restore different data.
         let now = Timestamp::now().as_millisecond();
-        let (meeting, archive) = (&self.meeting, &point.archive);
-        if !is_said(&meeting.notes(archive)?, own, Said::Gone, now) {
-            meeting.say(archive, own, Said::Gone)?;
+        let (meeting, archive) = (&self.rendezvous, &point.archive);
+        if !is_already_noted(&meeting.read_notes(archive)?, own_name, NoteState::DataLost, now) {
+            meeting.publish_note(archive, own_name, NoteState::DataLost)?;
         }
         // List the notes after writing ours, so that two hosts that write at once see each other.
         let all = &meeting.members;
-        let gone = count_gone(&meeting.notes(archive)?, own, all, point.revision, now);
-        Ok((Known::Cluster { gone, all: all.len() }, Some(point)))
+        let gone =
+            count_lost_hosts(&meeting.read_notes(archive)?, own_name, all, point.revision, now);
+        Ok((ArchiveState::Cluster { gone, all: all.len() }, Some(point)))
     }
 
     /// Returns the newest point of all archives, and the error of an archive that could not be
     /// read.
-    pub(super) fn newest(&self) -> (Option<NewestPoint>, Option<String>) {
+    pub(super) fn newest_point(&self) -> (Option<NewestPoint>, Option<String>) {
         let (mut newest, mut away) = (None::<NewestPoint>, None);
-        for place in &self.places {
-            match self.newest_of(place) {
+        for location in &self.locations {
+            match self.newest_point_in(location) {
                 Ok(Some(point)) => {
                     // A recovered cluster may have a lower revision than its predecessor.
-                    let rank = |it: &NewestPoint| (it.is_of_last, it.revision);
+                    let rank = |it: &NewestPoint| (it.is_from_last_cluster, it.revision);
                     if newest.as_ref().is_none_or(|newest| rank(&point) > rank(newest)) {
                         newest = Some(point);
                     }
@@ -131,54 +138,61 @@ impl Archives {
 
     /// Returns `None` only if the archive has never held a cluster. Unreadable contents are an
     /// error.
-    fn newest_of(&self, place: &str) -> Result<Option<NewestPoint>, String> {
-        let archive = find(place, &self.store).map_err(|failure| failure.what)?;
-        let archive = archive.ok_or_else(|| format!("no archive found at {place}"))?;
+    fn newest_point_in(&self, location: &str) -> Result<Option<NewestPoint>, String> {
+        let archive = try_open_archive(location, &self.store).map_err(|failure| failure.message)?;
+        let archive = archive.ok_or_else(|| format!("no archive found at {location}"))?;
         let listing = archive.list().map_err(|error| error.to_string())?;
         if listing.bases.is_empty() {
             if let Some(error) = listing.unreadable.first() {
-                return Err(format!("cannot read the base backups in {place}: {error}"));
+                return Err(format!("cannot read the base backups in {location}: {error}"));
             }
-            let others = archive.store().list(TIMELINES).map_err(|fault| fault.to_string())?;
+            let others =
+                archive.store().list(TIMELINES_PREFIX).map_err(|fault| fault.to_string())?;
             return match others.is_empty() {
                 true => Ok(None),
                 false => Err(format!(
-                    "archive {place} contains data from a cluster, but has no base backup to \
+                    "archive {location} contains data from a cluster, but has no base backup to \
                      restore from"
                 )),
             };
         }
-        let notes = self.meeting.notes(&archive).map_err(|fault| fault.to_string())?;
-        let last = last_cluster(&notes, &self.meeting.members).map(ClusterId);
+        let notes = self.rendezvous.read_notes(&archive).map_err(|fault| fault.to_string())?;
+        let last = last_cluster(&notes, &self.rendezvous.members).map(ClusterId);
         let last =
             last.filter(|last| listing.bases.iter().any(|it| it.header.facts.cluster == *last));
-        let point = last.map_or_else(|| place.to_owned(), |last| format!("{place}@{last}:latest"));
-        let users = Users::Accepted(None);
-        let access =
-            Access { store: &self.store, spool: None, keys: &self.keys, point: None, users };
-        let source =
-            Source::open_any(Path::new(&point), None, &access).map_err(|failure| failure.what)?;
-        let Kind::Base(base) = source.kind else {
-            return Err(format!("{place} is not an archive"));
+        let point =
+            last.map_or_else(|| location.to_owned(), |last| format!("{location}@{last}:latest"));
+        let users = AuthPolicy::Enforce(None);
+        let access = SourceOptions {
+            store: &self.store,
+            spool: None,
+            keys: &self.keys,
+            point: None,
+            auth_policy: users,
+        };
+        let source = Source::open_any(Path::new(&point), None, &access)
+            .map_err(|failure| failure.message)?;
+        let SourceKind::Base(base) = source.kind else {
+            return Err(format!("{location} is not an archive"));
         };
         Ok(Some(NewestPoint {
             archive,
             revision: base.revision().get(),
             timeline: base.entry.header.facts.timeline,
-            is_of_last: last.is_some(),
+            is_from_last_cluster: last.is_some(),
         }))
     }
 
     /// Records that this host has data of `cluster`, which supersedes its earlier notes. Failures
     /// only cause warnings, so they never prevent etcd from starting.
-    pub(super) fn make_amends(&self, own: &str, cluster: u64) {
+    pub(super) fn report_data_present(&self, own_name: &str, cluster: u64) {
         let (done, wait) = channel();
-        let (archives, own) = (self.clone(), own.to_owned());
+        let (archives, own_name) = (self.clone(), own_name.to_owned());
         std::thread::spawn(move || {
-            for place in &archives.places {
-                if let Err(why) = archives.make_amends_in(place, &own, cluster) {
+            for location in &archives.locations {
+                if let Err(why) = archives.report_data_present_in(location, &own_name, cluster) {
                     eprintln!(
-                        "warning: cannot record in archive {place} that this host has etcd data: \
+                        "warning: cannot record in archive {location} that this host has etcd data: \
                          {why}"
                     );
                 }
@@ -186,7 +200,7 @@ impl Archives {
             // The receiver may have timed out.
             let _ = done.send(());
         });
-        if wait.recv_timeout(AMENDS_WITHIN).is_err() {
+        if wait.recv_timeout(NOTE_TIMEOUT).is_err() {
             eprintln!(
                 "warning: an archive did not respond in time. Its record of whether this \
                        host has etcd data may be out of date"
@@ -194,11 +208,16 @@ impl Archives {
         }
     }
 
-    fn make_amends_in(&self, place: &str, own: &str, cluster: u64) -> Result<(), String> {
-        let archive = find(place, &self.store).map_err(|failure| failure.what)?;
+    fn report_data_present_in(
+        &self,
+        location: &str,
+        own_name: &str,
+        cluster: u64,
+    ) -> Result<(), String> {
+        let archive = try_open_archive(location, &self.store).map_err(|failure| failure.message)?;
         let Some(archive) = archive else { return Ok(()) };
-        let notes = self.meeting.notes(&archive).map_err(|fault| fault.to_string())?;
-        let Some(said) = amends(&notes, own, cluster) else { return Ok(()) };
-        self.meeting.say(&archive, own, said).map_err(|fault| fault.to_string())
+        let notes = self.rendezvous.read_notes(&archive).map_err(|fault| fault.to_string())?;
+        let Some(state) = correcting_note(&notes, own_name, cluster) else { return Ok(()) };
+        self.rendezvous.publish_note(&archive, own_name, state).map_err(|fault| fault.to_string())
     }
 }

@@ -1,14 +1,14 @@
 //! Inspects a member's data directory, also while etcd is running.
 
-use super::voters::Voters;
+use super::voters::VoterSets;
 use crate::failure::{Code, Failure};
-use crate::source::{Kind, Source};
+use crate::source::{Source, SourceKind};
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
-use rekindle_recovery::recover::{Data, Voter};
-use rekindle_recovery::replace::Local;
+use rekindle_recovery::recover::{MemberData, Voter};
+use rekindle_recovery::replace::DataDirState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,41 +16,41 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 /// Number of attempts to read data that a running etcd may be changing.
-const LOOKS_MAX: usize = 3;
+const READ_ATTEMPTS_MAX: usize = 3;
 
 /// The member's WAL directory.
-pub(crate) fn log_directory(place: &Place) -> PathBuf {
+pub(crate) fn wal_directory(place: &Place) -> PathBuf {
     let own = place.wal.as_ref().map(|wal| wal.wal_dir.clone());
     own.unwrap_or_else(|| place.data_dir.join("member/wal"))
 }
 
 /// The default WAL directory inside a `member` directory.
-pub(crate) fn log_directory_in(member: &Path) -> PathBuf {
+pub(crate) fn default_wal_directory(member: &Path) -> PathBuf {
     member.join("wal")
 }
 
 /// Whether etcd is running, judged by the lock on its database.
-pub(crate) fn runs(place: &Place) -> Result<bool, Failure> {
+pub(crate) fn is_running(place: &Place) -> Result<bool, Failure> {
     let database = place.data_dir.join("member/snap/db");
     RealDisk.is_locked(&database).map_err(|error| Failure::io("locking", &database, &error))
 }
 
 /// Classifies the contents of the data directory.
-pub(crate) fn look(place: &Place) -> Result<Local, Failure> {
+pub(crate) fn classify(place: &Place) -> Result<DataDirState, Failure> {
     if fence_at(&RealDisk, place)?.is_some() {
-        return Ok(Local::Fenced);
+        return Ok(DataDirState::Fenced);
     }
-    if !has_anything(place)? {
-        return Ok(Local::Nothing);
+    if !has_member_data(place)? {
+        return Ok(DataDirState::Empty);
     }
-    Ok(match metadata(&log_directory(place)) {
-        Some(found) => Local::Member(found.member.0),
-        None => Local::Unreadable,
+    Ok(match wal_metadata(&wal_directory(place)) {
+        Some(found) => DataDirState::Member(found.member.0),
+        None => DataDirState::Unreadable,
     })
 }
 
 /// Whether the `member` directory exists and is not empty.
-pub(crate) fn has_anything(place: &Place) -> Result<bool, Failure> {
+pub(crate) fn has_member_data(place: &Place) -> Result<bool, Failure> {
     let member = place.data_dir.join("member");
     match std::fs::read_dir(&member) {
         Ok(mut entries) => Ok(entries.next().is_some()),
@@ -61,7 +61,7 @@ pub(crate) fn has_anything(place: &Place) -> Result<bool, Failure> {
 
 /// Whether `path` is below a mount point in `/etc/fstab` that is not mounted. The visible directory
 /// is then not the real one.
-pub(crate) fn lacks_its_mount(path: &Path) -> bool {
+pub(crate) fn is_mount_missing(path: &Path) -> bool {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     is_unmounted(path, &read("/etc/fstab"), &read("/proc/self/mounts"))
 }
@@ -73,12 +73,12 @@ fn is_unmounted(path: &Path, fstab: &str, mounts: &str) -> bool {
         let places = lines.filter_map(|line| line.split_whitespace().nth(1));
         places.map(|place| place.replace("\\040", " ").into()).collect()
     };
-    let there = places(mounts);
-    places(fstab).iter().any(|place| path.starts_with(place) && !there.contains(place))
+    let mounted = places(mounts);
+    places(fstab).iter().any(|place| path.starts_with(place) && !mounted.contains(place))
 }
 
 /// Reads the cluster ID and member ID from the start of the first WAL segment.
-pub(crate) fn metadata(directory: &Path) -> Option<Metadata> {
+pub(crate) fn wal_metadata(directory: &Path) -> Option<Metadata> {
     let entries = std::fs::read_dir(directory).ok()?;
     let names = entries.flatten().filter_map(|it| SegmentName::parse(it.file_name().to_str()?));
     let first = names.min()?.to_string();
@@ -98,10 +98,10 @@ pub(crate) fn revision(place: &Place) -> Option<i64> {
     Some(database.backend().ok()?.facts().ok()?.revision().get())
 }
 
-/// The serializable form of [`Data`], which hosts exchange.
+/// The serializable form of [`MemberData`], which hosts exchange.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SeenData {
+pub(crate) struct MemberDataReport {
     cluster: u64,
     member: u64,
     changes: usize,
@@ -119,13 +119,13 @@ pub(crate) struct SeenData {
     #[serde(default)]
     pub alternatives: Option<Vec<Vec<Voter>>>,
     /// Keys changed after the requested revision.
-    pub newer: Option<Newer>,
+    pub newer: Option<NewerKeyCounts>,
 }
 
 /// Counts of the keys that changed after a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Newer {
+pub(crate) struct NewerKeyCounts {
     pub created: u64,
     pub deleted: u64,
     pub written: u64,
@@ -133,7 +133,7 @@ pub(crate) struct Newer {
     pub kinds: BTreeMap<String, u64>,
 }
 
-impl From<Changed> for Newer {
+impl From<Changed> for NewerKeyCounts {
     fn from(changed: Changed) -> Self {
         let mut kinds = BTreeMap::new();
         for key in changed.created.iter().chain(&changed.deleted) {
@@ -149,20 +149,20 @@ impl From<Changed> for Newer {
     }
 }
 
-impl SeenData {
-    pub(crate) fn facts(&self) -> Data {
-        Data {
+impl MemberDataReport {
+    pub(crate) fn to_facts(&self) -> MemberData {
+        MemberData {
             cluster: self.cluster,
             member: self.member,
             voters: self.members.iter().map(|voter| voter.id).collect(),
-            changes: self.changes,
-            last: (self.last_term, self.last_index),
-            applied: self.applied,
-            beyond: self.beyond,
+            pending_conf_changes: self.changes,
+            last_entry: (self.last_term, self.last_index),
+            applied_index: self.applied,
+            unapplied_entries: self.beyond,
             revision: self.revision,
-            sound: self.sound,
-            prints: self.prints.clone(),
-            first: self.first,
+            is_intact: self.sound,
+            fingerprints: self.prints.clone(),
+            first_index: self.first,
         }
     }
 }
@@ -173,32 +173,32 @@ pub(crate) fn facts(
     data: &Path,
     wal: Option<&Path>,
     since: Option<Revision>,
-) -> Result<(SeenData, Option<String>), Failure> {
-    facts_of(Source::open(data, wal)?, since)
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    inspect_source(Source::open(data, wal)?, since)
 }
 
 /// Like [`facts`], while etcd may be running. An etcd without a quorum rarely writes, but a
 /// concurrent write looks like corruption, so a failed read is retried.
-pub(crate) fn facts_beside_etcd(
+pub(crate) fn inspect_running(
     data: &Path,
     wal: Option<&Path>,
     since: Option<Revision>,
-) -> Result<(SeenData, Option<String>), Failure> {
-    let look = || facts_of(Source::open_beside_etcd(data, wal)?, since);
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    let look = || inspect_source(Source::open_unlocked(data, wal)?, since);
     let is_good = |seen: &Result<_, Failure>| matches!(seen, Ok((_, None)));
     let first = look();
     match is_good(&first) {
         true => first,
-        false => (1..LOOKS_MAX).map(|_| look()).find(is_good).unwrap_or(first),
+        false => (1..READ_ATTEMPTS_MAX).map(|_| look()).find(is_good).unwrap_or(first),
     }
 }
 
-fn facts_of(
+fn inspect_source(
     source: Source,
     since: Option<Revision>,
-) -> Result<(SeenData, Option<String>), Failure> {
-    let source = source.reading_ahead();
-    let Kind::DataDir(log) = &source.kind else {
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    let source = source.with_read_ahead();
+    let SourceKind::DataDir(log) = &source.kind else {
         return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
     };
     let Some(metadata) = log.state.metadata else {
@@ -208,7 +208,7 @@ fn facts_of(
     let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
     let facts = backend.facts().map_err(Failure::from)?;
     let (term, index) = log.state.last_entry.unwrap_or_default();
-    let fault = match (status.is_sound(), log.fault()) {
+    let fault = match (status.is_sound(), log.corruption()) {
         (false, _) => Some("the database is corrupt".to_owned()),
         (true, Some(damage)) => Some(format!("the WAL is corrupt: {damage}")),
         (true, None) => None,
@@ -218,10 +218,10 @@ fn facts_of(
     let revision = facts.revision();
     let newer = since.filter(|since| *since <= revision && fault.is_none());
     let newer = newer.map(|since| backend.changed_behind(since)).transpose();
-    let newer = newer.map_err(Failure::from)?.map(Newer::from);
+    let newer = newer.map_err(Failure::from)?.map(NewerKeyCounts::from);
     let roster = backend.roster_with_log(&log.state, applied).map_err(Failure::from)?;
-    let Voters { likely: members, alternatives } = Voters::of(&roster);
-    let data = SeenData {
+    let VoterSets { likely: members, alternatives } = VoterSets::from_roster(&roster);
+    let data = MemberDataReport {
         cluster: metadata.cluster.0,
         member: metadata.member.0,
         changes: roster.pending_changes,
@@ -241,7 +241,7 @@ fn facts_of(
 }
 
 /// Fails if the member's database or WAL is corrupt.
-pub(crate) fn check(place: &Place) -> Result<(), Failure> {
+pub(crate) fn verify_data(place: &Place) -> Result<(), Failure> {
     let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     match facts(&place.data_dir, wal, None)? {
         (_, Some(fault)) => Err(Failure::new(Code::BadData, fault)),
@@ -255,7 +255,7 @@ mod tests {
 
     /// The empty directory under a missing mount must not trigger a member replacement.
     #[test]
-    fn a_disk_that_is_not_mounted_is_not_lost() {
+    fn unmounted_disk_does_not_count_as_lost() {
         let fstab = "# device place\nUUID=1 / ext4 defaults 0 1\nUUID=2 /var/lib/etcd\\040data xfs defaults 0 0\n\
                      /swap none swap sw 0 0\n";
         let path = Path::new("/var/lib/etcd data/member");

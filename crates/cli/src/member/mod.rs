@@ -11,25 +11,25 @@ mod seen;
 mod started;
 mod voters;
 
-pub(crate) use local::{Newer, SeenData};
-pub(crate) use on_host::{OnHostArgs, Staged, Then, run as on_host};
-pub(crate) use process::{Process, etcds};
+pub(crate) use local::{MemberDataReport, NewerKeyCounts};
+pub(crate) use on_host::{OnHostArgs, StagedSummary, StateAfterUndo, run as on_host};
+pub(crate) use process::{EtcdProcess, etcd_processes};
 pub(crate) use reconfigure::{ReconfigureArgs, run as reconfigure};
 pub(crate) use replace::{ReplaceArgs, run as replace};
-pub(crate) use replay::{Replayed, replay};
-pub(crate) use seen::{Asked, Seen};
-pub(crate) use started::Identity;
-pub(crate) use voters::{Voters, VotersAt};
+pub(crate) use replay::{ReplayedCopy, replay};
+pub(crate) use seen::{Availability, HostReport};
+pub(crate) use started::MemberIdentity;
+pub(crate) use voters::{VoterSets, VotersAt};
 
 use crate::args::ConnectArgs;
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::manifest::{KUBEADM, Manifest, USE_COMMANDS};
-use crate::restore::{real_path, resolve};
+use crate::manifest::{KUBEADM_PATH, Manifest, USE_COMMANDS_REMEDY};
+use crate::restore::{real_path, resolve_directories};
 use clap::Args as ClapArgs;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
-use rekindle_recovery::doctor::{Claim, claims};
-use rekindle_recovery::host::{Fault, Flags, Host, manifest_now};
+use rekindle_recovery::doctor::{FlagSource, check_flag_sources};
+use rekindle_recovery::host::{Flags, HostError, ServiceManager, current_manifest_path};
 use std::ffi::OsString;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -37,17 +37,17 @@ use std::time::{Duration, Instant};
 
 const HEADING: &str = "Local etcd member";
 /// Timeout for etcd to exit after a stop request.
-const ENDS_WITHIN: Duration = Duration::from_secs(90);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the peer URLs to stop accepting connections after a stop request.
-const SILENT_WITHIN: Duration = Duration::from_secs(15);
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for etcd to stop.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Flags that should have the same value on all hosts of a cluster.
-const COMPARED: [&str; 3] =
+const CLUSTER_WIDE_FLAGS: [&str; 3] =
     ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention"];
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
-const STOPPED_ANEW_AFTER: Duration = Duration::from_secs(3);
+const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Flags that describe this host's etcd member. A static pod manifest or the configuration's
 /// `member` can supply the same settings.
@@ -79,9 +79,9 @@ pub(crate) struct MemberArgs {
 
 /// The arguments that follow `rekindle on-host`.
 #[derive(Clone, Debug)]
-pub(crate) struct HostStepWords(pub Vec<OsString>);
+pub(crate) struct HostStepArgs(pub Vec<OsString>);
 
-impl HostStepWords {
+impl HostStepArgs {
     pub(crate) fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
         Self(words.into_iter().map(OsString::from).collect())
     }
@@ -93,33 +93,35 @@ impl HostStepWords {
 
 /// This host's member, with all settings resolved.
 #[derive(Clone, Debug)]
-pub(crate) struct Here {
+pub(crate) struct LocalMember {
     pub name: String,
     pub peer_urls: Vec<String>,
-    pub place: Place,
-    pub host: Host,
+    pub paths: Place,
+    pub host: ServiceManager,
     manifest: Option<Manifest>,
 }
 
 impl MemberArgs {
-    /// Like [`Self::find`], for callers that never start or stop etcd and so need no unit or
+    /// Like [`Self::resolve`], for callers that never start or stop etcd and so need no unit or
     /// commands.
-    pub(crate) fn find_place(&self, connect: &ConnectArgs) -> Result<Here, Failure> {
-        self.find(connect).or_else(|_| {
+    pub(crate) fn resolve_paths(&self, connect: &ConnectArgs) -> Result<LocalMember, Failure> {
+        self.resolve(connect).or_else(|_| {
             let unit = self.unit.clone().or_else(|| Some("etcd.service".to_owned()));
             let unit = unit.filter(|_| self.start_command.is_none());
-            Self { unit, ..self.clone() }.find(connect)
+            Self { unit, ..self.clone() }.resolve(connect)
         })
     }
 
     /// Resolves the member's settings. Flags take precedence over the configuration, and the
     /// configuration over the manifest.
-    pub(crate) fn find(&self, connect: &ConnectArgs) -> Result<Here, Failure> {
+    pub(crate) fn resolve(&self, connect: &ConnectArgs) -> Result<LocalMember, Failure> {
         let configured = configured::cluster();
         let member = configured.and_then(|cluster| cluster.member.as_ref());
         let runs_else = self.unit.is_some() || self.start_command.is_some() || member.is_some();
-        let implied =
-            || (!runs_else && manifest_now(Path::new(KUBEADM)).exists()).then(|| KUBEADM.into());
+        let implied = || {
+            (!runs_else && current_manifest_path(Path::new(KUBEADM_PATH)).exists())
+                .then(|| KUBEADM_PATH.into())
+        };
         let path = connect.from_manifest.clone();
         let path = path.or_else(|| configured?.manifest.clone()).or_else(implied);
         let manifest = path.as_deref().map(Manifest::read).transpose()?;
@@ -131,8 +133,8 @@ impl MemberArgs {
             (None, Some(manifest)) => manifest.directory(name),
             (given, _) => Ok(given),
         };
-        let missing = |what: &str, flag: &str| {
-            Failure::usage(format!("cannot determine {what} of this host's etcd member")).remedy(
+        let missing = |message: &str, flag: &str| {
+            Failure::usage(format!("cannot determine {message} of this host's etcd member")).remedy(
                 format!("add {flag} or --from-manifest, or set `member` in the configuration"),
             )
         };
@@ -155,9 +157,9 @@ impl MemberArgs {
             member.start.clone().zip(member.stop.clone())
         });
         let host = match (commands, unit, path) {
-            (Some((start, stop)), ..) => Host::Command { start, stop },
-            (None, Some(unit), _) => Host::systemd(&unit),
-            (None, None, Some(manifest)) => Host::StaticPod { manifest },
+            (Some((start, stop)), ..) => ServiceManager::Command { start, stop },
+            (None, Some(unit), _) => ServiceManager::systemd(&unit),
+            (None, None, Some(manifest)) => ServiceManager::StaticPod { manifest },
             (None, None, None) => {
                 return Err(Failure::usage(
                     "cannot determine how to start and stop etcd on this host",
@@ -166,33 +168,35 @@ impl MemberArgs {
             }
         };
         let peer_urls = urls.split(',').map(|url| url.trim().to_owned()).collect();
-        let place = resolve(&data_dir, wal_dir.as_deref())?;
-        Ok(Here { name, peer_urls, place, host, manifest })
+        let place = resolve_directories(&data_dir, wal_dir.as_deref())?;
+        Ok(LocalMember { name, peer_urls, paths: place, host, manifest })
     }
 }
 
-impl Here {
-    /// The flags of [`COMPARED`] that the manifest or unit sets. `None` if etcd's flags are
+impl LocalMember {
+    /// The flags of [`CLUSTER_WIDE_FLAGS`] that the manifest or unit sets. `None` if etcd's flags are
     /// unknown, as with a start command.
-    pub(crate) fn flags(&self) -> Option<Flags> {
-        let mut flags = self.told()?.flags;
-        flags.retain(|name, _| COMPARED.contains(&&**name));
+    pub(crate) fn cluster_wide_flags(&self) -> Option<Flags> {
+        let mut flags = self.configured_flags()?.flags;
+        flags.retain(|name, _| CLUSTER_WIDE_FLAGS.contains(&&**name));
         Some(flags)
     }
 
     /// The quota in bytes, if its manifest or unit sets one.
     pub(crate) fn quota(&self) -> Option<u64> {
-        crate::restore::quota::parse_setting(self.flags()?.get("quota-backend-bytes")?)
+        crate::restore::quota::parse_setting(self.cluster_wide_flags()?.get("quota-backend-bytes")?)
     }
 
     /// etcd's flags according to its manifest or unit. `None` if a custom command starts etcd.
-    pub(crate) fn told(&self) -> Option<Claim> {
+    pub(crate) fn configured_flags(&self) -> Option<FlagSource> {
         let who = match &self.host {
-            Host::Systemd { unit } => unit.clone(),
-            Host::Command { .. } | Host::StaticPod { .. } => "the static pod manifest".to_owned(),
+            ServiceManager::Systemd { unit } => unit.clone(),
+            ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => {
+                "the static pod manifest".to_owned()
+            }
         };
         let mut flags = match (&self.host, &self.manifest) {
-            (Host::Systemd { .. }, _) => self.host.flags()?,
+            (ServiceManager::Systemd { .. }, _) => self.host.flags()?,
             (_, manifest) => manifest.as_ref()?.flags_on_host(),
         };
         for name in ["data-dir", "wal-dir"] {
@@ -200,62 +204,63 @@ impl Here {
             let real = flags.get(name).and_then(|path| real_path(Path::new(path)).ok());
             flags.extend(real.map(|path| (name.to_owned(), path.display().to_string())));
         }
-        Some(Claim { who, flags })
+        Some(FlagSource { description: who, flags })
     }
 
     /// Refuses if etcd's own settings differ from the member that Rekindle was given. etcd would
     /// then start on other data than the restored data, or with an identity that its peers do not
     /// know.
-    pub(crate) fn check_it_is_told_so(&self) -> Result<(), Failure> {
+    pub(crate) fn ensure_settings_match(&self) -> Result<(), Failure> {
         const REMEDY: &str = "change `member` in the configuration, or this command's flags, to match etcd's own \
              settings";
-        let own = etcds().into_iter().find(|process| process.is_at(&self.peer_urls));
-        if let Some(process) = own.filter(|it| it.has_other_data_than(&self.place.data_dir)) {
+        let own =
+            etcd_processes().into_iter().find(|process| process.advertises_any(&self.peer_urls));
+        if let Some(process) = own.filter(|it| it.has_other_data_than(&self.paths.data_dir)) {
             let theirs = process.flags.get("data-dir").map_or("", String::as_str);
-            let (name, own) = (&self.name, self.place.data_dir.display());
-            let what = format!(
+            let (name, own) = (&self.name, self.paths.data_dir.display());
+            let message = format!(
                 "{name}: data directory mismatch: etcd (process {}) uses {theirs}, but Rekindle \
                  was given {own}",
                 process.pid
             );
-            return Err(Failure::refused(what).remedy(REMEDY));
+            return Err(Failure::refused(message).remedy(REMEDY));
         }
-        let Some(mut told) = self.told() else { return Ok(()) };
+        let Some(mut told) = self.configured_flags() else { return Ok(()) };
         if let Some(data_dir) = told.flags.get("data-dir").cloned() {
             let log = told.flags.entry("wal-dir".to_owned());
             log.or_insert_with(|| format!("{data_dir}/member/wal"));
         }
         let own = [
             ("name", self.name.clone()),
-            ("data-dir", self.place.data_dir.display().to_string()),
-            ("wal-dir", local::log_directory(&self.place).display().to_string()),
+            ("data-dir", self.paths.data_dir.display().to_string()),
+            ("wal-dir", local::wal_directory(&self.paths).display().to_string()),
             ("initial-advertise-peer-urls", self.peer_urls.join(",")),
         ];
         let flags = own.map(|(name, value)| (name.to_owned(), value)).into();
-        let own = Claim { who: "Rekindle's flags or configuration".to_owned(), flags };
-        claims(&[told, own]).into_iter().next().map_or(Ok(()), |finding| {
+        let own = FlagSource { description: "Rekindle's flags or configuration".to_owned(), flags };
+        check_flag_sources(&[told, own]).into_iter().next().map_or(Ok(()), |finding| {
             Err(Failure::refused(format!("{}: {}", self.name, finding.what)).remedy(REMEDY))
         })
     }
 
     /// Stops etcd, waits for it to exit, and fences its data directory.
     pub(crate) fn fence(&self, id: &str, why: &str) -> Result<(), Failure> {
-        self.check_it_is_told_so()?;
-        let fence = Fence::new(&self.place, id)?;
-        self.once_ended(|| fence.put(&RealDisk, why))?;
-        self.wait_until_silent();
+        self.ensure_settings_match()?;
+        let fence = Fence::new(&self.paths, id)?;
+        self.stop_then(|| fence.put(&RealDisk, why))?;
+        self.wait_for_peer_urls_closed();
         Ok(())
     }
 
     /// Stops etcd, waits for it to exit, and runs `act` on the data directory. Retries if a
     /// supervisor restarts etcd first.
-    fn once_ended(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
-        let until = Instant::now() + ENDS_WITHIN;
+    fn stop_then(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
+        let until = Instant::now() + EXIT_TIMEOUT;
         loop {
             self.host.stop()?;
             let stopped = Instant::now();
-            while local::runs(&self.place)? && stopped.elapsed() < STOPPED_ANEW_AFTER {
-                std::thread::sleep(LOOK_EVERY);
+            while local::is_running(&self.paths)? && stopped.elapsed() < STOP_RETRY_DELAY {
+                std::thread::sleep(POLL_INTERVAL);
             }
             match act() {
                 Err(Error::InUse { .. }) if Instant::now() < until => {}
@@ -266,10 +271,10 @@ impl Here {
 
     /// Waits for the peer URLs to close. An etcd whose files were deleted holds no lock, but serves
     /// until it exits. A listener that remains after the timeout is another process.
-    fn wait_until_silent(&self) {
-        let until = Instant::now() + SILENT_WITHIN;
+    fn wait_for_peer_urls_closed(&self) {
+        let until = Instant::now() + PEER_CLOSE_TIMEOUT;
         while self.is_listening() && Instant::now() < until {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -279,21 +284,21 @@ impl Here {
             let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
             let found = address.trim_end_matches('/').to_socket_addrs();
             found.is_ok_and(|mut found| {
-                found.any(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok())
+                found.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
             })
         };
         self.peer_urls.iter().any(answers)
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
+impl From<HostError> for Failure {
+    fn from(fault: HostError) -> Self {
         let failure = Self::new(Code::Failed, fault.to_string());
         match fault {
-            Fault::Io { path, doing, cause } => Self::io(doing, &path, &cause),
-            Fault::Command { .. } => failure
+            HostError::Io { path, doing, cause } => Self::io(doing, &path, &cause),
+            HostError::Command { .. } => failure
                 .remedy("fix the reported problem, then run the same command again to resume"),
-            Fault::Unsupported(what) => Self::refused(what).remedy(USE_COMMANDS),
+            HostError::Unsupported(message) => Self::refused(message).remedy(USE_COMMANDS_REMEDY),
             _ => failure,
         }
     }

@@ -2,8 +2,8 @@
 //! coordinating host runs them on all hosts over the user's ssh.
 
 use super::replay::replay;
-use super::seen::{Look, Seen, ask, look};
-use super::{Here, MemberArgs, local};
+use super::seen::{HostReport, InspectOptions, inspect_host, query_availability};
+use super::{LocalMember, MemberArgs, local};
 use crate::args::{Args, Command, ConnectArgs, RestoreArgs};
 use crate::failure::{Code, Failure};
 use crate::output;
@@ -14,8 +14,8 @@ use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
-use rekindle_recovery::host::Settings;
-use rekindle_recovery::replace::Local;
+use rekindle_recovery::host::StartSettings;
+use rekindle_recovery::replace::DataDirState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,10 +24,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Default timeout for the etcd process to appear after a start.
-const STARTS_WITHIN: &str = "60s";
+const DEFAULT_START_TIMEOUT: &str = "60s";
 /// How long an undo waits to check the identity of a member that it has started. The caller waits until the cluster serves.
-const IDENTIFIED_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run one recovery step on this host (used by `rekindle recover`, locally and over ssh)
 #[derive(Debug, ClapArgs)]
@@ -79,7 +79,7 @@ pub(crate) enum HostStep {
         #[arg(long)]
         etcd: Option<PathBuf>,
         /// Timeout for applying the write-ahead log (WAL) entries to the database
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         serves_within: Duration,
     },
     /// Read a database from standard input, and keep it for the `stage` step
@@ -108,13 +108,13 @@ pub(crate) enum HostStep {
         #[arg(long)]
         initial_cluster: String,
         /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         serves_within: Duration,
     },
     /// Start etcd with its existing data, if that data is intact
     Start {
         /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = STARTS_WITHIN)]
+        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         serves_within: Duration,
     },
     /// Restart the control-plane components that were stopped together with etcd
@@ -128,13 +128,13 @@ pub(crate) enum HostStep {
         id: String,
         /// State of etcd after the rollback
         #[arg(long, value_enum, default_value_t)]
-        then: Then,
+        then: StateAfterUndo,
     },
 }
 
 /// The state that etcd is left in after its old data is back in place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Then {
+pub(crate) enum StateAfterUndo {
     /// Start etcd only if it was running before the recovery
     #[default]
     AsBefore,
@@ -144,9 +144,9 @@ pub(crate) enum Then {
     Stopped,
 }
 
-impl Then {
+impl StateAfterUndo {
     /// The value of `--then` for this variant.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::AsBefore => "as-before",
             Self::Started => "started",
@@ -156,17 +156,18 @@ impl Then {
 }
 
 pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
-    let here = args.member.find(&args.connect)?;
+    let here = args.member.resolve(&args.connect)?;
     match &args.step {
         HostStep::Look { id, since, beside_etcd } => {
             let (since, beside_etcd) = (since.and_then(Revision::new), *beside_etcd);
-            let seen = look(&here, Look { id, since, beside_etcd })?;
-            let asked = seen.runs.then(|| ask(&args.connect)).transpose()?;
-            say(&Seen { asked, ..seen })
+            let seen =
+                inspect_host(&here, InspectOptions { id, since, allow_running: beside_etcd })?;
+            let asked = seen.runs.then(|| query_availability(&args.connect)).transpose()?;
+            print_reply(&HostReport { asked, ..seen })
         }
         HostStep::Compare { initial_cluster } => {
-            here.check_it_is_told_so()?;
-            say(&here.ensure_can_start(&existing(initial_cluster))?)
+            here.ensure_settings_match()?;
+            print_reply(&here.ensure_can_start(&existing_cluster_settings(initial_cluster))?)
         }
         HostStep::Fence { id } => {
             let why = format!(
@@ -178,7 +179,7 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
         }
         HostStep::Read { restore } => {
             let words = ["rekindle", "restore"].map(OsString::from).into_iter();
-            crate::restore::check_it_opens(&*restore_args(
+            crate::restore::check_source(&*restore_args(
                 &here,
                 words.chain(restore.iter().cloned()),
             )?)
@@ -188,53 +189,53 @@ pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
         }
         HostStep::Receive { id } => receive(&here, id),
         HostStep::Stage { id, from, initial_cluster, restore } => {
-            say(&stage(&here, id, from, initial_cluster, restore)?)
+            print_reply(&stage(&here, id, from, initial_cluster, restore)?)
         }
         HostStep::Open { id, initial_cluster, serves_within } => {
-            open(&here, id, initial_cluster, *serves_within)?;
-            say(&here.identity())
+            activate(&here, id, initial_cluster, *serves_within)?;
+            print_reply(&here.identity())
         }
-        HostStep::Start { serves_within } => start_again(&here, *serves_within),
+        HostStep::Start { serves_within } => restart(&here, *serves_within),
         HostStep::Finish { id } => finish(&here, id),
         HostStep::Undo { id, then } => undo(&here, id, *then),
     }
 }
 
 /// Moves the restored data into place and starts etcd.
-pub(crate) fn open(
-    here: &Here,
+pub(crate) fn activate(
+    here: &LocalMember,
     id: &str,
     initial_cluster: &str,
     serves_within: Duration,
 ) -> Result<(), Failure> {
-    Fence::new(&here.place, id)?.open(&RealDisk)?;
-    no_longer_left_out(&here.place)?;
-    start(here, &existing(initial_cluster), serves_within)
+    Fence::new(&here.paths, id)?.open(&RealDisk)?;
+    clear_excluded_marker(&here.paths)?;
+    start(here, &existing_cluster_settings(initial_cluster), serves_within)
 }
 
 /// Startup settings of a member that was restored together with all other members.
-pub(crate) fn existing(initial_cluster: &str) -> Settings {
-    Settings::from([
+pub(crate) fn existing_cluster_settings(initial_cluster: &str) -> StartSettings {
+    StartSettings::from([
         ("initial-cluster", initial_cluster.to_owned()),
         ("initial-cluster-state", "existing".to_owned()),
     ])
 }
 
 /// The member's data directory and WAL directory: in place, or where this recovery moved them.
-pub(crate) fn data_of(
-    here: &Here,
+pub(crate) fn data_paths(
+    here: &LocalMember,
     fence: &Fence<'_>,
 ) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     Ok(match fence.state(&RealDisk)? {
         Fenced::No => {
-            (here.place.data_dir.clone(), here.place.wal.as_ref().map(|wal| wal.wal_dir.clone()))
+            (here.paths.data_dir.clone(), here.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()))
         }
         Fenced::Yes | Fenced::Opened => (fence.set_aside(), fence.set_aside_wal()),
     })
 }
 
 /// Prints a reply as one line of JSON.
-fn say(what: &impl Serialize) -> Result<(), Failure> {
+fn print_reply(what: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(what);
     let failed = |error: serde_json::Error| Failure::new(Code::Failed, error.to_string());
     output::print(&format!("{}\n", text.map_err(failed)?))
@@ -243,7 +244,7 @@ fn say(what: &impl Serialize) -> Result<(), Failure> {
 /// Summary of the data restored on one host. It must be equal on all hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Staged {
+pub(crate) struct StagedSummary {
     pub revision: i64,
     /// -1 if nothing is compacted, as etcd reports it.
     pub compact_revision: i64,
@@ -254,21 +255,21 @@ pub(crate) struct Staged {
 }
 
 /// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
-pub(crate) fn fence(here: &Here, id: &str, why: &str) -> Result<(), Failure> {
-    let fence = Fence::new(&here.place, id)?;
+pub(crate) fn fence(here: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
+    let fence = Fence::new(&here.paths, id)?;
     match fence.state(&RealDisk)? {
         Fenced::Opened => Ok(()),
         Fenced::No | Fenced::Yes => {
-            let note = ran(&fence);
+            let note = was_running_path(&fence);
             if !note.exists() {
-                let runs = match here.host.is_to_run()? {
+                let runs = match here.host.should_be_running()? {
                     Some(runs) => runs,
-                    None => local::runs(&here.place)?,
+                    None => local::is_running(&here.paths)?,
                 };
-                std::fs::write(&note, if runs { RAN } else { "" })
+                std::fs::write(&note, if runs { WAS_RUNNING } else { "" })
                     .map_err(|error| Failure::io("writing", &note, &error))?;
             }
-            have_something_to_set_aside(here)?;
+            create_missing_dirs(here)?;
             here.fence(id, why)
         }
     }
@@ -276,14 +277,14 @@ pub(crate) fn fence(here: &Here, id: &str, why: &str) -> Result<(), Failure> {
 
 /// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
 /// data for the original data, and keep it.
-fn have_something_to_set_aside(here: &Here) -> Result<(), Failure> {
-    let wal = here.place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
-    for path in std::iter::once(here.place.exchanged()).chain(wal) {
+fn create_missing_dirs(here: &LocalMember) -> Result<(), Failure> {
+    let wal = here.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+    for path in std::iter::once(here.paths.exchanged()).chain(wal) {
         if !path.exists() {
             let mut directory = std::fs::DirBuilder::new();
             std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
             directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
-            here.host.give(path)?;
+            here.host.chown_to_etcd(path)?;
         }
     }
     Ok(())
@@ -291,15 +292,15 @@ fn have_something_to_set_aside(here: &Here) -> Result<(), Failure> {
 
 /// Path of the marker file for a member that was left stopped because its data has a different
 /// history from the cluster's.
-pub(crate) fn left_out(place: &Place) -> PathBuf {
+pub(crate) fn excluded_marker_path(place: &Place) -> PathBuf {
     place.exchanged().with_added_extension("left-out")
 }
 
-pub(super) fn no_longer_left_out(place: &Place) -> Result<(), Failure> {
-    remove(&left_out(place))
+pub(super) fn clear_excluded_marker(place: &Place) -> Result<(), Failure> {
+    remove_if_exists(&excluded_marker_path(place))
 }
 
-fn remove(path: &Path) -> Result<(), Failure> {
+fn remove_if_exists(path: &Path) -> Result<(), Failure> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(Failure::io("removing", path, &error))
@@ -308,39 +309,39 @@ fn remove(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Path of the file that records whether etcd was running before the recovery. It contains [`RAN`]
+/// Path of the file that records whether etcd was running before the recovery. It contains [`WAS_RUNNING`]
 /// if so, and is empty otherwise.
-pub(super) fn ran(fence: &Fence<'_>) -> PathBuf {
+pub(super) fn was_running_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("ran")
 }
 
-pub(super) const RAN: &str = "it ran";
+pub(super) const WAS_RUNNING: &str = "it ran";
 
-/// Path of the file that holds the [`Staged`] summary.
-fn proof(fence: &Fence<'_>) -> PathBuf {
+/// Path of the file that holds the [`StagedSummary`] summary.
+fn summary_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("proof")
 }
 
 /// Path of the file that holds the label of the restore source.
-pub(super) fn note(fence: &Fence<'_>) -> PathBuf {
+pub(super) fn source_label_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("from")
 }
 
 /// Path of a database received from the coordinating host.
-fn received(fence: &Fence<'_>) -> PathBuf {
+fn received_db_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
 }
 
 /// Writes the database to standard output with a SHA-256 trailer, like a snapshot, so that the
 /// receiver can detect a bad transfer.
 fn send(
-    here: &Here,
+    here: &LocalMember,
     id: &str,
     etcd: Option<&Path>,
     serves_within: Duration,
 ) -> Result<(), Failure> {
-    let fence = Fence::new(&here.place, id)?;
-    let (data, wal) = data_of(here, &fence)?;
+    let fence = Fence::new(&here.paths, id)?;
+    let (data, wal) = data_paths(here, &fence)?;
     let replayed = etcd.map(|etcd| replay(&data, wal.as_deref(), etcd, serves_within));
     let replayed = replayed.transpose()?;
     let path = data.join("member/snap/db");
@@ -363,8 +364,8 @@ fn send(
     out.write_all(&digest.of_all().0).and_then(|()| out.flush()).map_err(failed)
 }
 
-fn receive(here: &Here, id: &str) -> Result<(), Failure> {
-    let path = received(&Fence::new(&here.place, id)?);
+fn receive(here: &LocalMember, id: &str) -> Result<(), Failure> {
+    let path = received_db_path(&Fence::new(&here.paths, id)?);
     let failed = |error| Failure::io("writing", &path, &error);
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -374,34 +375,38 @@ fn receive(here: &Here, id: &str) -> Result<(), Failure> {
 }
 
 /// The summary of the staged data, if it was restored from the source labelled `from`.
-pub(crate) fn staged_from(here: &Here, id: &str, from: &str) -> Result<Option<Staged>, Failure> {
-    let fence = Fence::new(&here.place, id)?;
-    let is_it = std::fs::read_to_string(note(&fence)).is_ok_and(|text| text == from);
-    Ok(std::fs::read(proof(&fence))
+pub(crate) fn staged_from(
+    here: &LocalMember,
+    id: &str,
+    from: &str,
+) -> Result<Option<StagedSummary>, Failure> {
+    let fence = Fence::new(&here.paths, id)?;
+    let is_it = std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
+    Ok(std::fs::read(summary_path(&fence))
         .ok()
         .filter(|_| is_it)
         .and_then(|text| serde_json::from_slice(&text).ok()))
 }
 
 pub(crate) fn stage(
-    here: &Here,
+    here: &LocalMember,
     id: &str,
     from: &str,
     initial_cluster: &str,
     restore: &[OsString],
-) -> Result<Staged, Failure> {
-    let fence = Fence::new(&here.place, id)?;
+) -> Result<StagedSummary, Failure> {
+    let fence = Fence::new(&here.paths, id)?;
     if fence.state(&RealDisk)? == Fenced::Opened {
-        let path = proof(&fence);
+        let path = summary_path(&fence);
         let proof = std::fs::read(&path).map_err(|error| Failure::io("reading", &path, &error))?;
         return serde_json::from_slice(&proof)
             .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
     }
     // Remove the source label first, so that partial data never counts as staged.
-    let _ = std::fs::remove_file(note(&fence));
+    let _ = std::fs::remove_file(source_label_path(&fence));
     fence.clear_staged(&RealDisk)?;
     let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
-    let received = received(&fence);
+    let received = received_db_path(&fence);
     let (source, flags) = match restore.split_first() {
         Some((source, flags)) if source != "-" => (source.clone(), flags),
         Some((_, flags)) => (received.clone().into(), flags),
@@ -421,13 +426,13 @@ pub(crate) fn stage(
     }
     crate::restore::run(&*restore_args(here, words)?)?;
     if !fence.set_aside().exists() {
-        here.host.give(&fence.staged_data_dir())?;
-        fence.staged_wal_dir().map(|wal| here.host.give(&wal)).transpose()?;
+        here.host.chown_to_etcd(&fence.staged_data_dir())?;
+        fence.staged_wal_dir().map(|wal| here.host.chown_to_etcd(&wal)).transpose()?;
     }
-    let staged = staged(&fence)?;
+    let staged = summarize_staged(&fence)?;
     let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
     // The source label is written last, because it marks the restore as complete.
-    for (path, text) in [(proof(&fence), &*text), (note(&fence), from)] {
+    for (path, text) in [(summary_path(&fence), &*text), (source_label_path(&fence), from)] {
         std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
     }
     let _ = std::fs::remove_file(received);
@@ -436,13 +441,13 @@ pub(crate) fn stage(
 
 /// Parses a coordinator's restore flags, and adds this host's quota.
 fn restore_args(
-    here: &Here,
+    here: &LocalMember,
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<Box<RestoreArgs>, Failure> {
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     match parsed.command {
         Command::Restore(mut args) => {
-            let default = here.flags().map(|_| DEFAULT_QUOTA);
+            let default = here.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
             // A quota in etcd's own settings is the one that counts.
             args.quota_backend_bytes = here.quota().or(args.quota_backend_bytes).or(default);
             // All hosts must restore the same history, and older hosts do not compact.
@@ -454,12 +459,12 @@ fn restore_args(
 }
 
 /// Reads the staged data as etcd would, and summarises it.
-fn staged(fence: &Fence<'_>) -> Result<Staged, Failure> {
+fn summarize_staged(fence: &Fence<'_>) -> Result<StagedSummary, Failure> {
     let source = Source::open(&fence.staged_data_dir(), fence.staged_wal_dir().as_deref())?;
-    let source = source.reading_ahead();
+    let source = source.with_read_ahead();
     let backend = Backend::open(&source).map_err(Failure::from)?;
     let hash = source.hash_kv(&HashRequest::default())?;
-    Ok(Staged {
+    Ok(StagedSummary {
         revision: hash.revision.get(),
         compact_revision: hash.compact_revision.map_or(-1, Revision::get),
         hash: hash.hash,
@@ -467,44 +472,48 @@ fn staged(fence: &Fence<'_>) -> Result<Staged, Failure> {
     })
 }
 
-fn start(here: &Here, settings: &Settings, within: Duration) -> Result<(), Failure> {
-    if local::runs(&here.place)? {
+fn start(here: &LocalMember, settings: &StartSettings, timeout: Duration) -> Result<(), Failure> {
+    if local::is_running(&here.paths)? {
         return Ok(());
     }
-    if start_and_identify(here, settings, within)? {
+    if start_and_identify(here, settings, timeout)? {
         return Ok(());
     }
-    let what = format!("{}: etcd did not start within {within:?}", here.name);
+    let what = format!("{}: etcd did not start within {timeout:?}", here.name);
     Err(here.stop_if_unidentified(
         Failure::new(Code::Failed, what).remedy("check etcd's log on that host"),
     ))
 }
 
 /// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
-fn start_and_identify(here: &Here, settings: &Settings, within: Duration) -> Result<bool, Failure> {
+fn start_and_identify(
+    here: &LocalMember,
+    settings: &StartSettings,
+    timeout: Duration,
+) -> Result<bool, Failure> {
     let expected = here.identity();
     here.host.start(settings)?;
-    let until = Instant::now() + within;
-    while !expected.map_or_else(|| local::runs(&here.place), |it| here.runs_as(it))? {
+    let until = Instant::now() + timeout;
+    while !expected.map_or_else(|| local::is_running(&here.paths), |it| here.is_running_as(it))? {
         if Instant::now() >= until {
             return Ok(false);
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(true)
 }
 
-pub(crate) fn start_again(here: &Here, within: Duration) -> Result<(), Failure> {
-    match local::look(&here.place)? {
-        Local::Member(_) => {}
-        Local::Nothing | Local::Unreadable | Local::Fenced => {
+pub(crate) fn restart(here: &LocalMember, timeout: Duration) -> Result<(), Failure> {
+    match local::classify(&here.paths)? {
+        DataDirState::Member(_) => {}
+        DataDirState::Empty | DataDirState::Unreadable | DataDirState::Fenced => {
             return Err(Failure::refused(format!(
                 "{}: cannot start etcd, because the data directory has no usable member data",
                 here.name
             )));
         }
     }
-    if left_out(&here.place).exists() {
+    if excluded_marker_path(&here.paths).exists() {
         let what = format!(
             "{}: cannot start etcd, because the member's data has a different history from the \
              cluster's",
@@ -512,68 +521,73 @@ pub(crate) fn start_again(here: &Here, within: Duration) -> Result<(), Failure> 
         );
         return Err(Failure::refused(what).remedy("run `rekindle replace` on this host"));
     }
-    if !local::runs(&here.place)? {
-        local::check(&here.place)?;
+    if !local::is_running(&here.paths)? {
+        local::verify_data(&here.paths)?;
     }
-    start(here, &Settings::new(), within)
+    start(here, &StartSettings::new(), timeout)
 }
 
-pub(crate) fn finish(here: &Here, id: &str) -> Result<(), Failure> {
+pub(crate) fn finish(here: &LocalMember, id: &str) -> Result<(), Failure> {
     // Fails if another operation has fenced this member.
-    Fence::new(&here.place, id)?.state(&RealDisk)?;
+    Fence::new(&here.paths, id)?.state(&RealDisk)?;
     Ok(here.host.finish()?)
 }
 
-pub(crate) fn undo(here: &Here, id: &str, then: Then) -> Result<(), Failure> {
-    let fence = Fence::new(&here.place, id)?;
-    let ran_note = ran(&fence);
-    let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == RAN);
+pub(crate) fn undo(here: &LocalMember, id: &str, then: StateAfterUndo) -> Result<(), Failure> {
+    let fence = Fence::new(&here.paths, id)?;
+    let ran_note = was_running_path(&fence);
+    let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
     match fence.state(&RealDisk)? {
         // etcd is running on the restored data.
-        Fenced::Opened => here.once_ended(|| fence.undo(&RealDisk))?,
+        Fenced::Opened => here.stop_then(|| fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
-    for path in [note(&fence), proof(&fence), received(&fence)] {
+    for path in [source_label_path(&fence), summary_path(&fence), received_db_path(&fence)] {
         let _ = std::fs::remove_file(path);
     }
     let runs = match (then, ran) {
-        (Then::Started, _) | (Then::AsBefore, Some(true)) => true,
-        (Then::Stopped, _) => {
+        (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
+        (StateAfterUndo::Stopped, _) => {
             here.host.stop()?;
-            let path = left_out(&here.place);
+            let path = excluded_marker_path(&here.paths);
             let why = "Rekindle left this member stopped, because its data has a different history from \
                  the cluster's.\nRun `rekindle replace` on this host to add the member to the \
                  cluster again.\n";
             std::fs::write(&path, why).map_err(|error| Failure::io("writing", &path, &error))?;
             false
         }
-        (Then::AsBefore, Some(false)) => {
-            here.host.let_go()?;
+        (StateAfterUndo::AsBefore, Some(false)) => {
+            here.host.unblock_start()?;
             false
         }
         // This recovery changed nothing on this host.
-        (Then::AsBefore, None) => return Ok(()),
+        (StateAfterUndo::AsBefore, None) => return Ok(()),
     };
     here.host.restore_settings()?;
-    let has_data = matches!(local::look(&here.place)?, Local::Member(_) | Local::Unreadable);
+    let has_data =
+        matches!(local::classify(&here.paths)?, DataDirState::Member(_) | DataDirState::Unreadable);
     if runs && has_data {
-        no_longer_left_out(&here.place)?;
+        clear_excluded_marker(&here.paths)?;
         match then {
-            Then::Started => _ = start_and_identify(here, &Settings::new(), IDENTIFIED_WITHIN)?,
+            StateAfterUndo::Started => {
+                _ = start_and_identify(here, &StartSettings::new(), IDENTIFY_TIMEOUT)?
+            }
             // The original unit or manifest is back, so no identity check is needed.
-            Then::AsBefore | Then::Stopped => here.host.start(&Settings::new())?,
+            StateAfterUndo::AsBefore | StateAfterUndo::Stopped => {
+                here.host.start(&StartSettings::new())?
+            }
         }
         here.host.finish()?;
     } else if runs {
         // Without data, etcd would form a new cluster, unless `rekindle reconfigure` guards its
         // start.
-        here.host.let_go()?;
-        let (_, starts) = here.host.words();
+        here.host.unblock_start()?;
+        let (_, starts) = here.host.describe_actions();
         eprintln!(
             "{} was not started, because it has no data. To start it later: {starts}",
             here.name
         );
     }
     // Removed last, because this file marks that there is something to roll back.
-    remove(&ran_note)
+    remove_if_exists(&ran_note)
 }

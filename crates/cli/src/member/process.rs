@@ -1,39 +1,39 @@
 //! Finds the etcd processes on this host and their flags.
 
-use rekindle_recovery::host::{Flags, of_variables, of_words};
+use rekindle_recovery::host::{Flags, flags_from_args, flags_from_env};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// A running etcd process.
 #[derive(Clone, Debug)]
-pub(crate) struct Process {
+pub(crate) struct EtcdProcess {
     pub pid: u32,
     /// Flags from the command line, merged with those from `ETCD_*` variables.
     pub flags: Flags,
 }
 
 /// All etcd processes that are visible in `/proc`.
-pub(crate) fn etcds() -> Vec<Process> {
+pub(crate) fn etcd_processes() -> Vec<EtcdProcess> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.filter_map(|entry| Process::of(&entry.path())).collect()
+    processes.filter_map(|entry| EtcdProcess::from_proc_dir(&entry.path())).collect()
 }
 
-impl Process {
-    fn of(directory: &Path) -> Option<Self> {
+impl EtcdProcess {
+    fn from_proc_dir(directory: &Path) -> Option<Self> {
         let pid = directory.file_name()?.to_str()?.parse().ok()?;
-        let words = strings(&fs::read(directory.join("cmdline")).ok()?);
+        let words = split_nul(&fs::read(directory.join("cmdline")).ok()?);
         if Path::new(words.first()?).file_name()? != "etcd" {
             return None;
         }
-        let variables = strings(&fs::read(directory.join("environ")).unwrap_or_default());
-        let mut flags = of_variables(variables.iter().filter_map(|it| it.split_once('=')));
-        flags.extend(of_words(words.iter().map(String::as_str)));
+        let variables = split_nul(&fs::read(directory.join("environ")).unwrap_or_default());
+        let mut flags = flags_from_env(variables.iter().filter_map(|it| it.split_once('=')));
+        flags.extend(flags_from_args(words.iter().map(String::as_str)));
         Some(Self { pid, flags })
     }
 
     /// Whether the process advertises one of these peer URLs.
-    pub(crate) fn is_at(&self, peer_urls: &[String]) -> bool {
+    pub(crate) fn advertises_any(&self, peer_urls: &[String]) -> bool {
         let own = self.flags.get("initial-advertise-peer-urls").map_or("", String::as_str);
         own.split(',').any(|own| peer_urls.iter().any(|url| url == own.trim()))
     }
@@ -52,6 +52,6 @@ impl Process {
     }
 }
 
-fn strings(bytes: &[u8]) -> Vec<String> {
+fn split_nul(bytes: &[u8]) -> Vec<String> {
     bytes.split(|byte| *byte == 0).map(|it| String::from_utf8_lossy(it).into_owned()).collect()
 }

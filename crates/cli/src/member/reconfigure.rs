@@ -1,23 +1,26 @@
 //! `rekindle reconfigure`: decides before each start how this host's etcd must start.
 
-use super::known::{Archives, Meeting, NewestPoint};
-use super::{Here, MemberArgs, local};
-use crate::archive::ReadKeys;
+use super::known::{CandidateArchives, NewestPoint, Rendezvous};
+use super::{LocalMember, MemberArgs, local};
+use crate::archive::ReadKeyArgs;
 use crate::args::{Args, Command, ConnectArgs, StoreArgs};
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
 use crate::output;
-use crate::restore::for_words;
-use crate::terminal::{self, Calls};
+use crate::restore::append_archive_flags;
+use crate::terminal::{self, CallRunner};
 use crate::time::parse_duration;
 use crate::unattended;
 use clap::{Args as ClapArgs, Parser};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
-use rekindle_recovery::health::{Observed, ObservedMember, observe};
-use rekindle_recovery::host::variable;
-use rekindle_recovery::reconfigure::{Answer, Known, Local, Said, Start, ahead, reconfigure};
-use rekindle_recovery::replace::Listed;
+use rekindle_recovery::health::{ObservedCluster, ObservedMember, observe};
+use rekindle_recovery::host::env_var_name;
+use rekindle_recovery::reconfigure::{
+    ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
+    describe_if_ahead,
+};
+use rekindle_recovery::replace::ListedMember;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -64,33 +67,38 @@ pub(crate) struct ReconfigureArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub connect: ConnectArgs,
 }
 
 impl ReconfigureArgs {
-    fn archives(&self, meeting: Meeting) -> Archives {
+    fn archives(&self, rendezvous: Rendezvous) -> CandidateArchives {
         let configured = crate::configured::cluster().into_iter().flat_map(|it| &it.archives);
         let places = match &self.archive {
             Some(place) => vec![place.clone()],
             None => configured.map(|archive| archive.place.clone()).collect(),
         };
-        Archives { places, meeting, store: self.store.clone(), keys: self.keys.clone() }
+        CandidateArchives {
+            locations: places,
+            rendezvous,
+            store: self.store.clone(),
+            keys: self.keys.clone(),
+        }
     }
 }
 
 impl ReconfigureArgs {
     /// Startup settings of a member that starts together with all other members.
-    fn with_all(&self, state: &str) -> Vec<(&'static str, String)> {
+    fn bootstrap_settings(&self, state: &str) -> Vec<(&'static str, String)> {
         let cluster = ("initial-cluster", self.initial_cluster.clone());
         vec![cluster, ("initial-cluster-state", state.to_owned())]
     }
 }
 
 pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
-    let here = args.member.find_place(&args.connect)?;
-    unattended::check_it_may_start(&here)?;
+    let here = args.member.resolve_paths(&args.connect)?;
+    unattended::ensure_may_start(&here)?;
     let bad = |fault| Failure::usage(format!("invalid --initial-cluster: {fault}"));
     let cluster = InitialCluster::parse(&args.initial_cluster).map_err(bad)?;
     if cluster.peer_urls(&here.name).is_none() {
@@ -99,57 +107,58 @@ pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
             here.name
         )));
     }
-    let archives = args.archives(Meeting::of(&cluster).map_err(bad)?);
-    let lies = look(&here)?;
-    let mut answer = ask(args)?;
-    if is_ahead(&lies, &answer) {
+    let archives = args.archives(Rendezvous::new(&cluster).map_err(bad)?);
+    let local_data = inspect_data_dir(&here)?;
+    let mut answer = query_cluster(args)?;
+    if is_ahead(&local_data, &answer) {
         // Members that have just started may have reported a stale revision. They have since served
         // a linearizable read, so a second query is current.
-        answer = ask(args)?;
+        answer = query_cluster(args)?;
     }
-    let alone = (&lies, &answer) == (&Local::Nothing, &Answer::Nobody);
+    let alone = (&local_data, &answer) == (&LocalData::Empty, &ClusterAnswer::Unavailable);
     let (known, point) = match alone {
         // The archives do not affect the decision in this case.
-        false => (Known::NoArchive, None),
-        true => archives.know(&here.name)?,
+        false => (ArchiveState::NoArchive, None),
+        true => archives.find_prior_cluster(&here.name)?,
     };
-    let start = reconfigure(&lies, &answer, &known, &here.peer_urls, args.allow_fresh);
+    let start = decide_start(&local_data, &answer, &known, &here.peer_urls, args.allow_fresh);
     let (word, settings) = match start {
-        Start::Fresh => {
-            unattended::check_there_was_none(&here)?;
-            ("fresh", args.with_all("new"))
+        StartDecision::Bootstrap => {
+            unattended::ensure_no_prior_cluster(&here)?;
+            ("fresh", args.bootstrap_settings("new"))
         }
-        Start::Restart => {
-            if let Local::Member { cluster, .. } = lies {
-                archives.make_amends(&here.name, cluster);
+        StartDecision::Restart => {
+            if let LocalData::Member { cluster, .. } = local_data {
+                archives.report_data_present(&here.name, cluster);
             }
             ("restart", Vec::new())
         }
-        Start::Join => {
+        StartDecision::Join => {
             // A member that joins acknowledges writes, so it must not be restored from this point
             // later.
-            if let (Answer::Serves { cluster, .. }, (Some(point), _)) = (&answer, archives.newest())
+            if let (ClusterAnswer::Serving { cluster, .. }, (Some(point), _)) =
+                (&answer, archives.newest_point())
             {
                 let (revision, cluster) = (point.revision, *cluster);
-                let said = Said::Restored { revision, cluster };
-                let _ = archives.meeting.say(&point.archive, &here.name, said);
+                let note_state = NoteState::Restored { revision, cluster };
+                let _ = archives.rendezvous.publish_note(&point.archive, &here.name, note_state);
             }
-            unattended::joins(&here)?;
-            ("join", joining(&here, &answer))
+            unattended::record_join(&here)?;
+            ("join", join_settings(&here, &answer))
         }
-        Start::Restore => {
-            unattended::check_nobody_else_restores(&here)?;
-            restore(args, &here, &archives.meeting, point.as_ref())?;
-            ("restore", args.with_all("existing"))
+        StartDecision::Restore => {
+            unattended::ensure_no_auto_recovery(&here)?;
+            restore(args, &here, &archives.rendezvous, point.as_ref())?;
+            ("restore", args.bootstrap_settings("existing"))
         }
-        Start::Wait(why) => {
+        StartDecision::Wait(why) => {
             let what = format!("{}: {why}", here.name);
             return Err(Failure::new(Code::Transient, what).remedy(
                 "wait for the next start of etcd, which repeats this check. If the other \
                          hosts will not return, run `rekindle recover`",
             ));
         }
-        Start::Refuse(why, remedy) => {
+        StartDecision::Refuse(why, remedy) => {
             return Err(Failure::refused(format!("{}: {why}", here.name)).remedy(remedy));
         }
     };
@@ -159,20 +168,20 @@ pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
     output::print(&format!("{}: {word}\n", here.name))
 }
 
-fn look(here: &Here) -> Result<Local, Failure> {
-    if let Some(id) = fence_at(&RealDisk, &here.place)? {
-        return Ok(Local::Fenced(id));
+fn inspect_data_dir(here: &LocalMember) -> Result<LocalData, Failure> {
+    if let Some(id) = fence_at(&RealDisk, &here.paths)? {
+        return Ok(LocalData::Fenced(id));
     }
-    if !local::has_anything(&here.place)? {
-        return Ok(Local::Nothing);
+    if !local::has_member_data(&here.paths)? {
+        return Ok(LocalData::Empty);
     }
-    let database = here.place.data_dir.join("member/snap/db");
+    let database = here.paths.data_dir.join("member/snap/db");
     let has_database = database.try_exists();
     let has_database =
         has_database.map_err(|error| Failure::io("inspecting", &database, &error))?;
-    let metadata = local::metadata(&local::log_directory(&here.place)).filter(|_| has_database);
-    let revision = local::revision(&here.place);
-    Ok(metadata.map_or(Local::Unreadable, |found| Local::Member {
+    let metadata = local::wal_metadata(&local::wal_directory(&here.paths)).filter(|_| has_database);
+    let revision = local::revision(&here.paths);
+    Ok(metadata.map_or(LocalData::Unreadable, |found| LocalData::Member {
         cluster: found.cluster.0,
         id: found.member.0,
         revision,
@@ -180,10 +189,10 @@ fn look(here: &Here) -> Result<Local, Failure> {
 }
 
 /// Whether the local data has a higher revision than the running cluster.
-fn is_ahead(lies: &Local, answer: &Answer) -> bool {
-    match (lies, answer) {
-        (Local::Member { revision: own, .. }, Answer::Serves { revision, .. }) => {
-            ahead(*own, *revision).is_some()
+fn is_ahead(local_data: &LocalData, answer: &ClusterAnswer) -> bool {
+    match (local_data, answer) {
+        (LocalData::Member { revision: own, .. }, ClusterAnswer::Serving { revision, .. }) => {
+            describe_if_ahead(*own, *revision).is_some()
         }
         _ => false,
     }
@@ -191,32 +200,36 @@ fn is_ahead(lies: &Local, answer: &Answer) -> bool {
 
 /// Queries the cluster. Only an available cluster counts, because the member list is unreliable
 /// without a quorum.
-fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
-    let calls = Calls::new(terminal::stop_flag()?)?;
+fn query_cluster(args: &ReconfigureArgs) -> Result<ClusterAnswer, Failure> {
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
     let client = connect(&args.connect)?.client;
     let look = || {
         let observed = observe(&client, args.answer_within, false);
         calls.wait(async { Ok::<_, Failure>(observed.await) })
     };
-    let serves = |it: &Observed| it.members.iter().any(ObservedMember::serves);
+    let serves = |it: &ObservedCluster| it.members.iter().any(ObservedMember::is_serving);
     let mut observed = look()?;
-    if serves(&observed) && observed.unlisted.is_some() {
+    if serves(&observed) && observed.list_error.is_some() {
         // The cluster became available between two requests, so the member list can be read now.
         observed = look()?;
     }
     if let (true, Some(cluster)) = (serves(&observed), observed.cluster) {
         let revision = observed.revision();
         let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());
-        let member = |it: ObservedMember| Listed {
+        let member = |it: ObservedMember| ListedMember {
             id: it.id.unwrap_or_default(),
-            started: !it.client_urls.is_empty(),
+            has_started: !it.client_urls.is_empty(),
             name: it.name,
             peer_urls: it.peer_urls,
-            votes: it.votes,
+            is_voter: it.is_voter,
         };
-        return Ok(Answer::Serves { cluster, revision, members: listed.map(member).collect() });
+        return Ok(ClusterAnswer::Serving {
+            cluster,
+            revision,
+            members: listed.map(member).collect(),
+        });
     }
-    if let (true, Some(why)) = (serves(&observed), &observed.unlisted) {
+    if let (true, Some(why)) = (serves(&observed), &observed.list_error) {
         let what = format!("cannot get the member list, although the cluster is available: {why}");
         return Err(Failure::refused(what).remedy(
             "add --user with the name and password of an etcd user that may list members, or set \
@@ -224,7 +237,8 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
         ));
     }
     // An endpoint that rejects our credentials is still a cluster, and must not count as absent.
-    let barred = observed.members.iter().flat_map(|member| &member.seen).find(|it| it.barred);
+    let barred =
+        observed.members.iter().flat_map(|member| &member.probes).find(|it| it.is_rejected);
     match barred.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
         Some((endpoint, why)) => Err(Failure::refused(format!(
             "cannot determine whether the cluster is available: {endpoint} rejected the request: \
@@ -233,7 +247,7 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
         .remedy(
             "check --cacert, --cert, --key and --user, or the same settings in the configuration",
         )),
-        None => Ok(Answer::Nobody),
+        None => Ok(ClusterAnswer::Unavailable),
     }
 }
 
@@ -241,15 +255,15 @@ fn ask(args: &ReconfigureArgs) -> Result<Answer, Failure> {
 /// cluster.
 fn restore(
     args: &ReconfigureArgs,
-    here: &Here,
-    meeting: &Meeting,
+    here: &LocalMember,
+    rendezvous: &Rendezvous,
     point: Option<&NewestPoint>,
 ) -> Result<(), Failure> {
     let Some(point) = point else {
         return Err(Failure::usage("no archive was given to restore from"));
     };
     let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
-    words.push(point.archive.store().place().into());
+    words.push(point.archive.store().location().into());
     let mut add = |flag: &str, value: OsString| words.extend([OsString::from(flag), value]);
     add("--to-revision", point.revision.to_string().into());
     add("--timeline", point.timeline.to_string().into());
@@ -257,11 +271,11 @@ fn restore(
     add("--highest-revision", point.revision.to_string().into());
     add("--name", here.name.clone().into());
     add("--initial-cluster", args.initial_cluster.clone().into());
-    add("--data-dir", here.place.data_dir.clone().into());
-    if let Some(wal) = &here.place.wal {
+    add("--data-dir", here.paths.data_dir.clone().into());
+    if let Some(wal) = &here.paths.wal {
         add("--wal-dir", wal.wal_dir.clone().into());
     }
-    for_words(&args.store, &args.keys, &mut words);
+    append_archive_flags(&args.store, &args.keys, &mut words);
     words.extend(["--yes".into()]);
     let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Restore(mut restore) = parsed.command else {
@@ -271,20 +285,20 @@ fn restore(
     restore.quota_backend_bytes = here.quota().or(args.quota_backend_bytes);
     // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
     // same point.
-    meeting.say(&point.archive, &here.name, Said::Restoring(point.revision))?;
+    rendezvous.publish_note(&point.archive, &here.name, NoteState::Restoring(point.revision))?;
     crate::restore::run(&restore)?;
-    let Local::Member { cluster, .. } = look(here)? else {
+    let LocalData::Member { cluster, .. } = inspect_data_dir(here)? else {
         return Err(Failure::new(
             Code::Failed,
             format!("{}: the data directory has no member data after the restore", here.name),
         ));
     };
-    let said = Said::Restored { revision: point.revision, cluster };
-    Ok(meeting.say(&point.archive, &here.name, said)?)
+    let note_state = NoteState::Restored { revision: point.revision, cluster };
+    Ok(rendezvous.publish_note(&point.archive, &here.name, note_state)?)
 }
 
-fn joining(here: &Here, answer: &Answer) -> Vec<(&'static str, String)> {
-    let Answer::Serves { members, .. } = answer else { return Vec::new() };
+fn join_settings(here: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static str, String)> {
+    let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
     let pairs = members.iter().flat_map(|it| {
         let own = it.peer_urls.iter().any(|url| here.peer_urls.contains(url));
         let name = match (own, &*it.name) {
@@ -305,7 +319,7 @@ fn write_environment(path: &Path, settings: &[(&'static str, String)]) -> Result
     let part = path.with_added_extension("part");
     let mut file = std::fs::File::create(&part).map_err(failed)?;
     for (flag, value) in settings {
-        writeln!(file, "{}={value}", variable(flag)).map_err(failed)?;
+        writeln!(file, "{}={value}", env_var_name(flag)).map_err(failed)?;
     }
     file.sync_all().map_err(failed)?;
     std::fs::rename(&part, path).map_err(failed)

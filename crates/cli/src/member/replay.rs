@@ -1,12 +1,12 @@
 //! Applies the WAL entries that a database lacks, by starting etcd once on a copy of the data.
 
-use super::local::log_directory_in;
+use super::local::default_wal_directory;
 use crate::args::ConnectArgs;
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
-use crate::source::read_log;
-use crate::terminal::{self, Calls};
-use rekindle_agent::child::end_with_parent;
+use crate::source::read_wal;
+use crate::terminal::{self, CallRunner};
+use rekindle_agent::child::command_tied_to_parent;
 use rekindle_etcd::raft::HardState;
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -17,20 +17,20 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Minimum timeout for etcd to apply the entries. The caller may allow more.
-const SERVES_WITHIN: Duration = Duration::from_secs(300);
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A temporary copy of a data directory whose database includes all WAL entries.
 #[derive(Debug)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayedCopy {
     _directory: TempDir,
     pub database: PathBuf,
 }
 
-struct Etcd(Child);
+struct EtcdChild(Child);
 
-impl Drop for Etcd {
+impl Drop for EtcdChild {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -42,8 +42,8 @@ pub(crate) fn replay(
     data: &Path,
     wal: Option<&Path>,
     etcd: &Path,
-    serves_within: Duration,
-) -> Result<Replayed, Failure> {
+    ready_timeout: Duration,
+) -> Result<ReplayedCopy, Failure> {
     let parent = data.parent().unwrap_or(Path::new("/"));
     let directory = tempfile::Builder::new().prefix("rekindle-replay-").tempdir_in(parent);
     let directory =
@@ -52,26 +52,26 @@ pub(crate) fn replay(
     let copy = directory.path().join("data");
     copy_files(&member.join("snap"), &copy.join("member/snap"))?;
     copy_files(
-        &wal.map_or_else(|| log_directory_in(&member), Path::to_owned),
+        &wal.map_or_else(|| default_wal_directory(&member), Path::to_owned),
         &copy.join("member/wal"),
     )?;
     commit_all(&copy.join("member/wal"))?;
     let mut running = start(etcd, &copy, directory.path())?;
     let [client, _] = running.1;
-    let until = Instant::now() + serves_within.max(SERVES_WITHIN);
-    wait_until_it_serves(&mut running.0, client, directory.path(), until)?;
-    end(&mut running.0)?;
-    Ok(Replayed { database: copy.join("member/snap/db"), _directory: directory })
+    let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
+    wait_until_serving(&mut running.0, client, directory.path(), deadline)?;
+    terminate(&mut running.0)?;
+    Ok(ReplayedCopy { database: copy.join("member/snap/db"), _directory: directory })
 }
 
 /// Marks all WAL entries as committed. The cluster may have acknowledged entries that this member
 /// never saw committed, and `--force-new-cluster` would drop them.
 fn commit_all(directory: &Path) -> Result<(), Failure> {
-    let log = read_log(directory)?;
+    let log = read_wal(directory)?;
     let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
         return Ok(());
     };
-    if log.fault().is_some() || end.offset == 0 {
+    if log.corruption().is_some() || end.offset == 0 {
         return Ok(());
     }
     let term = term.max(log.state.hard_state.term);
@@ -109,12 +109,12 @@ fn free_port() -> Result<u16, Failure> {
     })
 }
 
-fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(Etcd, [u16; 2]), Failure> {
+fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, [u16; 2]), Failure> {
     let ports = [free_port()?, free_port()?];
     let [client, peer] = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let path = directory.join("log");
     let log = File::create(&path).map_err(|error| Failure::io("creating", &path, &error))?;
-    let mut command = end_with_parent(etcd);
+    let mut command = command_tied_to_parent(etcd);
     // etcd exits if an inherited `ETCD_*` variable conflicts with a flag.
     command.env_clear();
     command.args(["--name=replay", "--force-new-cluster", "--data-dir"]).arg(data);
@@ -123,29 +123,30 @@ fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(Etcd, [u16; 2]),
     command.args(["--initial-cluster", &format!("replay={peer}")]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().map_err(|error| Failure::io("starting", etcd, &error))?;
-    Ok((Etcd(child), ports))
+    Ok((EtcdChild(child), ports))
 }
 
-fn wait_until_it_serves(
-    etcd: &mut Etcd,
+fn wait_until_serving(
+    etcd: &mut EtcdChild,
     port: u16,
     directory: &Path,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<(), Failure> {
-    let calls = Calls::new(terminal::stop_flag()?)?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
     let endpoints = Some(format!("http://127.0.0.1:{port}"));
     let client = connect(&ConnectArgs { endpoints, ..ConnectArgs::default() })?.client;
     loop {
-        let asked = calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
-        match asked {
+        let response =
+            calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
+        match response {
             Ok(_) => return Ok(()),
             // etcd is ready, and rejects the request because authentication is enabled.
             Err(error) if !error.is_transient() => return Ok(()),
             Err(_) => {}
         }
         if let Ok(Some(status)) = etcd.0.try_wait() {
-            let said = std::fs::read_to_string(directory.join("log")).unwrap_or_default();
-            let last = said.lines().last().unwrap_or_default().to_owned();
+            let etcd_log = std::fs::read_to_string(directory.join("log")).unwrap_or_default();
+            let last = etcd_log.lines().last().unwrap_or_default().to_owned();
             return Err(Failure::new(
                 Code::Failed,
                 format!(
@@ -158,19 +159,19 @@ fn wait_until_it_serves(
                      etcd binary, only the database can be restored, without the WAL entries",
             ));
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Failure::new(
                 Code::Failed,
                 "cannot apply the WAL: timed out waiting for etcd to become ready on a copy of \
                  the data",
             ));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Stops etcd with SIGTERM, so that it flushes the applied entries to the database.
-fn end(etcd: &mut Etcd) -> Result<(), Failure> {
+fn terminate(etcd: &mut EtcdChild) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(
             Code::Failed,
@@ -179,18 +180,18 @@ fn end(etcd: &mut Etcd) -> Result<(), Failure> {
     };
     let pid = i32::try_from(etcd.0.id()).ok().and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
-        let told = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        told.map_err(|error| failed(error.into()))?;
+        let signalled = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        signalled.map_err(|error| failed(error.into()))?;
     }
-    let until = Instant::now() + ENDS_WITHIN;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     while etcd.0.try_wait().map_err(failed)?.is_none() {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Failure::new(
                 Code::Failed,
                 "the temporary etcd that applied the WAL did not stop in time",
             ));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! The voting members according to a backup or a data directory.
 
 use crate::failure::Failure;
-use crate::source::{Kind, Source};
+use crate::source::{Source, SourceKind};
 use rekindle_archive::read_base;
 use rekindle_etcd::{Backend, Member, Roster};
 use rekindle_recovery::recover::Voter;
 
 /// The sets of voters that one database allows.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Voters {
+pub(crate) struct VoterSets {
     /// The best-supported set.
     pub likely: Vec<Voter>,
     /// Other sets, if the evidence conflicts.
@@ -19,13 +19,14 @@ pub(crate) struct Voters {
 #[derive(Clone, Debug)]
 pub(crate) struct VotersAt {
     pub revision: i64,
-    pub voters: Voters,
+    pub voters: VoterSets,
 }
 
-impl Voters {
-    pub(crate) fn of(roster: &Roster) -> Self {
-        let alternatives = roster.alternatives.iter().map(|members| voting(members)).collect();
-        Self { likely: voting(&roster.members), alternatives }
+impl VoterSets {
+    pub(crate) fn from_roster(roster: &Roster) -> Self {
+        let alternatives =
+            roster.alternatives.iter().map(|members| distinct_voters(members)).collect();
+        Self { likely: distinct_voters(&roster.members), alternatives }
     }
 
     /// All sets, the likely one first.
@@ -36,33 +37,37 @@ impl Voters {
 
 impl VotersAt {
     /// The voters at the restore point and, for an archive, at its newest base backup: the cluster may have grown since the point.
-    pub(crate) fn of_source(source: &Source) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn from_source(source: &Source) -> Result<Vec<Self>, Failure> {
         let backend = source.backend()?;
         let facts = backend.facts()?;
         let roster = match &source.kind {
-            Kind::DataDir(log) => {
+            SourceKind::DataDir(log) => {
                 backend.roster_with_log(&log.state, facts.consistent_index.unwrap_or_default())?
             }
             _ => backend.roster()?,
         };
-        let at_point = Self { revision: facts.revision().get(), voters: Voters::of(&roster) };
-        Ok(std::iter::once(at_point).chain(Self::of_newest_base(source)).collect())
+        let at_point =
+            Self { revision: facts.revision().get(), voters: VoterSets::from_roster(&roster) };
+        Ok(std::iter::once(at_point).chain(Self::from_newest_base(source)).collect())
     }
 
     /// `None` if that base backup cannot be read, which must not block the restore of an earlier one.
-    fn of_newest_base(source: &Source) -> Option<Self> {
-        let Kind::Base(base) = &source.kind else { return None };
+    fn from_newest_base(source: &Source) -> Option<Self> {
+        let SourceKind::Base(base) = &source.kind else { return None };
         let listing = base.archive.list().ok()?;
         let newest = listing.bases.last().filter(|newest| newest.name != base.entry.name)?;
         let frame = read_base(&base.archive, newest).ok()?.frame;
         let roster = Backend::open(&frame).ok()?.roster().ok()?;
-        Some(Self { revision: newest.header.facts.last.get(), voters: Voters::of(&roster) })
+        Some(Self {
+            revision: newest.header.facts.last.get(),
+            voters: VoterSets::from_roster(&roster),
+        })
     }
 }
 
 /// The voters among `members`. A restore by etcd 3.4 leaves the old members in the database; entries with the same peer URL are one
 /// voter.
-fn voting(members: &[Member]) -> Vec<Voter> {
+fn distinct_voters(members: &[Member]) -> Vec<Voter> {
     let mut voters: Vec<Voter> = Vec::new();
     for member in members.iter().filter(|member| !member.is_learner) {
         let Member { id, name, peer_urls, .. } = member.clone();

@@ -12,7 +12,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use rekindle_agent::guard::{Level, Log, LogLine};
 use rekindle_k8s::to_yaml;
-use rekindle_operator::controller::{Dashboard, Lease, work};
+use rekindle_operator::controller::{Dashboard, Lease, run_controller};
 use rekindle_operator::desired::{Settings, Volume};
 use rekindle_operator::manifests::{manifests, monitoring};
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Default namespace of the operator.
-const NAMESPACE: &str = "rekindle";
-const STOPS_EVERY: Duration = Duration::from_millis(100);
+const DEFAULT_NAMESPACE: &str = "rekindle";
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Manage etcd backups with Kubernetes resources.
 ///
@@ -100,9 +100,9 @@ impl VolumeArgs {
 pub(crate) enum OperatorCommand {
     Manifests(ManifestsArgs),
     /// Take an on-demand backup through the operator, and wait for the result.
-    Backup(wish::WishArgs),
+    Backup(wish::RunNowArgs),
     /// Run an on-demand drill (test restore) through the operator, and wait for the result.
-    Drill(wish::WishArgs),
+    Drill(wish::RunNowArgs),
     #[command(hide = true)]
     Pod(pod::PodArgs),
 }
@@ -111,7 +111,7 @@ pub(crate) enum OperatorCommand {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ManifestsArgs {
     /// Namespace for the operator and its configurations.
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE)]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE)]
     pub namespace: String,
     /// Container image for the operator and the agents.
     #[arg(long, default_value = concat!("rekindle:", env!("CARGO_PKG_VERSION")))]
@@ -130,8 +130,8 @@ pub(crate) struct ManifestsArgs {
 
 pub(crate) fn run(args: &OperatorArgs) -> Result<(), Failure> {
     match &args.command {
-        None => operate(args),
-        Some(OperatorCommand::Manifests(args)) => print(&installed(args)),
+        None => run_operator(args),
+        Some(OperatorCommand::Manifests(args)) => print(&render_manifests(args)),
         Some(OperatorCommand::Backup(args)) => wish::backup(args),
         Some(OperatorCommand::Drill(args)) => wish::drill(args),
         Some(OperatorCommand::Pod(args)) => pod::run(args),
@@ -140,10 +140,10 @@ pub(crate) fn run(args: &OperatorArgs) -> Result<(), Failure> {
 
 /// Renders the manifests as YAML. With default arguments, the result is
 /// `dist/kubernetes/rekindle.yaml`.
-fn installed(args: &ManifestsArgs) -> String {
+fn render_manifests(args: &ManifestsArgs) -> String {
     let (namespace, image) = (args.namespace.clone(), args.image.clone());
     let (begins, volume) = (args.first_configuration, args.volume.volume());
-    let settings = Settings { namespace, image, begins, volume };
+    let settings = Settings { namespace, image, creates_default: begins, volume };
     let documents = match args.monitoring {
         true => monitoring(&settings),
         false => manifests(&settings),
@@ -151,7 +151,7 @@ fn installed(args: &ManifestsArgs) -> String {
     documents.iter().map(to_yaml).collect::<Vec<_>>().join("---\n")
 }
 
-fn operate(args: &OperatorArgs) -> Result<(), Failure> {
+fn run_operator(args: &OperatorArgs) -> Result<(), Failure> {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let image = args.image.clone().or_else(|| env("REKINDLE_IMAGE")).ok_or_else(|| {
         Failure::usage("no container image is set for the agents").remedy(
@@ -160,7 +160,7 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
         )
     })?;
     let namespace = args.namespace.clone().or_else(|| env("POD_NAMESPACE"));
-    let namespace = namespace.unwrap_or_else(|| NAMESPACE.to_owned());
+    let namespace = namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned());
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     // The process ID distinguishes two operators on the same host.
     let process = || format!("{host}-{}", std::process::id());
@@ -168,21 +168,22 @@ fn operate(args: &OperatorArgs) -> Result<(), Failure> {
     logging::set_mode(Mode::Service(args.log_format));
     let log: Log = Arc::new(logging::log);
     let stop = stop_flag()?;
-    let dashboard = args.listen.map(|listen| serve(listen, &identity, &log)).transpose()?;
+    let dashboard =
+        args.listen.map(|listen| serve_dashboard(listen, &identity, &log)).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {
         Failure::new(Code::Failed, format!("cannot start the async runtime: {error}"))
     })?;
     runtime.block_on(async {
-        let client = client(args.kubeconfig.as_deref()).await?;
+        let client = kube_client(args.kubeconfig.as_deref()).await?;
         let (begins, volume) = (args.first_configuration, args.volume.volume());
-        let settings = Settings { namespace, image, begins, volume };
-        lead(client, settings, identity, dashboard.as_ref(), log, &stop).await;
+        let settings = Settings { namespace, image, creates_default: begins, volume };
+        run_as_leader(client, settings, identity, dashboard.as_ref(), log, &stop).await;
         Ok(())
     })
 }
 
-fn serve(listen: SocketAddr, identity: &str, log: &Log) -> Result<Dashboard, Failure> {
+fn serve_dashboard(listen: SocketAddr, identity: &str, log: &Log) -> Result<Dashboard, Failure> {
     let served = Dashboard::serve(listen, identity.to_owned(), Arc::clone(log));
     let (dashboard, address) = served.map_err(|error| {
         Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}"))
@@ -196,7 +197,7 @@ fn serve(listen: SocketAddr, identity: &str, log: &Log) -> Result<Dashboard, Fai
 }
 
 /// Runs the controller whenever this operator holds the Lease, until `stop` is set.
-async fn lead(
+async fn run_as_leader(
     client: Client,
     settings: Settings,
     identity: String,
@@ -213,14 +214,14 @@ async fn lead(
     loop {
         tokio::select! {
             () = lease.acquire() => {}
-            () = stopped(stop) => return,
+            () = wait_for_stop(stop) => return,
         }
         note(format!("operator {identity} acquired the leader lease"));
         tokio::select! {
-            () = lease.keep() => note("lost the leader lease: another operator holds it, or the \
+            () = lease.renew_until_lost() => note("lost the leader lease: another operator holds it, or the \
                                        API server is unreachable".to_owned()),
-            () = work(client.clone(), settings.clone(), dashboard, Arc::clone(&log)) => {}
-            () = stopped(stop) => {
+            () = run_controller(client.clone(), settings.clone(), dashboard, Arc::clone(&log)) => {}
+            () = wait_for_stop(stop) => {
                 lease.release().await;
                 return;
             }
@@ -231,14 +232,14 @@ async fn lead(
     }
 }
 
-async fn stopped(stop: &AtomicBool) {
+async fn wait_for_stop(stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
-        tokio::time::sleep(STOPS_EVERY).await;
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
 /// Creates a Kubernetes API client from `kubeconfig`, or from the environment.
-async fn client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
+async fn kube_client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let unusable = |error: &dyn std::fmt::Display| {
         Failure::usage(format!("cannot configure the Kubernetes API client: {error}"))
@@ -271,10 +272,10 @@ mod tests {
 
     /// `dist/kubernetes` is a kustomize base and must match the program's output.
     #[test]
-    fn the_manifests_are_what_the_program_prints() {
+    fn dist_manifests_are_up_to_date() {
         let kept = include_str!("../../../../dist/kubernetes/rekindle.yaml");
         let image = concat!("rekindle:", env!("CARGO_PKG_VERSION")).to_owned();
-        let namespace = NAMESPACE.to_owned();
+        let namespace = DEFAULT_NAMESPACE.to_owned();
         let volume = VolumeArgs::default();
         let args = ManifestsArgs {
             namespace,
@@ -284,6 +285,6 @@ mod tests {
             monitoring: false,
         };
         let remedy = "rekindle operator manifests > dist/kubernetes/rekindle.yaml";
-        assert!(kept == installed(&args), "regenerate the manifests: {remedy}");
+        assert!(kept == render_manifests(&args), "regenerate the manifests: {remedy}");
     }
 }

@@ -12,9 +12,9 @@ use crate::failure::Failure;
 use crate::logging::{self, LogFormat, Mode};
 use clap::Args as ClapArgs;
 use rekindle_agent::guard::{Level, LogLine};
-use rekindle_operator::desired::{ARCHIVES, CONFIG};
-use rekindle_operator::orders::{Archive, GIVEN, STATE};
-use rekindle_operator::workloads::MOUNTED;
+use rekindle_operator::desired::{ARCHIVES_KEY, CONFIG_KEY};
+use rekindle_operator::orders::{Archive, CONFIG_DIR, STATE_DIR};
+use rekindle_operator::workloads::SECRET_MOUNT_PATH;
 use rustix::process::{Signal, getpid, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,11 +26,11 @@ use std::thread;
 use std::time::Duration;
 
 /// Interval between checks of the mounted Secret. The kubelet takes up to a minute to update it.
-const LOOKS_EVERY: Duration = Duration::from_secs(2);
+const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between attempts to create missing archives.
-const MAKES_EVERY: Duration = Duration::from_secs(10);
+const CREATE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Environment variables of the pod that are substituted into the configuration.
-const OF_POD: [&str; 2] = ["NODE_IP", "POD_IP"];
+const POD_VARIABLES: [&str; 2] = ["NODE_IP", "POD_IP"];
 
 /// Run the agent inside a pod that the operator created.
 #[derive(Debug, ClapArgs)]
@@ -38,31 +38,28 @@ pub(crate) struct PodArgs {}
 
 pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
     logging::set_mode(Mode::Service(LogFormat::Text));
-    let (from, to) = (Path::new(MOUNTED), Path::new(GIVEN));
-    let take = move || take(from, to, &|name| std::env::var(name).ok());
+    let (from, to) = (Path::new(SECRET_MOUNT_PATH), Path::new(CONFIG_DIR));
+    let take = move || sync_mounted_files(from, to, &|name| std::env::var(name).ok());
     take().map_err(|error| Failure::io("copying the operator's configuration to", to, &error))?;
     if rustix::process::geteuid().is_root()
-        && let Err(error) = leave_program(&Path::new(STATE).join("bin"))
+        && let Err(error) = install_binary(&Path::new(STATE_DIR).join("bin"))
     {
-        tell(Level::Warning, format!("cannot copy the rekindle binary to the node: {error}"));
+        log(Level::Warning, format!("cannot copy the rekindle binary to the node: {error}"));
     }
     thread::spawn(move || {
         loop {
-            thread::sleep(LOOKS_EVERY);
+            thread::sleep(SECRET_POLL_INTERVAL);
             match take() {
                 // SIGHUP makes the agent reload its configuration.
                 Ok(true) => _ = kill_process(getpid(), Signal::HUP),
                 Ok(false) => {}
                 Err(error) => {
-                    tell(
-                        Level::Warning,
-                        format!("cannot check for configuration updates: {error}"),
-                    );
+                    log(Level::Warning, format!("cannot check for configuration updates: {error}"));
                 }
             }
         }
     });
-    thread::spawn(|| make_archives(Path::new(GIVEN)));
+    thread::spawn(|| create_archives(Path::new(CONFIG_DIR)));
     let args = AgentArgs {
         command: None,
         check: false,
@@ -71,16 +68,20 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
         reference: false,
         log_format: LogFormat::Text,
     };
-    agent::run(&args, Some(&Path::new(GIVEN).join(CONFIG)), None)
+    agent::run(&args, Some(&Path::new(CONFIG_DIR).join(CONFIG_KEY)), None)
 }
 
-fn tell(level: Level, text: String) {
+fn log(level: Level, text: String) {
     logging::log(LogLine { level, cluster: None, job: None, text });
 }
 
 /// Copies the mounted files from `from` to `to`, and returns whether any of them changed. The
 /// configuration is written last, because it refers to the other files.
-fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Result<bool> {
+fn sync_mounted_files(
+    from: &Path,
+    to: &Path,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> io::Result<bool> {
     // The kubelet switches to a new version atomically by replacing this symlink.
     let from = fs::canonicalize(from.join("..data")).unwrap_or_else(|_| from.to_owned());
     let mut told = BTreeMap::new();
@@ -91,23 +92,23 @@ fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Res
             told.insert(name, fs::read(entry.path())?);
         }
     }
-    let config = told
-        .remove(CONFIG)
-        .ok_or_else(|| io::Error::other(format!("{CONFIG} is missing from the mounted Secret")))?;
+    let config = told.remove(CONFIG_KEY).ok_or_else(|| {
+        io::Error::other(format!("{CONFIG_KEY} is missing from the mounted Secret"))
+    })?;
     let mut config = String::from_utf8_lossy(&config).into_owned();
-    for name in OF_POD {
+    for name in POD_VARIABLES {
         config = config.replace(&format!("${{{name}}}"), &env(name).unwrap_or_default());
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(to)?;
     let mut is_new = false;
     for (name, value) in &told {
-        is_new |= put(&to.join(name), value)?;
+        is_new |= write_if_changed(&to.join(name), value)?;
     }
-    is_new |= put(&to.join(CONFIG), config.as_bytes())?;
+    is_new |= write_if_changed(&to.join(CONFIG_KEY), config.as_bytes())?;
     for entry in fs::read_dir(to)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name != CONFIG && !told.contains_key(&name) {
+        if name != CONFIG_KEY && !told.contains_key(&name) {
             fs::remove_file(entry.path())?;
         }
     }
@@ -115,7 +116,7 @@ fn take(from: &Path, to: &Path, env: &dyn Fn(&str) -> Option<String>) -> io::Res
 }
 
 /// Writes a file atomically unless it already has this content. Returns whether it changed.
-fn put(path: &Path, value: &[u8]) -> io::Result<bool> {
+fn write_if_changed(path: &Path, value: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|old| old == value) {
         return Ok(false);
     }
@@ -131,7 +132,7 @@ fn put(path: &Path, value: &[u8]) -> io::Result<bool> {
 
 /// Copies this binary to the node, for recoveries in which nothing can be downloaded. It always
 /// copies, because an older binary may look the same.
-fn leave_program(folder: &Path) -> io::Result<()> {
+fn install_binary(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let part = folder.join("rekindle.part");
     let copied = fs::copy(std::env::current_exe()?, &part)
@@ -145,35 +146,35 @@ fn leave_program(folder: &Path) -> io::Result<()> {
 
 /// Creates missing archives as soon as their storage is reachable. Concurrent agents do not
 /// conflict, because an archive can be created only once.
-fn make_archives(given: &Path) {
-    let (mut there, mut told) = (BTreeSet::new(), BTreeMap::new());
+fn create_archives(config_dir: &Path) {
+    let (mut there, mut mounted) = (BTreeSet::new(), BTreeMap::new());
     loop {
-        let wanted = fs::read(given.join(ARCHIVES)).unwrap_or_default();
-        let wanted: Vec<Archive> = serde_json::from_slice(&wanted).unwrap_or_default();
+        let archives = fs::read(config_dir.join(ARCHIVES_KEY)).unwrap_or_default();
+        let archives: Vec<Archive> = serde_json::from_slice(&archives).unwrap_or_default();
         for archive in
-            wanted.into_iter().filter(|it| !there.contains(&it.place)).collect::<Vec<_>>()
+            archives.into_iter().filter(|it| !there.contains(&it.place)).collect::<Vec<_>>()
         {
-            match make(given, &archive) {
+            match create_archive(config_dir, &archive) {
                 Ok(()) => _ = there.insert(archive.place),
                 Err(why) => {
                     // Log an error only when it differs from the previous one.
-                    if told.insert(archive.place.clone(), why.clone()).as_ref() != Some(&why) {
+                    if mounted.insert(archive.place.clone(), why.clone()).as_ref() != Some(&why) {
                         let text = format!(
                             "cannot create archive {} yet, will retry: {why}",
                             archive.place
                         );
-                        tell(Level::Warning, text);
+                        log(Level::Warning, text);
                     }
                 }
             }
         }
-        thread::sleep(MAKES_EVERY);
+        thread::sleep(CREATE_RETRY_INTERVAL);
     }
 }
 
-fn make(given: &Path, archive: &Archive) -> Result<(), String> {
-    let file = given.join(CONFIG);
-    let config = configured::read(&file).map_err(|failure| failure.what)?;
+fn create_archive(config_dir: &Path, archive: &Archive) -> Result<(), String> {
+    let file = config_dir.join(CONFIG_KEY);
+    let config = configured::read(&file).map_err(|failure| failure.message)?;
     let cluster = config.cluster(Some(&archive.cluster));
     let found = cluster.and_then(|it| it.archive(&archive.place));
     let found = found.ok_or("the archive is not in the agent's configuration")?;
@@ -197,11 +198,11 @@ fn make(given: &Path, archive: &Archive) -> Result<(), String> {
     }
     let made = init.output().map_err(|error| error.to_string())?;
     if made.status.success() {
-        tell(Level::Info, format!("created archive {}", archive.place));
+        log(Level::Info, format!("created archive {}", archive.place));
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&made.stderr);
-    Err(said.split_whitespace().collect::<Vec<_>>().join(" "))
+    let stderr = String::from_utf8_lossy(&made.stderr);
+    Err(stderr.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]
@@ -209,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_kept_and_filled_in() {
+    fn copies_mounted_files_and_substitutes_variables() {
         let folder = tempfile::tempdir().unwrap();
         let (from, to) = (folder.path().join("from"), folder.path().join("to"));
         fs::create_dir_all(from.join("..v1")).unwrap();
@@ -217,8 +218,8 @@ mod tests {
         fs::write(from.join("..v1/config.json"), "at ${NODE_IP}, ${OTHER}").unwrap();
         fs::write(from.join("..v1/a.key"), "secret").unwrap();
         let env = |name: &str| (name == "NODE_IP").then(|| "10.0.0.1".to_owned());
-        assert!(take(&from, &to, &env).unwrap());
-        assert!(!take(&from, &to, &env).unwrap(), "nothing has changed");
+        assert!(sync_mounted_files(&from, &to, &env).unwrap());
+        assert!(!sync_mounted_files(&from, &to, &env).unwrap(), "nothing has changed");
         let read = |name: &str| fs::read_to_string(to.join(name)).unwrap();
         assert_eq!((&*read("config.json"), &*read("a.key")), ("at 10.0.0.1, ${OTHER}", "secret"));
         let mode = std::os::unix::fs::PermissionsExt::mode(
@@ -226,10 +227,10 @@ mod tests {
         );
         assert_eq!(mode & 0o777, 0o600);
         fs::remove_file(from.join("..v1/a.key")).unwrap();
-        take(&from, &to, &env).unwrap();
+        sync_mounted_files(&from, &to, &env).unwrap();
         assert!(!to.join("a.key").exists(), "a removed key must be deleted");
         fs::remove_file(from.join("..v1/config.json")).unwrap();
-        assert!(take(&from, &to, &env).is_err());
+        assert!(sync_mounted_files(&from, &to, &env).is_err());
         assert!(to.join("config.json").exists(), "the last configuration must be kept");
     }
 }

@@ -1,11 +1,11 @@
 //! The backup that a cluster can be recovered from.
 
 use super::RecoverArgs;
-use crate::archive::{Point, parse_source, shown};
+use crate::archive::{PointSpec, format_time, parse_source};
 use crate::failure::Failure;
 use crate::member::VotersAt;
-use crate::restore::Keep;
-use crate::source::{Access, Kind, Source, Users, database_in};
+use crate::restore::KeepHistory;
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions, find_database};
 use clap::ValueEnum;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Changed, Revision};
@@ -19,66 +19,66 @@ use tempfile::TempPath;
 
 /// A restore source, with the arguments that make each host restore it.
 #[derive(Clone, Debug)]
-pub(super) struct Backup {
+pub(super) struct RecoveryBackup {
     pub name: String,
     pub revision: i64,
     /// The highest revision known to the source's archive, or the source's own revision.
-    pub highest: i64,
+    pub highest_revision: i64,
     /// Whether the user selected this exact source, so that it takes precedence over the hosts'
     /// data.
-    pub is_named: bool,
+    pub is_explicit: bool,
     /// Time of the restore point. Only an archive has one.
     pub time: Option<Moment>,
     /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
     /// an archive.
-    pub changed: Option<Changed>,
+    pub later_changes: Option<Changed>,
     /// The compact revision that the change log has recorded for it, if that is above its base backup's.
     pub compact_revision: Option<i64>,
-    pub words: Vec<OsString>,
+    pub restore_args: Vec<OsString>,
     /// The voters at the restore point, and at the archive's newest base backup.
     pub voters: Vec<VotersAt>,
     /// A local file that must be sent to the other hosts.
     pub file: Option<PathBuf>,
     /// The data directory that contains `file`, if the source is a data directory.
-    pub directory: Option<Directory>,
+    pub directory: Option<SourceDataDir>,
     /// Keeps `file` alive.
-    _held: Option<Arc<Held>>,
+    _file_guard: Option<Arc<FileGuard>>,
 }
 
 /// A file that exists only as long as this value does.
 #[derive(Debug)]
 #[expect(dead_code, reason = "only held to keep the file alive")]
-enum Held {
+enum FileGuard {
     /// A temporary file fetched from a host.
-    Brought(TempPath),
+    Fetched(TempPath),
     /// The open source file. It has no path if it was unpacked, decrypted or downloaded.
     Opened(File),
 }
 
 /// A stopped member's data directory, such as one that a fence moved aside.
 #[derive(Clone, Debug)]
-pub(super) struct Directory {
+pub(super) struct SourceDataDir {
     pub path: PathBuf,
     pub wal: Option<PathBuf>,
     /// Number of WAL entries that are not in the database.
-    pub beyond: u64,
+    pub unapplied_entries: u64,
 }
 
 /// Whether the arguments select a restore point other than the latest.
-pub(super) fn names_a_point(args: &RecoverArgs) -> Result<bool, Failure> {
+pub(super) fn selects_point(args: &RecoverArgs) -> Result<bool, Failure> {
     if args.source.is_none() && args.store.storage_provider.is_none() {
         return Ok(false);
     }
-    let point = Point::of(&args.point, crate::archive::now())?;
-    let place = args.store.source(args.source.as_deref())?.display().to_string();
+    let point = PointSpec::from_args(&args.point, crate::archive::now())?;
+    let place = args.store.source_path(args.source.as_deref())?.display().to_string();
     let named = || Ok::<_, Failure>(parse_source(&place, &args.store)?.map(|it| it.1));
     let point = point.map_or_else(named, |point| Ok(Some(point)))?;
-    Ok(point.is_some_and(|point| point != Point::Latest))
+    Ok(point.is_some_and(|point| point != PointSpec::Latest))
 }
 
 /// The arguments of `restore` that select the same point on every host.
-fn point_words(place: &str, base: &crate::source::ArchivedBase) -> Vec<OsString> {
-    if let Some(point) = &base.pinned {
+fn point_args(place: &str, base: &crate::source::ArchivePoint) -> Vec<OsString> {
+    if let Some(point) = &base.pinned_spec {
         return vec![format!("{place}@{point}").into()];
     }
     let revision = base.revision().get().to_string();
@@ -92,10 +92,11 @@ impl super::Recovery<'_> {
     pub(super) fn find_sources(
         &self,
         source: Option<PathBuf>,
-    ) -> Result<(Option<Backup>, Vec<crate::member::Seen>), Failure> {
-        let backup = source.map(|path| Backup::find(self.args, path)).transpose()?;
-        let seen = self.look(backup.as_ref())?;
-        self.opened.fetch_or(seen.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
+    ) -> Result<(Option<RecoveryBackup>, Vec<crate::member::HostReport>), Failure> {
+        let backup = source.map(|path| RecoveryBackup::open(self.args, path)).transpose()?;
+        let seen = self.inspect_hosts(backup.as_ref())?;
+        self.is_activated
+            .fetch_or(seen.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
         let has_nothing = backup.is_none() && seen.iter().all(|it| !it.runs && it.data.is_none());
         match crate::configured::cluster().map(|cluster| &cluster.archives[..]) {
             Some([archive]) if has_nothing && self.args.from.is_none() => {
@@ -106,16 +107,16 @@ impl super::Recovery<'_> {
     }
 }
 
-impl Backup {
+impl RecoveryBackup {
     /// Opens the backup at `path`. Its `name` is stored on the hosts and compared
     /// when a recovery resumes, so that format must not change.
-    pub(super) fn find(args: &RecoverArgs, path: PathBuf) -> Result<Self, Failure> {
-        let access = Access {
+    pub(super) fn open(args: &RecoverArgs, path: PathBuf) -> Result<Self, Failure> {
+        let access = SourceOptions {
             store: &args.store,
             spool: args.spool.directory(),
             keys: &args.keys,
             point: Some(&args.point),
-            users: Users::Accepted(args.accept_auth_from.map(Into::into)),
+            auth_policy: AuthPolicy::Enforce(args.accept_auth_from.map(Into::into)),
         };
         let wal = args.source_wal_dir.clone();
         let source = Source::open_any(&path, wal.as_deref(), &access)?;
@@ -123,48 +124,54 @@ impl Backup {
             source.require_hash()?;
         }
         let facts = source.backend()?.facts().map_err(Failure::from)?;
-        let voters = VotersAt::of_source(&source)?;
+        let voters = VotersAt::from_source(&source)?;
         let name = path.display().to_string();
         let mut words: Vec<OsString> = Vec::new();
-        if let Kind::Base(base) = &source.kind {
+        if let SourceKind::Base(base) = &source.kind {
             let place = name.rsplit_once('@').map_or(&*name, |it| it.0);
             let (revision, time) = (base.revision().get(), base.time());
-            words.extend(point_words(place, base));
+            words.extend(point_args(place, base));
             if let Some(which) = args.accept_auth_from.and_then(|it| it.to_possible_value()) {
                 words.extend(["--accept-auth-from".into(), which.get_name().into()]);
             }
             words.extend(args.skip_hash_check.then(|| "--skip-hash-check".into()));
-            crate::restore::for_words(&args.store, &args.keys, &mut words);
+            crate::restore::append_archive_flags(&args.store, &args.keys, &mut words);
             return Ok(Self {
-                name: format!("{place}@{revision} of {}", shown(time)),
+                name: format!("{place}@{revision} of {}", format_time(time)),
                 revision,
-                highest: base.archive.highest_revision()?.get(),
-                is_named: names_a_point(args)?,
+                highest_revision: base.archive.highest_revision()?.get(),
+                is_explicit: selects_point(args)?,
                 time: Some(time),
                 // The later changes are informative only, so an error is ignored.
-                changed: base.changed_since().ok().flatten(),
-                compact_revision: Keep::AsCluster
+                later_changes: base.changed_since().ok().flatten(),
+                compact_revision: KeepHistory::AsInCluster
                     .compact_revision(&source, &facts)?
                     .map(Revision::get),
-                words,
+                restore_args: words,
                 voters,
                 file: None,
                 directory: None,
-                _held: None,
+                _file_guard: None,
             });
         }
         let revision = facts.revision().get();
         words.push("-".into());
-        let skip = !matches!(source.kind, Kind::Snapshot(_));
+        let skip = !matches!(source.kind, SourceKind::Snapshot(_));
         words.extend(skip.then(|| "--skip-hash-check".into()));
-        let Kind::DataDir(log) = &source.kind else {
+        let SourceKind::DataDir(log) = &source.kind else {
             let opened = source.file().map(File::try_clone).transpose();
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
             // The open file is a plain snapshot, however the source was packed.
             let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
-            let (file, _held) =
-                (fd.map(PathBuf::from), opened.map(|it| Arc::new(Held::Opened(it))));
-            return Ok(Self { words, voters, file, _held, ..Self::named(name, revision) });
+            let (file, _file_guard) =
+                (fd.map(PathBuf::from), opened.map(|it| Arc::new(FileGuard::Opened(it))));
+            return Ok(Self {
+                restore_args: words,
+                voters,
+                file,
+                _file_guard,
+                ..Self::new(name, revision)
+            });
         };
         if log.segments == 0 {
             let what =
@@ -175,41 +182,48 @@ impl Backup {
             ));
         }
         let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());
-        let file = Some(database_in(&path)?);
-        let directory = Some(Directory { path, wal, beyond });
+        let file = Some(find_database(&path)?);
+        let directory = Some(SourceDataDir { path, wal, unapplied_entries: beyond });
         // Giving a data directory always means that exactly this data should be restored.
-        Ok(Self { is_named: true, words, voters, file, directory, ..Self::named(name, revision) })
+        Ok(Self {
+            is_explicit: true,
+            restore_args: words,
+            voters,
+            file,
+            directory,
+            ..Self::new(name, revision)
+        })
     }
 
     /// A backup made of a host's database, which was fetched into `file`.
-    pub(super) fn of_host(name: String, revision: i64, file: TempPath) -> Self {
+    pub(super) fn from_host(name: String, revision: i64, file: TempPath) -> Self {
         let (words, path) = (vec!["-".into()], file.to_path_buf());
-        let _held = Some(Arc::new(Held::Brought(file)));
-        Self { words, file: Some(path), _held, ..Self::named(name, revision) }
+        let _file_guard = Some(Arc::new(FileGuard::Fetched(file)));
+        Self { restore_args: words, file: Some(path), _file_guard, ..Self::new(name, revision) }
     }
 
-    fn named(name: String, revision: i64) -> Self {
+    fn new(name: String, revision: i64) -> Self {
         let (is_named, time, changed) = (false, None, None);
         let (words, voters) = (Vec::new(), Vec::new());
-        let (file, directory, _held) = (None, None, None);
+        let (file, directory, _file_guard) = (None, None, None);
         let highest = revision;
         Self {
             name,
             revision,
-            highest,
-            is_named,
+            highest_revision: highest,
+            is_explicit: is_named,
             time,
-            changed,
+            later_changes: changed,
             compact_revision: None,
-            words,
+            restore_args: words,
             voters,
             file,
             directory,
-            _held,
+            _file_guard,
         }
     }
 
-    pub(super) fn facts(&self) -> recover::Backup {
-        recover::Backup { revision: self.revision, is_named: self.is_named }
+    pub(super) fn facts(&self) -> recover::BackupFacts {
+        recover::BackupFacts { revision: self.revision, is_explicit: self.is_explicit }
     }
 }

@@ -1,7 +1,7 @@
 //! `recover --members`: creates a data directory for each host to copy manually, with instructions.
 
 use super::RecoverArgs;
-use super::backup::Backup;
+use super::backup::RecoveryBackup;
 use crate::args::{Args, Command};
 use crate::failure::Failure;
 use crate::output;
@@ -13,16 +13,16 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 /// The data directory that the instructions use without `--data-dir`.
-const DATA_DIR: &str = "/var/lib/etcd";
+const DEFAULT_DATA_DIR: &str = "/var/lib/etcd";
 
 /// Restores each member into a directory in `folder`, and writes its instructions next to it.
-pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
+pub(super) fn write_member_dirs(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     let wanted = args.initial_cluster.as_deref().unwrap_or_default();
     let cluster = InitialCluster::parse(wanted).map_err(|fault| {
         Failure::usage(format!("invalid --initial-cluster: {fault}"))
             .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
     })?;
-    let backup = Backup::find(args, args.store.source(args.source.as_deref())?)?;
+    let backup = RecoveryBackup::open(args, args.store.source_path(args.source.as_deref())?)?;
     let mut words: Vec<OsString> = vec!["rekindle".into(), "restore".into()];
     // `restore` gets a file by its path here, not from standard input.
     let directory = backup.directory.map(|it| (it.path, it.wal));
@@ -32,7 +32,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     words.extend(source.map(PathBuf::into_os_string));
     words.extend(wal.into_iter().flat_map(|wal| ["--source-wal-dir".into(), wal.into()]));
     words.extend(super::compaction::user_flags(args));
-    words.extend(backup.words.into_iter().filter(|word| word != "-"));
+    words.extend(backup.restore_args.into_iter().filter(|word| word != "-"));
     words.extend(["--members".into(), folder.into(), "--initial-cluster".into(), wanted.into()]);
     words.extend(args.dry_run.then(|| "--dry-run".into()));
     words.extend(args.allow_live_peers.then(|| "--allow-live-peers".into()));
@@ -47,7 +47,7 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     let names: Vec<_> = cluster.iter().map(|(name, _)| name).collect();
     for name in &names {
         let path = folder.join(format!("{name}.txt"));
-        let text = text(args, folder, name, wanted);
+        let text = instructions(args, folder, name, wanted);
         std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
     }
     let listed = names.iter().map(|name| folder.join(format!("{name}.txt")).display().to_string());
@@ -57,8 +57,8 @@ pub(super) fn write(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
     ))
 }
 
-fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) -> String {
-    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).display();
+fn instructions(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) -> String {
+    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
     let log = args.member.wal_dir.as_deref().map(Path::display);
     let mut text = format!(
         "# Commands for the host of {name}. Finish each step on all hosts before you start the \
@@ -129,7 +129,7 @@ fn text(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) ->
 }
 
 fn move_aside_commands(args: &RecoverArgs) -> Vec<String> {
-    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).display();
+    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
     let log = args.member.wal_dir.as_deref().map(Path::display);
     // Stay inside the data directory, which may be a mount point.
     let aside = format!("{data}/member.before");

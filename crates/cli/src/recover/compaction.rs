@@ -1,9 +1,9 @@
 //! The restore flags that make every host keep the same history and check the same quota.
 
 use super::RecoverArgs;
-use super::backup::Backup;
+use super::backup::RecoveryBackup;
 use crate::failure::Failure;
-use crate::member::Seen;
+use crate::member::HostReport;
 use std::ffi::OsString;
 
 /// The flags of `recover` that `restore` has under the same name.
@@ -14,17 +14,21 @@ pub(super) fn user_flags(args: &RecoverArgs) -> impl Iterator<Item = OsString> {
 
 /// The flags for each host's restore. The recorded compaction applies only if all hosts support it,
 /// because all hosts must end up with the same HashKV.
-pub(super) fn restore_flags(args: &RecoverArgs, hosts: &[Seen], backup: &Backup) -> Vec<OsString> {
+pub(super) fn restore_flags(
+    args: &RecoverArgs,
+    hosts: &[HostReport],
+    backup: &RecoveryBackup,
+) -> Vec<OsString> {
     let recorded = backup.compact_revision.filter(|_| hosts.iter().all(|host| host.compacts));
     let recorded = recorded.map(|revision| format!("--compact-revision={revision}").into());
     user_flags(args).chain(recorded).collect()
 }
 
 /// Refuses `--compact`, or warns, if a host runs a release that cannot compact.
-pub(super) fn check_hosts(
+pub(super) fn ensure_hosts_can_compact(
     args: &RecoverArgs,
-    hosts: &[Seen],
-    backup: Option<&Backup>,
+    hosts: &[HostReport],
+    backup: Option<&RecoveryBackup>,
 ) -> Result<(), Failure> {
     let old: Vec<_> = hosts.iter().filter(|host| !host.compacts).map(|host| &*host.name).collect();
     if old.is_empty() {
@@ -46,7 +50,7 @@ pub(super) fn check_hosts(
 }
 
 /// `--compact` was given, but the members would only be started again.
-pub(super) fn nothing_is_restored(hosts: &[Seen]) -> Failure {
+pub(super) fn compact_without_restore(hosts: &[HostReport]) -> Failure {
     let intact = hosts.iter().filter(|host| host.fault.is_none());
     let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));
     let name = newest.map_or("backup", |host| &host.name);
@@ -56,6 +60,6 @@ pub(super) fn nothing_is_restored(hosts: &[Seen]) -> Failure {
     )
     .remedy(format!(
         "add --from={} to restore all members from that member's data, or remove --compact",
-        super::quoted(name)
+        super::shell_quote(name)
     ))
 }

@@ -2,7 +2,7 @@
 //! ssh.
 
 use crate::failure::{Code, Failure};
-use crate::member::HostStepWords;
+use crate::member::HostStepArgs;
 use rekindle_agent::diagnostics::{Decoder, Diagnostic};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
@@ -12,35 +12,35 @@ use std::process::{Child, Command, Stdio};
 
 /// How to run a step on a host.
 #[derive(Clone, Debug)]
-pub(crate) enum Reach {
+pub(crate) enum Transport {
     /// The local host, with extra arguments and environment variables for the program.
-    Here { program: PathBuf, words: Vec<OsString>, env: Vec<(&'static str, String)> },
+    Local { program: PathBuf, words: Vec<OsString>, env: Vec<(&'static str, String)> },
     /// A remote host, reached through ssh.
-    There { ssh: Vec<String>, target: String, command: String },
+    Ssh { ssh: Vec<String>, target: String, command: String },
 }
 
-impl Reach {
+impl Transport {
     pub(crate) fn name(&self) -> &str {
         match self {
-            Self::Here { .. } => "this host",
-            Self::There { target, .. } => target,
+            Self::Local { .. } => "this host",
+            Self::Ssh { target, .. } => target,
         }
     }
 
     /// Builds the command that runs `step`.
-    fn command(&self, step: &HostStepWords) -> Command {
+    fn command(&self, step: &HostStepArgs) -> Command {
         match self {
-            Self::Here { program, words, env } => {
+            Self::Local { program, words, env } => {
                 let mut command = Command::new(program);
                 command.envs(env.iter().cloned());
                 command.arg("on-host").args(words).args(&step.0);
                 command
             }
-            Self::There { ssh, target, command: remote } => {
+            Self::Ssh { ssh, target, command: remote } => {
                 let mut command = Command::new(&ssh[0]);
                 command.args(&ssh[1..]).arg(target);
                 let words: Vec<_> =
-                    step.0.iter().map(|word| quoted(&word.to_string_lossy())).collect();
+                    step.0.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
                 command.arg(format!("{remote} on-host {}", words.join(" ")));
                 command
             }
@@ -49,9 +49,9 @@ impl Reach {
 
     /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
     /// the host's name.
-    pub(crate) fn take(
+    pub(crate) fn run(
         &self,
-        step: &HostStepWords,
+        step: &HostStepArgs,
         input: Option<&Path>,
     ) -> Result<Vec<u8>, Failure> {
         let name = step.0.first().map(|name| name.to_string_lossy()).unwrap_or_default();
@@ -73,10 +73,10 @@ impl Reach {
                 format!("{}: cannot run {:?}: {error}", self.name(), command.get_program()),
             )
         })?;
-        self.hear(child)
+        self.collect_output(child)
     }
 
-    fn hear(&self, mut child: Child) -> Result<Vec<u8>, Failure> {
+    fn collect_output(&self, mut child: Child) -> Result<Vec<u8>, Failure> {
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let reader = std::thread::spawn(move || {
             let mut bytes = Vec::new();
@@ -102,25 +102,27 @@ impl Reach {
             return bytes.map_err(|error| failed(error.to_string()));
         }
         if let Some(failure) = decoder.finish() {
-            let failure = Failure::of_child(Code::of_exit(status.code()), failure);
-            return Err(Failure { what: format!("{}: {}", self.name(), failure.what), ..failure });
+            let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
+            return Err(Failure {
+                message: format!("{}: {}", self.name(), failure.message),
+                ..failure
+            });
         }
         let why = last_line.unwrap_or_else(|| status.to_string());
         match (self, status.code()) {
             // Exit code 255 means that ssh itself failed.
-            (Self::There { .. }, Some(255)) => {
-                Err(Failure { code: Code::Transient, ..failed(why) }.remedy(format!(
+            (Self::Ssh { .. }, Some(255)) => Err(Failure { code: Code::Transient, ..failed(why) }
+                .remedy(format!(
                     "check that ssh can connect to {} without a password",
                     self.name()
-                )))
-            }
+                ))),
             _ => Err(failed(why)),
         }
     }
 
     /// Runs a step and parses the last line of its output as JSON.
-    pub(crate) fn ask<T: DeserializeOwned>(&self, step: &HostStepWords) -> Result<T, Failure> {
-        let printed = self.take(step, None)?;
+    pub(crate) fn run_json<T: DeserializeOwned>(&self, step: &HostStepArgs) -> Result<T, Failure> {
+        let printed = self.run(step, None)?;
         let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
         serde_json::from_slice(last.unwrap_or_default()).map_err(|error| {
             Failure::new(
@@ -132,7 +134,7 @@ impl Reach {
     }
 
     /// Runs a step and writes its standard output to the file `to`.
-    pub(crate) fn fetch(&self, step: &HostStepWords, to: &Path) -> Result<(), Failure> {
+    pub(crate) fn run_to_file(&self, step: &HostStepArgs, to: &Path) -> Result<(), Failure> {
         let failed = |error| Failure::io("writing", to, &error);
         let mut options = std::fs::OpenOptions::new();
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -145,12 +147,12 @@ impl Reach {
                 format!("{}: cannot run `rekindle on-host`: {error}", self.name()),
             )
         })?;
-        self.hear(child).map(drop)
+        self.collect_output(child).map(drop)
     }
 }
 
 /// Quotes a word for a POSIX shell, if necessary.
-pub(crate) fn quoted(word: &str) -> String {
+pub(crate) fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,@%+".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),
@@ -163,12 +165,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_reach_the_other_host_as_they_are() {
+    fn ssh_preserves_arguments() {
         let ssh = vec!["/bin/sh".to_owned(), "-c".to_owned(), "eval \"$1\"".to_owned()];
         let command = "printf '%s\\n'".to_owned();
-        let there = Reach::There { ssh, target: "h1".to_owned(), command };
+        let transport = Transport::Ssh { ssh, target: "h1".to_owned(), command };
         let words = ["look", "it's; rm", "", "a b", "$HOME"];
-        let printed = there.take(&HostStepWords::new(words), None).unwrap();
+        let printed = transport.run(&HostStepArgs::new(words), None).unwrap();
         assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\n{}\n", words.join("\n")));
     }
 
@@ -178,8 +180,8 @@ mod tests {
         for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
             let script = "echo \"$0\" >&2; exit 4";
             let ssh = ["/bin/sh", "-c", script, stderr].map(str::to_owned).into();
-            let there = Reach::There { ssh, target: "h1".to_owned(), command: String::new() };
-            let failure = there.take(&HostStepWords::new(["look"]), None).unwrap_err();
+            let transport = Transport::Ssh { ssh, target: "h1".to_owned(), command: String::new() };
+            let failure = transport.run(&HostStepArgs::new(["look"]), None).unwrap_err();
             assert_eq!(failure, Failure::refused("h1: busy").remedy("wait"));
         }
     }

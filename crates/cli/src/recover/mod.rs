@@ -13,22 +13,28 @@ mod serving;
 mod text;
 mod undoing;
 
-use crate::archive::ReadKeys;
+use crate::archive::ReadKeyArgs;
 use crate::args::{AuthFrom, ConnectArgs, PointArgs, SpoolArgs, StoreArgs};
 use crate::connect::connect;
 use crate::failure::{Code, Failure};
-use crate::member::{HostStepWords, Identity, MemberArgs, Seen, SeenData, Staged, Then};
+use crate::member::{
+    HostReport, HostStepArgs, MemberArgs, MemberDataReport, MemberIdentity, StagedSummary,
+    StateAfterUndo,
+};
 use crate::output;
-use crate::terminal::{self, Calls, confirm};
+use crate::terminal::{self, CallRunner, confirm};
 use crate::time::{self, parse_duration};
 use crate::unattended;
-use backup::Backup;
+use backup::RecoveryBackup;
 use clap::Args as ClapArgs;
-use hosts::Reach;
-pub(crate) use hosts::quoted;
+use hosts::Transport;
+pub(crate) use hosts::shell_quote;
 use rekindle_client::Client;
-use rekindle_recovery::health::{Health, Observed, judge, observe};
-use rekindle_recovery::recover::{From, Hopeless, HostFacts, Voter, choose, fit, went_back};
+use rekindle_recovery::health::{Health, ObservedCluster, evaluate, observe};
+use rekindle_recovery::recover::{
+    HostFacts, NoSource, RecoverySource, Voter, choose_source, is_older_than_backup,
+    startable_hosts,
+};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,8 +42,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Timeout for the status of all members.
-const OBSERVE_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Recover the whole cluster from its members' data or from a backup, with the least data loss
 ///
@@ -154,7 +160,7 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub keys: ReadKeys,
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub point: PointArgs,
     /// Which users, roles and passwords to restore: `point` (those at the restore point) or
@@ -170,22 +176,22 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     if let Some(folder) = &args.members {
-        return carried::write(args, folder);
+        return carried::write_member_dirs(args, folder);
     }
     if !args.declare_dead.is_empty() {
         let reason = args.reason.as_deref().unwrap_or_default();
         return unattended::declare_dead(&args.declare_dead, reason, args.yes);
     }
-    let id = args.id.clone().unwrap_or_else(|| format!("recover-{}", time::for_names()));
-    if id.starts_with(unattended::FENCE) {
+    let id = args.id.clone().unwrap_or_else(|| format!("recover-{}", time::filename_timestamp()));
+    if id.starts_with(unattended::FENCE_PREFIX) {
         let what = format!(
             "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or \
              rolled back manually"
         );
-        return Err(Failure::refused(what).remedy(unattended::LEAVE_IT));
+        return Err(Failure::refused(what).remedy(unattended::DO_NOT_INTERVENE));
     }
-    let hosts = args.reach()?;
-    let calls = Calls::new(terminal::stop_flag()?)?;
+    let hosts = args.transports()?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
     let client = connect(&args.connect)?.client;
     let begun = AtomicBool::new(args.id.is_some());
     let (stopped_to_look, opened) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -196,52 +202,53 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         hosts,
         calls,
         client,
-        begun,
-        done,
-        stopped_to_look,
-        opened,
-        listed,
+        has_begun: begun,
+        last_step: done,
+        stopped_to_inspect: stopped_to_look,
+        is_activated: opened,
+        listed_voters: listed,
         started: Mutex::default(),
     };
     if args.undo {
         return recovery.undo();
     }
-    if args.id.is_some() && recovery.end_what_is_in_place()? {
+    if args.id.is_some() && recovery.finish_if_activated()? {
         return Ok(());
     }
     let has_backup = args.source.is_some() || args.store.storage_provider.is_some();
-    let source = has_backup.then(|| args.store.source(args.source.as_deref())).transpose()?;
-    let (backup, seen) = recovery.find_sources(source)?;
+    let source = has_backup.then(|| args.store.source_path(args.source.as_deref())).transpose()?;
+    let (backup, reports) = recovery.find_sources(source)?;
     let backup = backup.as_ref();
-    check_no_other_was_begun(&seen)?;
-    check_all_are_fit(&seen)?;
-    compaction::check_hosts(args, &seen, backup)?;
-    recovery.check_it_does_not_serve(&seen, backup)?;
-    let seen = recovery.stop_first(seen, backup);
-    seen.and_then(|seen| recovery.bring_back(&seen, backup))
-        .map_err(|failure| recovery.with_id(failure))?;
+    ensure_no_foreign_fence(&reports)?;
+    ensure_hosts_can_start(&reports)?;
+    compaction::ensure_hosts_can_compact(args, &reports, backup)?;
+    recovery.ensure_not_serving(&reports, backup)?;
+    let reports = recovery.stop_and_reinspect(reports, backup);
+    reports
+        .and_then(|reports| recovery.execute(&reports, backup))
+        .map_err(|failure| recovery.with_resume_advice(failure))?;
     if !args.dry_run {
-        unattended::brought_back(&args.connect);
+        unattended::adopt_or_warn(&args.connect);
     }
     Ok(())
 }
 
 impl RecoverArgs {
-    fn reach(&self) -> Result<Vec<Reach>, Failure> {
+    fn transports(&self) -> Result<Vec<Transport>, Failure> {
         let program = std::env::current_exe();
         let program = program.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let ConnectArgs { user, password, .. } = &self.connect;
         let env = [("ETCDCTL_USER", user), ("ETCDCTL_PASSWORD", password)];
         let env =
             env.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-        let here = Reach::Here { program, words: self.member_words(), env };
+        let here = Transport::Local { program, words: self.local_step_args(), env };
         let ssh: Vec<_> = self.ssh.split_whitespace().map(str::to_owned).collect();
         if ssh.is_empty() {
             return Err(Failure::usage("--ssh must not be empty"));
         }
         let there = |target: &String| match &**target {
             "here" => here.clone(),
-            _ => Reach::There {
+            _ => Transport::Ssh {
                 ssh: ssh.clone(),
                 target: target.clone(),
                 command: self.remote_command.clone(),
@@ -252,7 +259,7 @@ impl RecoverArgs {
 
     /// The arguments that pass this host's member and connection settings to a local `on-host`
     /// step.
-    fn member_words(&self) -> Vec<OsString> {
+    fn local_step_args(&self) -> Vec<OsString> {
         let MemberArgs { name, data_dir, wal_dir, initial_advertise_peer_urls, .. } = &self.member;
         let MemberArgs { unit, start_command, stop_command, .. } = &self.member;
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.clone().into_os_string());
@@ -272,7 +279,7 @@ impl RecoverArgs {
             ("--cert", path(cert)),
             ("--key", path(key)),
         ];
-        let mut words = crate::configured::words();
+        let mut words = crate::configured::child_args();
         for (flag, value) in flags {
             if let Some(value) = value {
                 let mut word = OsString::from(format!("{flag}="));
@@ -287,29 +294,29 @@ impl RecoverArgs {
 struct Recovery<'a> {
     args: &'a RecoverArgs,
     id: String,
-    hosts: Vec<Reach>,
-    calls: Calls,
+    hosts: Vec<Transport>,
+    calls: CallRunner,
     client: Client,
     /// Whether any host has been changed, so that the recovery can be resumed or rolled back.
-    begun: AtomicBool,
+    has_begun: AtomicBool,
     /// Description of the last step that this run completed on all hosts.
-    done: Mutex<Option<String>>,
+    last_step: Mutex<Option<String>>,
     /// Whether this run stopped members to inspect their data.
-    stopped_to_look: AtomicBool,
+    stopped_to_inspect: AtomicBool,
     /// Whether restored data is in place on any host, so that clients may have written to it.
-    opened: AtomicBool,
+    is_activated: AtomicBool,
     /// The voters that the cluster listed before anything was stopped.
-    listed: OnceLock<Vec<Voter>>,
+    listed_voters: OnceLock<Vec<Voter>>,
     /// The members that the hosts have started. A host with an older binary does not report a restored one.
-    started: Mutex<Vec<Identity>>,
+    started: Mutex<Vec<MemberIdentity>>,
 }
 
 impl Recovery<'_> {
     /// Runs `what` on all hosts in parallel. Waits for all of them, then returns the first failure,
     /// if any.
-    fn on_all<T: Send>(
+    fn run_on_all<T: Send>(
         &self,
-        what: impl Fn(usize, &Reach) -> Result<T, Failure> + Sync,
+        what: impl Fn(usize, &Transport) -> Result<T, Failure> + Sync,
     ) -> Result<Vec<T>, Failure> {
         let what = &what;
         let all = std::thread::scope(|threads| {
@@ -323,75 +330,79 @@ impl Recovery<'_> {
         all.into_iter().collect()
     }
 
-    /// Like [`Self::on_all`], and prints `done` for each host that succeeds.
-    fn say_on_all<T: Send>(
+    /// Like [`Self::run_on_all`], and prints `done` for each host that succeeds.
+    fn report_on_all<T: Send>(
         &self,
         done: &str,
-        what: impl Fn(usize, &Reach) -> Result<T, Failure> + Sync,
+        what: impl Fn(usize, &Transport) -> Result<T, Failure> + Sync,
     ) -> Result<Vec<T>, Failure> {
-        let all = self.on_all(|at, host| {
+        let all = self.run_on_all(|at, host| {
             let result = what(at, host)?;
             eprintln!("{}: {done}", host.name());
             Ok(result)
         })?;
-        *self.done.lock().unwrap_or_else(PoisonError::into_inner) = Some(done.to_owned());
+        *self.last_step.lock().unwrap_or_else(PoisonError::into_inner) = Some(done.to_owned());
         Ok(all)
     }
 
-    fn step<const N: usize>(&self, words: [&str; N]) -> HostStepWords {
+    fn step_args<const N: usize>(&self, words: [&str; N]) -> HostStepArgs {
         let id = ["--id", &self.id];
-        HostStepWords::new(words.into_iter().chain(id))
+        HostStepArgs::new(words.into_iter().chain(id))
     }
 
-    fn look(&self, backup: Option<&Backup>) -> Result<Vec<Seen>, Failure> {
-        self.look_as(self.step(["look"]), backup)
+    fn inspect_hosts(&self, backup: Option<&RecoveryBackup>) -> Result<Vec<HostReport>, Failure> {
+        self.inspect_hosts_with(self.step_args(["look"]), backup)
     }
 
-    fn look_as(
+    fn inspect_hosts_with(
         &self,
-        mut words: HostStepWords,
-        backup: Option<&Backup>,
-    ) -> Result<Vec<Seen>, Failure> {
+        mut words: HostStepArgs,
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<Vec<HostReport>, Failure> {
         if let Some(backup) = backup {
             words.add(["--since", &backup.revision.to_string()]);
         }
-        let seen: Vec<Seen> = self.on_all(|_, host| host.ask(&words))?;
-        let mut names: Vec<_> = seen.iter().map(|it| &*it.name).collect();
+        let reports: Vec<HostReport> = self.run_on_all(|_, host| host.run_json(&words))?;
+        let mut names: Vec<_> = reports.iter().map(|it| &*it.name).collect();
         names.sort_unstable();
         names.dedup();
-        match names.len() == seen.len() {
-            true => Ok(seen),
+        match names.len() == reports.len() {
+            true => Ok(reports),
             false => Err(Failure::usage("duplicate member: two hosts report the same member name")
                 .remedy("check member.name and member.peerUrls in the configuration of each host")),
         }
     }
 
-    fn observe(&self) -> Result<(Observed, Health), Failure> {
-        let observed = observe(&self.client, OBSERVE_WITHIN, false);
+    fn observe(&self) -> Result<(ObservedCluster, Health), Failure> {
+        let observed = observe(&self.client, OBSERVE_TIMEOUT, false);
         let observed = self.calls.wait(async { Ok::<_, Failure>(observed.await) })?;
-        let health = judge(&observed);
+        let health = evaluate(&observed);
         Ok((observed, health))
     }
 
     /// Stops running members if the choice of source depends on their data, which is final only
     /// after etcd has exited. Returns the updated state of the hosts.
-    fn stop_first(&self, seen: Vec<Seen>, backup: Option<&Backup>) -> Result<Vec<Seen>, Failure> {
-        let is_named = backup.is_some_and(|backup| backup.is_named);
+    fn stop_and_reinspect(
+        &self,
+        reports: Vec<HostReport>,
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<Vec<HostReport>, Failure> {
+        let is_named = backup.is_some_and(|backup| backup.is_explicit);
         let is_chosen = self.args.from.as_deref().map_or(is_named, |from| from == "backup");
-        let running: Vec<_> = seen.iter().filter(|it| it.runs && !it.opened).collect();
+        let running: Vec<_> = reports.iter().filter(|it| it.runs && !it.opened).collect();
         if !running.is_empty() || self.args.although_it_serves {
-            self.check_who_lists_others(&seen)?;
+            self.check_listed_voters(&reports)?;
         }
         if running.is_empty() {
-            return Ok(seen);
+            return Ok(reports);
         }
         if is_chosen {
             // The source is already chosen. The data is read only to report what will be lost.
-            return self.look_as(self.step(["look", "--beside-etcd"]), backup);
+            return self.inspect_hosts_with(self.step_args(["look", "--beside-etcd"]), backup);
         }
         if self.args.dry_run {
             // Read the live data, so that the plan matches that of a real run.
-            return self.look_as(self.step(["look", "--beside-etcd"]), backup);
+            return self.inspect_hosts_with(self.step_args(["look", "--beside-etcd"]), backup);
         }
         let names: Vec<_> = running.iter().map(|it| &*it.name).collect();
         let question = format!(
@@ -402,46 +413,57 @@ impl Recovery<'_> {
             confirm(&question)?;
         }
         self.fence()?;
-        self.stopped_to_look.store(true, Ordering::Relaxed);
-        self.look(backup)
+        self.stopped_to_inspect.store(true, Ordering::Relaxed);
+        self.inspect_hosts(backup)
     }
 
     fn fence(&self) -> Result<(), Failure> {
-        self.begun.store(true, Ordering::Relaxed);
-        let fence = |_: usize, host: &Reach| host.take(&self.step(["fence"]), None);
-        self.or_undo(self.say_on_all("stopped etcd and fenced its data directory", fence)).map(drop)
+        self.has_begun.store(true, Ordering::Relaxed);
+        let fence = |_: usize, host: &Transport| host.run(&self.step_args(["fence"]), None);
+        self.roll_back_on_error(
+            self.report_on_all("stopped etcd and fenced its data directory", fence),
+        )
+        .map(drop)
     }
 
-    fn bring_back(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<(), Failure> {
-        let planned = self.plan(seen, backup).and_then(|planned| match (planned.0, backup) {
-            (From::Backup, Some(backup)) => self.check_all_can_read(seen, backup).map(|()| planned),
-            (From::Start, _) if self.args.compact => Err(compaction::nothing_is_restored(seen)),
+    fn execute(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<(), Failure> {
+        let planned = self.plan(reports, backup).and_then(|planned| match (planned.0, backup) {
+            (RecoverySource::BackupFacts, Some(backup)) => {
+                self.ensure_all_can_read(reports, backup).map(|()| planned)
+            }
+            (RecoverySource::Restart, _) if self.args.compact => {
+                Err(compaction::compact_without_restore(reports))
+            }
             _ => Ok(planned),
         });
-        let (from, text) = planned.map_err(|failure| self.start_those_stopped(seen, failure))?;
+        let (from, text) = planned.map_err(|failure| self.restart_stopped(reports, failure))?;
         output::print(&text)?;
         if self.args.dry_run {
             return Ok(());
         }
-        let log = self.log_alone(from, seen, backup);
-        let asked = self.check_it_may_be_lost(log.as_ref()).and_then(|()| match self.args.yes {
+        let log = self.unapplied_wal(from, reports, backup);
+        let asked = self.ensure_wal_loss_allowed(log.as_ref()).and_then(|()| match self.args.yes {
             true => Ok(()),
             false => confirm("The cluster will be recovered as shown above."),
         });
-        asked.map_err(|failure| self.start_those_stopped(seen, failure))?;
+        asked.map_err(|failure| self.restart_stopped(reports, failure))?;
         let began = Instant::now();
         let staged = match from {
-            From::Start => self.start(seen).map(|()| None)?,
-            From::Host(at) => {
-                let data = self.of_host(seen, at, log.as_ref())?;
-                Some(self.restore(seen, &data, None)?)
+            RecoverySource::Restart => self.start_members(reports).map(|()| None)?,
+            RecoverySource::Host(at) => {
+                let data = self.fetch_host_database(reports, at, log.as_ref())?;
+                Some(self.restore(reports, &data, None)?)
             }
-            From::Backup => {
-                let backup = backup.ok_or_else(no_backup)?;
-                Some(self.restore(seen, backup, log.as_ref())?)
+            RecoverySource::BackupFacts => {
+                let backup = backup.ok_or_else(no_backup_failure)?;
+                Some(self.restore(reports, backup, log.as_ref())?)
             }
         };
-        self.end(from, seen, staged.as_ref(), began)
+        self.finish(from, reports, staged.as_ref(), began)
     }
 
     /// Finishes a resumed recovery whose restored data is in place on every host. Returns false if
@@ -449,13 +471,13 @@ impl Recovery<'_> {
     ///
     /// The source is not opened, because it may be gone, or may already hold backups of the
     /// recovered cluster.
-    fn end_what_is_in_place(&self) -> Result<bool, Failure> {
-        let seen = self.look(None)?;
+    fn finish_if_activated(&self) -> Result<bool, Failure> {
+        let reports = self.inspect_hosts(None)?;
         // An explicit restore point may differ from the one that is in place.
-        if !seen.iter().all(|it| it.opened) || backup::names_a_point(self.args)? {
+        if !reports.iter().all(|it| it.opened) || backup::selects_point(self.args)? {
             return Ok(false);
         }
-        self.opened.store(true, Ordering::Relaxed);
+        self.is_activated.store(true, Ordering::Relaxed);
         let id = &self.id;
         output::print(&format!(
             "Will resume {id}: the restored data is already in place on every host. etcd will be \
@@ -468,84 +490,94 @@ impl Recovery<'_> {
             confirm("The recovery will be resumed.")?;
         }
         let began = Instant::now();
-        let from = seen.iter().find_map(|it| it.restored_from.clone()).unwrap_or_default();
-        let ended = self
-            .put_in_place(&seen, &from, Vec::new())
-            .and_then(|staged| self.end(From::Backup, &seen, Some(&staged), began));
-        ended.map_err(|failure| self.with_id(failure))?;
-        unattended::brought_back(&self.args.connect);
+        let from = reports.iter().find_map(|it| it.restored_from.clone()).unwrap_or_default();
+        let ended = self.stage_and_activate(&reports, &from, Vec::new()).and_then(|staged| {
+            self.finish(RecoverySource::BackupFacts, &reports, Some(&staged), began)
+        });
+        ended.map_err(|failure| self.with_resume_advice(failure))?;
+        unattended::adopt_or_warn(&self.args.connect);
         Ok(true)
     }
 
     /// Waits until the cluster is available, verifies the restored data, and restarts the
     /// components that were stopped with etcd.
-    fn end(
+    fn finish(
         &self,
-        from: From,
-        seen: &[Seen],
-        staged: Option<&Staged>,
+        from: RecoverySource,
+        reports: &[HostReport],
+        staged: Option<&StagedSummary>,
         began: Instant,
     ) -> Result<(), Failure> {
-        let served = self.wait_until_it_serves(from, seen);
+        let served = self.wait_until_serving(from, reports);
         let (observed, health) = match from {
-            From::Start => served?,
-            From::Host(_) | From::Backup => self.or_undo(served)?,
+            RecoverySource::Restart => served?,
+            RecoverySource::Host(_) | RecoverySource::BackupFacts => {
+                self.roll_back_on_error(served)?
+            }
         };
         let took = began.elapsed().as_secs_f64();
-        let proof = staged.map(|staged| self.prove(staged, &observed)).transpose()?;
-        output::print(&text::result(&observed, &health, took, &self.id))?;
+        let proof = staged.map(|staged| self.verify_hashes(staged, &observed)).transpose()?;
+        output::print(&text::format_result(&observed, &health, took, &self.id))?;
         if let Some((staged, proof)) = staged.zip(proof) {
-            output::print(&text::restored(staged, &proof))?;
+            output::print(&text::format_restored(staged, &proof))?;
         }
-        let fit = fit(&facts(seen));
-        self.on_all(|at, host| match from == From::Start && !fit.contains(&at) {
+        let fit = startable_hosts(&host_facts(reports));
+        self.run_on_all(|at, host| match from == RecoverySource::Restart && !fit.contains(&at) {
             // etcd was not started on this host, so its clients stay stopped.
             true => Ok(()),
-            false => host.take(&self.step(["finish"]), None).map(drop),
+            false => host.run(&self.step_args(["finish"]), None).map(drop),
         })
         .map(drop)
     }
 
     /// Chooses the source, and returns it with the text of the plan.
-    fn plan(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<(From, String), Failure> {
-        let from = self.choose(seen, backup)?;
+    fn plan(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<(RecoverySource, String), Failure> {
+        let from = self.choose_source(reports, backup)?;
         let (left_out, changes) = match from {
-            From::Start => (Vec::new(), Vec::new()),
-            From::Host(_) | From::Backup => {
-                (self.check_who_is_left_out(seen, backup)?, self.compare(seen)?)
+            RecoverySource::Restart => (Vec::new(), Vec::new()),
+            RecoverySource::Host(_) | RecoverySource::BackupFacts => {
+                (self.check_omitted_voters(reports, backup)?, self.settings_changes(reports)?)
             }
         };
-        let facts = facts(seen);
-        let plan = text::Plan {
+        let facts = host_facts(reports);
+        let plan = text::RecoveryPlanText {
             id: &self.id,
-            left_out: &left_out,
-            seen,
-            fit: &fit(&facts),
+            omitted_voters: &left_out,
+            reports,
+            startable: &startable_hosts(&facts),
             changes: &changes,
             hosts: &self.hosts,
-            from,
+            source: from,
             backup,
-            log: self.log_alone(from, seen, backup),
-            is_dry: self.args.dry_run,
-            went_back: went_back(&facts, backup.map(Backup::facts)),
+            unapplied_wal: self.unapplied_wal(from, reports, backup),
+            is_dry_run: self.args.dry_run,
+            is_older_than_backup: is_older_than_backup(&facts, backup.map(RecoveryBackup::facts)),
         };
-        Ok((from, plan.text()))
+        Ok((from, plan.render()))
     }
 
     /// For each host, the lines of its unit or manifest that will change.
-    fn compare(&self, seen: &[Seen]) -> Result<Vec<Vec<String>>, Failure> {
-        let mut words = HostStepWords::new(["compare"]);
-        words.add(["--initial-cluster", &text::initial_cluster(seen)]);
-        self.on_all(|_, host| host.ask(&words))
+    fn settings_changes(&self, reports: &[HostReport]) -> Result<Vec<Vec<String>>, Failure> {
+        let mut words = HostStepArgs::new(["compare"]);
+        words.add(["--initial-cluster", &text::initial_cluster(reports)]);
+        self.run_on_all(|_, host| host.run_json(&words))
     }
 
-    fn choose(&self, seen: &[Seen], backup: Option<&Backup>) -> Result<From, Failure> {
-        if let Some(before) = seen.iter().find_map(|it| it.restored_from.as_deref()) {
+    fn choose_source(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<RecoverySource, Failure> {
+        if let Some(before) = reports.iter().find_map(|it| it.restored_from.as_deref()) {
             // All members must be restored from the same source.
-            let is_host = |it: &Seen| before == text::member(&it.name);
+            let is_host = |it: &HostReport| before == text::member_source_label(&it.name);
             return match backup {
-                Some(backup) if backup.name == before => Ok(From::Backup),
-                _ => seen.iter().position(is_host).map(From::Host).ok_or_else(|| {
+                Some(backup) if backup.name == before => Ok(RecoverySource::BackupFacts),
+                _ => reports.iter().position(is_host).map(RecoverySource::Host).ok_or_else(|| {
                     Failure::refused(format!(
                         "cannot resume with a different source: this recovery was started from \
                          {before}"
@@ -558,28 +590,32 @@ impl Recovery<'_> {
             };
         }
         match self.args.from.as_deref() {
-            None => choose(&facts(seen), backup.map(Backup::facts))
-                .map_err(|hopeless| hopeless_of(hopeless, seen)),
-            Some("start") => match choose(&facts(seen), None) {
-                Ok(From::Start) => Ok(From::Start),
-                Err(several @ Hopeless::SeveralClusters) => Err(hopeless_of(several, seen)),
+            None => choose_source(&host_facts(reports), backup.map(RecoveryBackup::facts))
+                .map_err(|hopeless| no_source_failure(hopeless, reports)),
+            Some("start") => match choose_source(&host_facts(reports), None) {
+                Ok(RecoverySource::Restart) => Ok(RecoverySource::Restart),
+                Err(several @ NoSource::SeveralClusters) => {
+                    Err(no_source_failure(several, reports))
+                }
                 // The data of running members is known only after they are stopped.
-                _ if seen.iter().any(|it| it.runs) => Ok(From::Start),
+                _ if reports.iter().any(|it| it.runs) => Ok(RecoverySource::Restart),
                 _ => Err(Failure::refused(
                     "cannot use --from start: the members with intact data do not form a quorum",
                 )
                 .remedy("remove --from to use the source that loses the least data")),
             },
-            Some("backup") => backup.map(|_| From::Backup).ok_or_else(no_backup),
+            Some("backup") => {
+                backup.map(|_| RecoverySource::BackupFacts).ok_or_else(no_backup_failure)
+            }
             Some(name) => {
-                let at = seen.iter().position(|it| it.name == name).ok_or_else(|| {
+                let at = reports.iter().position(|it| it.name == name).ok_or_else(|| {
                     Failure::usage(format!(
                         "invalid --from {name}: none of the hosts has a member with that name"
                     ))
                 })?;
-                match (&seen[at].data, &seen[at].fault) {
-                    (Some(_), None) => Ok(From::Host(at)),
-                    _ if seen[at].runs => Ok(From::Host(at)),
+                match (&reports[at].data, &reports[at].fault) {
+                    (Some(_), None) => Ok(RecoverySource::Host(at)),
+                    _ if reports[at].runs => Ok(RecoverySource::Host(at)),
                     (_, fault) => {
                         let why = fault.as_deref().unwrap_or("the member has no data");
                         Err(Failure::refused(format!(
@@ -595,50 +631,56 @@ impl Recovery<'_> {
 
     /// Starts only the members that share one history. Another member would add a conflicting
     /// history, or would have forgotten writes that it acknowledged.
-    fn start(&self, seen: &[Seen]) -> Result<(), Failure> {
-        let fit = fit(&facts(seen));
-        self.on_all(|at, host| {
-            let then = if fit.contains(&at) { Then::Started } else { Then::Stopped };
-            let mut undo = self.step(["undo"]);
-            undo.add(["--then", then.word()]);
-            host.take(&undo, None)?;
-            let data =
-                seen[at].data.as_ref().filter(|_| then == Then::Started).map(SeenData::facts);
-            self.note_started(data.map(|it| Identity { cluster: it.cluster, member: it.member }));
-            eprintln!("{}: {}", host.name(), then.word());
+    fn start_members(&self, reports: &[HostReport]) -> Result<(), Failure> {
+        let fit = startable_hosts(&host_facts(reports));
+        self.run_on_all(|at, host| {
+            let then =
+                if fit.contains(&at) { StateAfterUndo::Started } else { StateAfterUndo::Stopped };
+            let mut undo = self.step_args(["undo"]);
+            undo.add(["--then", then.as_str()]);
+            host.run(&undo, None)?;
+            let data = reports[at]
+                .data
+                .as_ref()
+                .filter(|_| then == StateAfterUndo::Started)
+                .map(MemberDataReport::to_facts);
+            self.record_started(
+                data.map(|it| MemberIdentity { cluster: it.cluster, member: it.member }),
+            );
+            eprintln!("{}: {}", host.name(), then.as_str());
             Ok(())
         })
         .map(drop)
     }
 
-    fn wait_until_it_serves(
+    fn wait_until_serving(
         &self,
-        from: From,
-        seen: &[Seen],
-    ) -> Result<(Observed, Health), Failure> {
-        let until = Instant::now() + self.args.serves_within;
+        from: RecoverySource,
+        reports: &[HostReport],
+    ) -> Result<(ObservedCluster, Health), Failure> {
+        let deadline = Instant::now() + self.args.serves_within;
         loop {
             let (observed, _) = self.observe()?;
-            let (observed, others) = self.only_started_cluster(observed);
-            let health = judge(&observed);
-            let is_well = match from {
-                From::Start => health.serving > health.voters / 2,
+            let (observed, others) = self.filter_started_cluster(observed);
+            let health = evaluate(&observed);
+            let is_healthy = match from {
+                RecoverySource::Restart => health.serving > health.voters / 2,
                 // Other findings, such as a certificate that expires soon, do not fail a recovery.
-                From::Host(_) | From::Backup => {
-                    health.leader.is_some() && health.serving == seen.len()
+                RecoverySource::Host(_) | RecoverySource::BackupFacts => {
+                    health.leader.is_some() && health.serving == reports.len()
                 }
             };
-            if is_well {
+            if is_healthy {
                 return Ok((observed, health));
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 let worst = others.or_else(|| Some(health.findings.first()?.what.clone()));
                 let worst = worst.unwrap_or_default();
                 let what = format!(
                     "timed out waiting for the cluster: {} of {} members are healthy after {} s: \
                      {worst}",
                     health.serving,
-                    seen.len(),
+                    reports.len(),
                     self.args.serves_within.as_secs()
                 );
                 return Err(Failure::new(Code::Failed, what).remedy(
@@ -647,7 +689,7 @@ impl Recovery<'_> {
                 ));
             }
             self.calls.wait(async {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 Ok::<_, Failure>(())
             })?;
         }
@@ -656,15 +698,15 @@ impl Recovery<'_> {
 
 /// Refuses if another operation has fenced a host, because the data that it moved aside would count
 /// as lost.
-fn check_no_other_was_begun(seen: &[Seen]) -> Result<(), Failure> {
-    let fenced = |it: &Seen| Some((it.name.clone(), it.fenced_by.clone()?));
-    let Some((name, id)) = seen.iter().find_map(fenced) else { return Ok(()) };
+fn ensure_no_foreign_fence(reports: &[HostReport]) -> Result<(), Failure> {
+    let fenced = |it: &HostReport| Some((it.name.clone(), it.fenced_by.clone()?));
+    let Some((name, id)) = reports.iter().find_map(fenced) else { return Ok(()) };
     let what = format!("{name} is fenced by another operation that has not finished ({id})");
     let remedy = match &*id {
         id if id.starts_with("replace") => {
             "finish the replacement first: run `rekindle replace` on that member's host".to_owned()
         }
-        id if id.starts_with(unattended::FENCE) => unattended::LEAVE_IT.to_owned(),
+        id if id.starts_with(unattended::FENCE_PREFIX) => unattended::DO_NOT_INTERVENE.to_owned(),
         _ => format!(
             "add `--resume {id}` to continue that recovery, or `--resume {id} --rollback` to roll \
              it back"
@@ -674,8 +716,8 @@ fn check_no_other_was_begun(seen: &[Seen]) -> Result<(), Failure> {
 }
 
 /// Refuses, before anything is stopped, if etcd on a host would not start with the restored data.
-fn check_all_are_fit(seen: &[Seen]) -> Result<(), Failure> {
-    let unfit: Vec<_> = seen.iter().filter_map(|it| it.unfit.as_deref()).collect();
+fn ensure_hosts_can_start(reports: &[HostReport]) -> Result<(), Failure> {
+    let unfit: Vec<_> = reports.iter().filter_map(|it| it.unfit.as_deref()).collect();
     match unfit.is_empty() {
         true => Ok(()),
         false => Err(Failure::refused(unfit.join("\n"))
@@ -683,20 +725,20 @@ fn check_all_are_fit(seen: &[Seen]) -> Result<(), Failure> {
     }
 }
 
-fn facts(seen: &[Seen]) -> Vec<HostFacts> {
-    let facts = |it: &Seen| HostFacts {
+fn host_facts(reports: &[HostReport]) -> Vec<HostFacts> {
+    let facts = |it: &HostReport| HostFacts {
         name: it.name.clone(),
-        data: it.data.as_ref().map(SeenData::facts),
-        runs: it.runs,
+        data: it.data.as_ref().map(MemberDataReport::to_facts),
+        is_running: it.runs,
         peer_urls: it.peer_urls.clone(),
     };
-    seen.iter().map(facts).collect()
+    reports.iter().map(facts).collect()
 }
 
-fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
+fn no_source_failure(hopeless: NoSource, reports: &[HostReport]) -> Failure {
     match hopeless {
-        Hopeless::SeveralClusters => {
-            let of = seen.iter().filter_map(|it| Some((&it.name, it.data.as_ref()?.facts())));
+        NoSource::SeveralClusters => {
+            let of = reports.iter().filter_map(|it| Some((&it.name, it.data.as_ref()?.to_facts())));
             let of = of.map(|(name, data)| {
                 format!(
                     "{name} has data of cluster {:x} up to revision {}",
@@ -709,9 +751,9 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
                  the other clusters",
             )
         }
-        Hopeless::LogMayKnowMore(at) => {
+        NoSource::WalMayBeNewer(at) => {
             let host =
-                seen.get(at).map(|it| (&*it.name, it.data.as_ref().map_or(0, |it| it.beyond)));
+                reports.get(at).map(|it| (&*it.name, it.data.as_ref().map_or(0, |it| it.beyond)));
             let (name, entries) = host.unwrap_or_default();
             Failure::refused(format!(
                 "cannot determine the newest source: the backup is newer than the database of \
@@ -723,14 +765,14 @@ fn hopeless_of(hopeless: Hopeless, seen: &[Seen]) -> Failure {
                  backup` to restore the backup"
             ))
         }
-        Hopeless::NothingLeft => Failure::refused(
+        NoSource::NoData => Failure::refused(
             "nothing to recover from: no host has intact data, and no backup was given",
         )
         .remedy("give an archive or a snapshot file: `rekindle recover ARCHIVE`"),
     }
 }
 
-fn no_backup() -> Failure {
+fn no_backup_failure() -> Failure {
     Failure::usage("no backup was given to recover from")
         .remedy("give a backup: `rekindle recover ARCHIVE[@POINT]`")
 }

@@ -1,11 +1,11 @@
 //! Restores all members step by step, and rolls back if a step fails on any host.
 
-use super::backup::Backup;
-use super::hosts::Reach;
-use super::log_alone::LogAlone;
+use super::backup::RecoveryBackup;
+use super::hosts::Transport;
+use super::log_alone::UnappliedWal;
 use super::{Recovery, compaction, text};
 use crate::failure::{Code, Failure};
-use crate::member::{HostStepWords, Replayed, Seen, Staged, replay};
+use crate::member::{HostReport, HostStepArgs, ReplayedCopy, StagedSummary, replay};
 use rekindle_etcd::restore::DEFAULT_BUMP;
 use std::ffi::OsString;
 use std::path::Path;
@@ -13,107 +13,120 @@ use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
     /// Fetches the database of the host at index `at` into a local temporary file.
-    pub(super) fn of_host(
+    pub(super) fn fetch_host_database(
         &self,
-        seen: &[Seen],
+        reports: &[HostReport],
         at: usize,
-        log: Option<&LogAlone>,
-    ) -> Result<Backup, Failure> {
-        let data = seen[at].data.as_ref();
+        log: Option<&UnappliedWal>,
+    ) -> Result<RecoveryBackup, Failure> {
+        let data = reports[at].data.as_ref();
         self.fence()?;
-        let name = text::member(&seen[at].name);
+        let name = text::member_source_label(&reports[at].name);
         let place = self.args.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
         // The directory may be shared, so the file has an unpredictable name and is private.
         let file = tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&place);
         let file = file.map_err(|error| Failure::io("creating a file in", &place, &error));
-        let file = self.or_undo(file)?.into_temp_path();
-        let mut send = self.step(["send"]);
+        let file = self.roll_back_on_error(file)?.into_temp_path();
+        let mut send = self.step_args(["send"]);
         if let Some(etcd) = log.and_then(|log| log.etcd.clone()) {
             send.0.extend(["--etcd".into(), etcd.into_os_string()]);
-            send.add(["--serves-within", &self.serves_within()]);
+            send.add(["--serves-within", &self.ready_timeout_arg()]);
         }
-        let fetched = self.hosts[at].fetch(&send, &file);
-        self.or_undo(fetched)?;
-        Ok(Backup::of_host(name, data.map_or(0, |data| data.revision), file))
+        let fetched = self.hosts[at].run_to_file(&send, &file);
+        self.roll_back_on_error(fetched)?;
+        Ok(RecoveryBackup::from_host(name, data.map_or(0, |data| data.revision), file))
     }
 
     /// Restores `backup` on all hosts and starts the members. `log` applies if the backup is a data
     /// directory.
     pub(super) fn restore(
         &self,
-        seen: &[Seen],
-        backup: &Backup,
-        log: Option<&LogAlone>,
-    ) -> Result<Staged, Failure> {
+        reports: &[HostReport],
+        backup: &RecoveryBackup,
+        log: Option<&UnappliedWal>,
+    ) -> Result<StagedSummary, Failure> {
         self.fence()?;
-        self.or_undo(self.calls.go_on())?;
-        let replayed = self.or_undo(self.replayed(backup, log))?;
+        self.roll_back_on_error(self.calls.check_interrupted())?;
+        let replayed = self.roll_back_on_error(self.replay_source_wal(backup, log))?;
         let database = replayed.as_ref().map(|replayed| &replayed.database);
         if let Some(file) = database.or(backup.file.as_ref()) {
-            let receive = |_: usize, host: &Reach| host.take(&self.step(["receive"]), Some(file));
-            self.or_undo(self.say_on_all("received the database to restore", receive))?;
+            let receive =
+                |_: usize, host: &Transport| host.run(&self.step_args(["receive"]), Some(file));
+            self.roll_back_on_error(
+                self.report_on_all("received the database to restore", receive),
+            )?;
         }
-        let mut words = backup.words.clone();
-        words.extend(compaction::restore_flags(self.args, seen, backup));
-        words.extend(["--highest-revision".into(), highest(seen, backup).to_string().into()]);
+        let mut words = backup.restore_args.clone();
+        words.extend(compaction::restore_flags(self.args, reports, backup));
+        words.extend([
+            "--highest-revision".into(),
+            highest_known_revision(reports, backup).to_string().into(),
+        ]);
         // A member that answers at a peer URL now was started by this recovery before it was
         // interrupted.
-        if seen.iter().any(|host| host.opened) {
+        if reports.iter().any(|host| host.opened) {
             words.push("--allow-live-peers".into());
         }
-        self.put_in_place(seen, &backup.name, words)
+        self.stage_and_activate(reports, &backup.name, words)
     }
 
     /// Restores with the arguments `restore` on each host that has not done so yet, then starts the
     /// members.
-    pub(super) fn put_in_place(
+    pub(super) fn stage_and_activate(
         &self,
-        seen: &[Seen],
+        reports: &[HostReport],
         from: &str,
         restore: Vec<OsString>,
-    ) -> Result<Staged, Failure> {
-        let initial_cluster = text::initial_cluster(seen);
-        let mut words = self.step(["stage"]);
+    ) -> Result<StagedSummary, Failure> {
+        let initial_cluster = text::initial_cluster(reports);
+        let mut words = self.step_args(["stage"]);
         words.add(["--from", from, "--initial-cluster", &initial_cluster, "--"]);
         words.0.extend(restore);
-        let staged = self
-            .say_on_all("restored the data into a staging directory", |_, host| host.ask(&words));
-        let staged = self.or_undo(staged.and_then(all_alike))?;
-        self.or_undo(self.calls.go_on())?;
+        let staged = self.report_on_all("restored the data into a staging directory", |_, host| {
+            host.run_json(&words)
+        });
+        let staged = self.roll_back_on_error(staged.and_then(ensure_identical))?;
+        self.roll_back_on_error(self.calls.check_interrupted())?;
         // From here on, the restored cluster may accept writes.
-        self.opened.store(true, Ordering::Relaxed);
-        let mut words = self.step(["open"]);
+        self.is_activated.store(true, Ordering::Relaxed);
+        let mut words = self.step_args(["open"]);
         words.add(["--initial-cluster", &initial_cluster]);
-        words.add(["--serves-within", &self.serves_within()]);
-        let open = |_: usize, host: &Reach| {
-            let printed = host.take(&words, None)?;
+        words.add(["--serves-within", &self.ready_timeout_arg()]);
+        let open = |_: usize, host: &Transport| {
+            let printed = host.run(&words, None)?;
             let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
-            self.note_started(last.and_then(|line| serde_json::from_slice(line).ok()));
+            self.record_started(last.and_then(|line| serde_json::from_slice(line).ok()));
             Ok(())
         };
-        self.or_undo(self.say_on_all("moved the restored data into place and started etcd", open))?;
+        self.roll_back_on_error(
+            self.report_on_all("moved the restored data into place and started etcd", open),
+        )?;
         Ok(staged)
     }
 
     /// Checks that every host can read the backup before anything is fenced. For example, a host
     /// may lack the private key.
-    pub(super) fn check_all_can_read(&self, seen: &[Seen], backup: &Backup) -> Result<(), Failure> {
+    pub(super) fn ensure_all_can_read(
+        &self,
+        reports: &[HostReport],
+        backup: &RecoveryBackup,
+    ) -> Result<(), Failure> {
         if backup.file.is_some() {
             // The file is sent to the hosts.
             return Ok(());
         }
-        let mut words = HostStepWords::new(["read", "--"]);
-        words.0.extend(backup.words.iter().cloned());
-        words.0.extend(compaction::restore_flags(self.args, seen, backup));
-        self.on_all(|_, host| host.take(&words, None)).map(drop)
+        let mut words = HostStepArgs::new(["read", "--"]);
+        words.0.extend(backup.restore_args.iter().cloned());
+        words.0.extend(compaction::restore_flags(self.args, reports, backup));
+        self.run_on_all(|_, host| host.run(&words, None)).map(drop)
     }
 
     /// Applies the WAL of a data directory source on this host.
-    fn replayed(
+    fn replay_source_wal(
         &self,
-        backup: &Backup,
-        log: Option<&LogAlone>,
-    ) -> Result<Option<Replayed>, Failure> {
+        backup: &RecoveryBackup,
+        log: Option<&UnappliedWal>,
+    ) -> Result<Option<ReplayedCopy>, Failure> {
         let etcd = log.and_then(|log| log.etcd.as_ref());
         let Some((directory, etcd)) = backup.directory.as_ref().zip(etcd) else { return Ok(None) };
         let wal = directory.wal.as_deref();
@@ -121,31 +134,31 @@ impl Recovery<'_> {
     }
 
     /// The ready timeout as an argument of `on-host`.
-    fn serves_within(&self) -> String {
+    fn ready_timeout_arg(&self) -> String {
         format!("{}ms", self.args.serves_within.as_millis())
     }
 }
 
 /// The highest revision in the backup's archive or on any disk. All hosts get this value, so that
 /// they bump the revision by the same amount.
-fn highest(seen: &[Seen], backup: &Backup) -> i64 {
+fn highest_known_revision(reports: &[HostReport], backup: &RecoveryBackup) -> i64 {
     let last = |opened: bool| {
-        let them = seen.iter().filter(|it| it.opened == opened);
+        let them = reports.iter().filter(|it| it.opened == opened);
         them.filter_map(|it| it.data.as_ref().map(|data| data.revision)).max()
     };
-    let before = last(false).unwrap_or_default().max(backup.highest);
-    last(true).map_or(before, known_when_restored)
+    let before = last(false).unwrap_or_default().max(backup.highest_revision);
+    last(true).map_or(before, revision_before_bump)
 }
 
 /// Estimates the highest revision known before an interrupted recovery, from a member that is
 /// already in place. That member and the archive may have advanced since, but the remaining hosts
 /// must use the same bump.
-fn known_when_restored(in_place: i64) -> i64 {
+fn revision_before_bump(in_place: i64) -> i64 {
     in_place.saturating_sub_unsigned(DEFAULT_BUMP).max(0)
 }
 
 /// Fails unless all hosts restored identical data.
-fn all_alike(staged: Vec<Staged>) -> Result<Staged, Failure> {
+fn ensure_identical(staged: Vec<StagedSummary>) -> Result<StagedSummary, Failure> {
     let first = staged.first().cloned();
     match first.filter(|first| staged.iter().all(|it| it == first)) {
         Some(first) => Ok(first),
@@ -160,12 +173,12 @@ mod tests {
     use rekindle_etcd::restore::bump_above;
 
     #[test]
-    fn hosts_that_come_after_an_interruption_are_raised_like_those_before() {
+    fn resumed_hosts_get_the_same_revision_bump() {
         let saved = Revision::new(42).unwrap();
         for steps in 1..4 {
             let raised_by = steps * DEFAULT_BUMP;
             let in_place = saved.later(raised_by + 9000).unwrap();
-            let known = Revision::new(known_when_restored(in_place.get())).unwrap();
+            let known = Revision::new(revision_before_bump(in_place.get())).unwrap();
             assert_eq!(bump_above(saved, known), raised_by);
         }
     }

@@ -4,41 +4,41 @@
 //! Invariant: a cluster never counts as unavailable only because this host cannot reach it.
 
 use super::Recovery;
-use super::backup::Backup;
+use super::backup::RecoveryBackup;
 use crate::failure::Failure;
-use crate::member::{Asked, Seen};
-use rekindle_recovery::health::{Observed, ObservedMember};
+use crate::member::{Availability, HostReport};
+use rekindle_recovery::health::{ObservedCluster, ObservedMember};
 
 impl Recovery<'_> {
     /// The highest revision at which any host sees the cluster serve. `None` only if it certainly
     /// does not serve.
-    pub(super) fn serves(&self, seen: &[Seen]) -> Result<Option<i64>, Failure> {
+    pub(super) fn serving_revision(&self, reports: &[HostReport]) -> Result<Option<i64>, Failure> {
         let (observed, _) = self.observe()?;
-        let there = seen.iter().filter_map(|it| match it.asked {
-            Some(Asked::Serves(revision)) => Some(revision),
+        let from_hosts = reports.iter().filter_map(|it| match it.asked {
+            Some(Availability::Serves(revision)) => Some(revision),
             _ => None,
         });
-        match observed.revision().into_iter().chain(there).max() {
+        match observed.revision().into_iter().chain(from_hosts).max() {
             Some(revision) => Ok(Some(revision)),
-            None if observed.members.iter().any(ObservedMember::serves) => Err(Failure::refused(
+            None if observed.members.iter().any(ObservedMember::is_serving) => Err(Failure::refused(
                 "the cluster is serving requests, but its revision is unknown because it requires \
                  authentication",
             )
             .remedy("add --user and the correct password, or set both in the configuration")),
-            None => check_it_can_be_asked(seen, &observed).map(|()| None),
+            None => ensure_queries_allowed(reports, &observed).map(|()| None),
         }
     }
 
-    pub(super) fn check_it_does_not_serve(
+    pub(super) fn ensure_not_serving(
         &self,
-        seen: &[Seen],
-        backup: Option<&Backup>,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
     ) -> Result<(), Failure> {
-        let begun = seen.iter().any(|it| it.restored_from.is_some());
+        let begun = reports.iter().any(|it| it.restored_from.is_some());
         if begun || self.args.although_it_serves {
             return Ok(());
         }
-        let Some(revision) = self.serves(seen)? else { return Ok(()) };
+        let Some(revision) = self.serving_revision(reports)? else { return Ok(()) };
         Err(match backup.filter(|backup| backup.revision > revision) {
             Some(backup) => Failure::refused(format!(
                 "the cluster is serving requests at revision {revision}, but the backup has \
@@ -58,16 +58,20 @@ impl Recovery<'_> {
 }
 
 /// Refuses if a running member rejects our queries, because it may still serve other clients.
-fn check_it_can_be_asked(seen: &[Seen], observed: &Observed) -> Result<(), Failure> {
-    let has_answered = |it: &Seen| {
+fn ensure_queries_allowed(
+    reports: &[HostReport],
+    observed: &ObservedCluster,
+) -> Result<(), Failure> {
+    let has_answered = |it: &HostReport| {
         let mut members = observed.members.iter();
         members.any(|member| {
-            let answers = member.seen.iter().any(|seen| seen.status.is_ok() && !seen.barred);
+            let answers =
+                member.probes.iter().any(|reports| reports.status.is_ok() && !reports.is_rejected);
             answers && member.peer_urls.iter().any(|url| it.peer_urls.contains(url))
         })
     };
-    for it in seen.iter().filter(|it| it.runs && !has_answered(it)) {
-        if let Some(Asked::Barred(why)) = &it.asked {
+    for it in reports.iter().filter(|it| it.runs && !has_answered(it)) {
+        if let Some(Availability::Barred(why)) = &it.asked {
             return Err(Failure::refused(format!(
                 "cannot determine whether the cluster is serving requests: etcd is running on {}, \
                  but the query failed: {why}",

@@ -1,89 +1,89 @@
 //! Formats the plan and the result of a recovery.
 
-use super::backup::Backup;
-use super::hosts::Reach;
-use super::log_alone::LogAlone;
-use super::proof::Proof;
+use super::backup::RecoveryBackup;
+use super::hosts::Transport;
+use super::log_alone::UnappliedWal;
+use super::proof::HashVerification;
 use crate::archive::now;
 use crate::check::told;
-use crate::member::{Newer, Seen, Staged};
-use crate::output::{self, grouped};
-use crate::restore::some_of;
-use rekindle_recovery::health::{Health, Observed};
-use rekindle_recovery::recover::From;
+use crate::member::{HostReport, NewerKeyCounts, StagedSummary};
+use crate::output::{self, group_digits};
+use crate::restore::format_key_sample;
+use rekindle_recovery::health::{Health, ObservedCluster};
+use rekindle_recovery::recover::RecoverySource;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Prefix of the source label for a member's data. Hosts store the label, and a resumed recovery
 /// compares it, so it must not change.
-pub(super) const MEMBER: &str = "the data of ";
+pub(super) const MEMBER_LABEL_PREFIX: &str = "the data of ";
 /// Maximum number of Kubernetes kinds to list.
 const KINDS_SHOWN: usize = 6;
 
-pub(super) fn member(name: &str) -> String {
-    format!("{MEMBER}{name}")
+pub(super) fn member_source_label(name: &str) -> String {
+    format!("{MEMBER_LABEL_PREFIX}{name}")
 }
 
 /// All members in the format of etcd's `--initial-cluster`.
-pub(super) fn initial_cluster(seen: &[Seen]) -> String {
+pub(super) fn initial_cluster(seen: &[HostReport]) -> String {
     let pairs =
         seen.iter().flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
 /// The inputs for the text of a recovery plan.
-pub(super) struct Plan<'a> {
+pub(super) struct RecoveryPlanText<'a> {
     pub id: &'a str,
-    pub seen: &'a [Seen],
-    pub hosts: &'a [Reach],
+    pub reports: &'a [HostReport],
+    pub hosts: &'a [Transport],
     /// Indexes of the hosts whose data is intact and shares one history.
-    pub fit: &'a [usize],
+    pub startable: &'a [usize],
     /// For each host, the lines of its unit or manifest that will change.
     pub changes: &'a [Vec<String>],
-    pub from: From,
-    pub backup: Option<&'a Backup>,
+    pub source: RecoverySource,
+    pub backup: Option<&'a RecoveryBackup>,
     /// Entries that are only in the WAL of the restore source.
-    pub log: Option<LogAlone>,
+    pub unapplied_wal: Option<UnappliedWal>,
     /// Whether this is a dry run, which leaves running members running.
-    pub is_dry: bool,
+    pub is_dry_run: bool,
     /// Whether the data of every host is older than the backup.
-    pub went_back: bool,
+    pub is_older_than_backup: bool,
     /// Voting members that are not on the given hosts.
-    pub left_out: &'a [String],
+    pub omitted_voters: &'a [String],
 }
 
-impl Plan<'_> {
-    pub(super) fn text(&self) -> String {
+impl RecoveryPlanText<'_> {
+    pub(super) fn render(&self) -> String {
         let mut text = format!("Recovery plan ({}):\n", self.id);
-        for (seen, host) in self.seen.iter().zip(self.hosts) {
+        for (seen, host) in self.reports.iter().zip(self.hosts) {
             let _ = writeln!(
                 text,
                 "  {} ({}, {}): {}",
                 seen.name,
                 host.name(),
                 seen.data_dir.display(),
-                state(seen)
+                format_host_state(seen)
             );
         }
-        text += &self.of_running();
-        text += &self.of_backup();
-        for (flag, values) in disagreements(self.seen) {
+        text += &self.running_note();
+        text += &self.backup_section();
+        for (flag, values) in differing_flags(self.reports) {
             let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
         }
-        match self.from {
-            From::Start => return text + &self.start(),
-            From::Host(at) => text += &self.of_host(at),
-            From::Backup => text += &self.loses(),
+        match self.source {
+            RecoverySource::Restart => return text + &self.start_section(),
+            RecoverySource::Host(at) => text += &self.host_section(at),
+            RecoverySource::BackupFacts => text += &self.data_loss(),
         }
-        if !self.left_out.is_empty() {
+        if !self.omitted_voters.is_empty() {
             let _ = writeln!(
                 text,
                 "  excluded members: {}. Their data was not inspected, and etcd must never start \
                  with that data again",
-                self.left_out.join(", ")
+                self.omitted_voters.join(", ")
             );
         }
-        for (at, seen) in self.seen.iter().enumerate() {
+        for (at, seen) in self.reports.iter().enumerate() {
             let _ = writeln!(
                 text,
                 "  {}: will stop etcd ({}), move the data directory aside, restore, and start \
@@ -98,8 +98,8 @@ impl Plan<'_> {
     }
 
     /// In a dry run, notes that running members will be stopped and inspected again.
-    fn of_running(&self) -> String {
-        let running = self.seen.iter().filter(|it| self.is_dry && it.runs && !it.opened);
+    fn running_note(&self) -> String {
+        let running = self.reports.iter().filter(|it| self.is_dry_run && it.runs && !it.opened);
         let names: Vec<_> = running.map(|it| &*it.name).collect();
         match names.is_empty() {
             true => String::new(),
@@ -110,20 +110,22 @@ impl Plan<'_> {
         }
     }
 
-    fn of_backup(&self) -> String {
-        let Some(Backup { name, revision, time, .. }) = self.backup else { return String::new() };
-        let age = time.map(|time| ago(now().0.saturating_sub(time.0)));
+    fn backup_section(&self) -> String {
+        let Some(RecoveryBackup { name, revision, time, .. }) = self.backup else {
+            return String::new();
+        };
+        let age = time.map(|time| format_age(now().0.saturating_sub(time.0)));
         let age = age.map(|age| format!(", {age} ago")).unwrap_or_default();
         format!("  backup ({name}): revision {revision}{age}\n")
     }
 
-    fn start(&self) -> String {
+    fn start_section(&self) -> String {
         let mut text =
             "The members with intact data form a quorum and will be started. No restore is \
              needed, and no data will be lost.\n"
                 .to_owned();
-        let all = self.seen.iter().enumerate();
-        for (_, seen) in all.filter(|(at, _)| !self.fit.contains(at)) {
+        let all = self.reports.iter().enumerate();
+        for (_, seen) in all.filter(|(at, _)| !self.startable.contains(at)) {
             if seen.data.is_some() && seen.fault.is_none() {
                 let _ = writeln!(
                     text,
@@ -138,10 +140,11 @@ impl Plan<'_> {
         text
     }
 
-    fn of_host(&self, at: usize) -> String {
-        let seen = &self.seen[at];
-        let mut text = format!("All members will be restored from {}.\n", member(&seen.name));
-        text += &self.log.as_ref().map(LogAlone::text).unwrap_or_default();
+    fn host_section(&self, at: usize) -> String {
+        let seen = &self.reports[at];
+        let mut text =
+            format!("All members will be restored from {}.\n", member_source_label(&seen.name));
+        text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
         text += "  any writes that the cluster committed but this member did not receive will be \
              lost\n";
         if let Some((backup, own)) = self.backup.zip(seen.data.as_ref()) {
@@ -149,25 +152,25 @@ impl Plan<'_> {
             let _ = writeln!(
                 text,
                 "  restoring the backup instead would lose {lost} more revisions{}",
-                keys(seen)
+                format_newer_keys(seen)
             );
         }
         text
     }
 
     /// Describes the known data loss of restoring the backup.
-    fn loses(&self) -> String {
+    fn data_loss(&self) -> String {
         let mut text = "All members will be restored from the backup.\n".to_owned();
         let Some(backup) = self.backup else { return text };
-        text += &self.log.as_ref().map(LogAlone::text).unwrap_or_default();
-        if self.went_back {
+        text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
+        if self.is_older_than_backup {
             text += "  the hosts' data is older than the backup, so they were started empty or \
                  restored from older data. Their data will be moved aside\n";
         } else {
-            let newest = self.seen.iter().filter(|it| it.data.is_some());
-            let revision = |it: &&Seen| it.data.as_ref().map_or(0, |data| data.revision);
+            let newest = self.reports.iter().filter(|it| it.data.is_some());
+            let revision = |it: &&HostReport| it.data.as_ref().map_or(0, |data| data.revision);
             match newest.max_by_key(revision) {
-                None if self.seen.iter().any(|it| it.runs) => {
+                None if self.reports.iter().any(|it| it.runs) => {
                     text += "  any writes after this backup will be lost. etcd is running, and its \
                          data will be moved aside without inspection\n";
                 }
@@ -178,13 +181,16 @@ impl Plan<'_> {
                 Some(seen) if revision(&seen) > backup.revision => {
                     let lost = revision(&seen) - backup.revision;
                     let name = &seen.name;
-                    let _ =
-                        writeln!(text, "  {lost} revisions on {name} will be lost{}", keys(seen));
+                    let _ = writeln!(
+                        text,
+                        "  {lost} revisions on {name} will be lost{}",
+                        format_newer_keys(seen)
+                    );
                 }
                 Some(_) => {}
             }
         }
-        if let Some(changed) = backup.changed.as_ref().filter(|changed| !changed.is_empty()) {
+        if let Some(changed) = backup.later_changes.as_ref().filter(|changed| !changed.is_empty()) {
             let to = changed.to;
             let _ = writeln!(
                 text,
@@ -195,11 +201,11 @@ impl Plan<'_> {
                 ("were deleted later and will exist again", &changed.deleted),
             ];
             for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
-                let count = grouped(names.len());
-                let _ = writeln!(text, "    {count} key(s) {fate}: {}", some_of(names));
+                let count = group_digits(names.len());
+                let _ = writeln!(text, "    {count} key(s) {fate}: {}", format_key_sample(names));
             }
             if changed.written > 0 {
-                let count = grouped(changed.written);
+                let count = group_digits(changed.written);
                 let _ = writeln!(
                     text,
                     "    {count} keys were modified later and will have their earlier values"
@@ -211,14 +217,16 @@ impl Plan<'_> {
 }
 
 /// Summarises the key changes that a host's data has and the backup lacks.
-fn keys(seen: &Seen) -> String {
+fn format_newer_keys(seen: &HostReport) -> String {
     let newer = seen.data.as_ref().and_then(|data| data.newer.as_ref());
-    let Some(Newer { created, deleted, written, kinds }) = newer else { return String::new() };
+    let Some(NewerKeyCounts { created, deleted, written, kinds }) = newer else {
+        return String::new();
+    };
     let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
     let counts: Vec<_> =
-        counts.map(|(count, word)| format!("{} {word}", grouped(*count))).collect();
-    let kinds = some_kinds(kinds);
+        counts.map(|(count, word)| format!("{} {word}", group_digits(*count))).collect();
+    let kinds = top_kinds(kinds);
     match (counts.is_empty(), kinds.is_empty()) {
         (true, _) => String::new(),
         (false, true) => format!(" (keys: {})", counts.join(", ")),
@@ -232,11 +240,13 @@ fn keys(seen: &Seen) -> String {
 }
 
 /// Lists the kinds that have the most objects.
-fn some_kinds(kinds: &BTreeMap<String, u64>) -> String {
+fn top_kinds(kinds: &BTreeMap<String, u64>) -> String {
     let mut most: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
     most.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let shown =
-        most.iter().take(KINDS_SHOWN).map(|(kind, count)| format!("{} {kind}", grouped(**count)));
+    let shown = most
+        .iter()
+        .take(KINDS_SHOWN)
+        .map(|(kind, count)| format!("{} {kind}", group_digits(**count)));
     let mut shown = shown.collect::<Vec<_>>().join(", ");
     if most.len() > KINDS_SHOWN {
         let _ = write!(shown, " and {} more kinds", most.len() - KINDS_SHOWN);
@@ -244,7 +254,7 @@ fn some_kinds(kinds: &BTreeMap<String, u64>) -> String {
     shown
 }
 
-fn ago(milliseconds: i64) -> String {
+fn format_age(milliseconds: i64) -> String {
     let seconds = milliseconds / 1000;
     match seconds {
         ..120 => format!("{seconds} s"),
@@ -255,7 +265,7 @@ fn ago(milliseconds: i64) -> String {
 }
 
 /// The flags that differ between hosts, each with the value on every host.
-fn disagreements(seen: &[Seen]) -> Vec<(&str, String)> {
+fn differing_flags(seen: &[HostReport]) -> Vec<(&str, String)> {
     let known: Vec<_> = seen.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
     let flags: std::collections::BTreeSet<_> =
         known.iter().flat_map(|(flags, _)| flags.keys()).collect();
@@ -273,15 +283,15 @@ fn disagreements(seen: &[Seen]) -> Vec<(&str, String)> {
     found
 }
 
-fn state(seen: &Seen) -> String {
+fn format_host_state(seen: &HostReport) -> String {
     let fault = seen.fault.clone().unwrap_or_default();
     match (seen.opened, &seen.data) {
         (true, _) => "already restored and in place".to_owned(),
         (false, Some(data)) if seen.fault.is_none() => {
-            let facts = data.facts();
+            let facts = data.to_facts();
             format!(
                 "intact data of cluster {:x} up to revision {}, WAL up to index {}",
-                facts.cluster, data.revision, facts.last.1
+                facts.cluster, data.revision, facts.last_entry.1
             )
         }
         (false, Some(data)) => format!("data up to revision {}, but {fault}", data.revision),
@@ -289,7 +299,12 @@ fn state(seen: &Seen) -> String {
     }
 }
 
-pub(super) fn result(observed: &Observed, health: &Health, took: f64, id: &str) -> String {
+pub(super) fn format_result(
+    observed: &ObservedCluster,
+    health: &Health,
+    took: f64,
+    id: &str,
+) -> String {
     let Health { serving, voters, .. } = health;
     let text = told(observed, health, None).text;
     format!(
@@ -299,21 +314,23 @@ pub(super) fn result(observed: &Observed, health: &Health, took: f64, id: &str) 
 }
 
 /// Describes the restored data and how many members verified it.
-pub(super) fn restored(staged: &Staged, proof: &Proof) -> String {
-    let Staged { revision, hash, kinds, .. } = staged;
-    let keys = grouped(kinds.values().sum::<u64>());
-    let Proof { proven, unknown } = proof;
+pub(super) fn format_restored(staged: &StagedSummary, proof: &HashVerification) -> String {
+    let StagedSummary { revision, hash, kinds, .. } = staged;
+    let keys = group_digits(kinds.values().sum::<u64>());
+    let HashVerification { verified: proven, unverified: unknown } = proof;
     let all = proven + unknown.len();
     let mut rows = vec![
         ("restored", format!("{keys} keys, revision {revision}, HashKV {hash}")),
         ("verified", format!("{proven} of {all} members report this HashKV")),
     ];
     rows.extend(unknown.iter().map(|why| ("not verified", why.clone())));
-    let mut text = output::lines(&rows);
+    let mut text = output::key_value_lines(&rows);
     let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
     if !kinds.is_empty() {
-        let rows: Vec<_> =
-            kinds.into_iter().map(|(kind, count)| vec![kind.clone(), grouped(*count)]).collect();
+        let rows: Vec<_> = kinds
+            .into_iter()
+            .map(|(kind, count)| vec![kind.clone(), group_digits(*count)])
+            .collect();
         text = output::table(&["KIND", "OBJECTS"], &rows) + &text;
     }
     text

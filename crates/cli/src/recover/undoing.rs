@@ -2,7 +2,7 @@
 
 use super::Recovery;
 use crate::failure::{Code, Failure};
-use crate::member::{Seen, Then};
+use crate::member::{HostReport, StateAfterUndo};
 use crate::output;
 use crate::terminal::confirm;
 use std::fmt::Write;
@@ -12,17 +12,17 @@ use std::sync::atomic::Ordering;
 impl Recovery<'_> {
     /// Implements `--rollback`: prints the plan, asks for confirmation, and rolls back.
     pub(super) fn undo(&self) -> Result<(), Failure> {
-        let (id, seen) = (&self.id, self.look(None)?);
-        if seen.iter().all(|it| it.ran.is_none()) {
+        let (id, reports) = (&self.id, self.inspect_hosts(None)?);
+        if reports.iter().all(|it| it.ran.is_none()) {
             let what = format!("recovery {id} was not found on these hosts");
             return Err(Failure::new(Code::NotFound, what).remedy(
                 "check the ID. It is in the output of the recovery, and in the names of the old \
                  data directories (*.fenced-ID)",
             ));
         }
-        output::print(&self.undo_text(&seen))?;
+        output::print(&self.rollback_plan_text(&reports))?;
         if !self.args.although_it_serves
-            && let Some(revision) = self.serves(&seen)?
+            && let Some(revision) = self.serving_revision(&reports)?
         {
             return Err(Failure::refused(format!(
                 "the cluster is serving requests (revision {revision}): a rollback would remove \
@@ -37,12 +37,12 @@ impl Recovery<'_> {
         if !self.args.yes {
             confirm("The recovery will be rolled back as shown above.")?;
         }
-        self.take_back()
+        self.roll_back()
     }
 
-    fn undo_text(&self, seen: &[Seen]) -> String {
+    fn rollback_plan_text(&self, reports: &[HostReport]) -> String {
         let mut text = format!("Rollback plan ({}):\n", self.id);
-        for it in seen {
+        for it in reports {
             let then = match it.ran {
                 None => "nothing to roll back on this host",
                 Some(true) => {
@@ -64,73 +64,74 @@ impl Recovery<'_> {
     }
 
     /// Puts the old data back on all hosts, and restarts the members that were running.
-    pub(super) fn take_back(&self) -> Result<(), Failure> {
-        let mut undo = self.step(["undo"]);
-        undo.add(["--then", Then::AsBefore.word()]);
-        self.say_on_all("rolled back", |_, host| host.take(&undo, None))?;
-        self.begun.store(false, Ordering::Relaxed);
+    pub(super) fn roll_back(&self) -> Result<(), Failure> {
+        let mut undo = self.step_args(["undo"]);
+        undo.add(["--then", StateAfterUndo::AsBefore.as_str()]);
+        self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
+        self.has_begun.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Rolls back if `done` is a failure. Once restored data is in place, it does so only if the
     /// cluster certainly does not serve, because clients may otherwise have written to it.
-    pub(super) fn or_undo<T>(&self, done: Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) fn roll_back_on_error<T>(&self, done: Result<T, Failure>) -> Result<T, Failure> {
         let failure = match done {
             Ok(done) => return Ok(done),
             Err(failure) => failure,
         };
-        if self.opened.load(Ordering::Relaxed) {
+        if self.is_activated.load(Ordering::Relaxed) {
             if failure.code == Code::Interrupted {
                 return Err(failure);
             }
-            match self.look(None).and_then(|seen| self.serves(&seen)) {
+            match self.inspect_hosts(None).and_then(|reports| self.serving_revision(&reports)) {
                 Ok(None) => {}
                 Ok(Some(_)) => return Err(failure),
                 Err(unknown) => {
                     let why = format!(
                         "the recovery was not rolled back, because the cluster may be serving \
                          requests: {}",
-                        unknown.what
+                        unknown.message
                     );
-                    return Err(failure.and(&why));
+                    return Err(failure.append(&why));
                 }
             }
         }
-        eprintln!("{}", failure.what);
+        eprintln!("{}", failure.message);
         eprintln!("rolling back all hosts");
-        match self.take_back() {
-            Ok(()) => Err(failure.after("all hosts were rolled back")),
-            Err(undo) => Err(failure.after(&format!("the rollback also failed: {}", undo.what))),
+        match self.roll_back() {
+            Ok(()) => Err(failure.with_progress("all hosts were rolled back")),
+            Err(undo) => {
+                Err(failure.with_progress(&format!("the rollback also failed: {}", undo.message)))
+            }
         }
     }
 
     /// Restarts the members that were stopped for inspection when the recovery is abandoned before
     /// any restore.
-    pub(super) fn start_those_stopped(&self, seen: &[Seen], failure: Failure) -> Failure {
-        let restored = seen.iter().any(|it| it.restored_from.is_some());
-        if restored || !self.stopped_to_look.load(Ordering::Relaxed) {
+    pub(super) fn restart_stopped(&self, reports: &[HostReport], failure: Failure) -> Failure {
+        let restored = reports.iter().any(|it| it.restored_from.is_some());
+        if restored || !self.stopped_to_inspect.load(Ordering::Relaxed) {
             return failure;
         }
-        match self.take_back() {
-            Ok(()) => {
-                failure.after("the members that were stopped for inspection are running again")
-            }
-            Err(undo) => failure.after(&format!(
+        match self.roll_back() {
+            Ok(()) => failure
+                .with_progress("the members that were stopped for inspection are running again"),
+            Err(undo) => failure.with_progress(&format!(
                 "restarting the members that were stopped for inspection failed: {}",
-                undo.what
+                undo.message
             )),
         }
     }
 
     /// Adds the last completed step to a failure, and how to resume or roll back.
-    pub(super) fn with_id(&self, failure: Failure) -> Failure {
-        if !self.begun.load(Ordering::Relaxed) {
+    pub(super) fn with_resume_advice(&self, failure: Failure) -> Failure {
+        if !self.has_begun.load(Ordering::Relaxed) {
             return failure;
         }
-        let done = self.done.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let done = self.last_step.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
         let (done, id) = (done.unwrap_or_default(), &self.id);
-        failure.after(&format!(
+        failure.with_progress(&format!(
             "{done}To continue, run the same command with `--resume {id}`. To roll back, use \
              `--resume {id} --rollback`."
         ))

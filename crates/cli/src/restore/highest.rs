@@ -1,10 +1,10 @@
 //! Finds the highest revision that the cluster is known to have reached. A revision bump must
 //! exceed it.
 
-use super::request::{Directories, Wanted};
+use super::request::{RestoreOptions, TargetDirectories};
 use crate::failure::Failure;
-use crate::output::grouped;
-use crate::source::{Kind, Source, database_in};
+use crate::output::group_digits;
+use crate::source::{Source, SourceKind, find_database};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan};
 use rekindle_etcd::{Backend, Facts, Revision};
@@ -13,19 +13,25 @@ use std::path::Path;
 
 /// The highest revision in the source, in its archive, and in the data directories being replaced.
 /// An explicit `--highest-revision` takes precedence.
-pub(super) fn known(source: &Source, facts: &Facts, wanted: &Wanted) -> Result<Revision, Failure> {
-    if let Some(told) = wanted.highest {
+pub(super) fn known_revision(
+    source: &Source,
+    facts: &Facts,
+    options: &RestoreOptions,
+) -> Result<Revision, Failure> {
+    if let Some(told) = options.highest_revision {
         return Ok(told);
     }
     let archived = match &source.kind {
-        Kind::Base(base) => base.archive.highest_revision()?,
-        Kind::Snapshot(_) | Kind::Database | Kind::DataDir(_) => Revision::default(),
+        SourceKind::Base(base) => base.archive.highest_revision()?,
+        SourceKind::Snapshot(_) | SourceKind::Database | SourceKind::DataDir(_) => {
+            Revision::default()
+        }
     };
-    let replaced = match &wanted.directories {
-        Directories::One { data_dir, .. } => seen_at(data_dir),
-        Directories::All(directory) => {
-            let names = wanted.initial_cluster.iter().map(|(name, _)| name);
-            names.filter_map(|name| seen_at(&directory.join(name))).max()
+    let replaced = match &options.directories {
+        TargetDirectories::One { data_dir, .. } => highest_served_revision(data_dir),
+        TargetDirectories::All(directory) => {
+            let names = options.initial_cluster.iter().map(|(name, _)| name);
+            names.filter_map(|name| highest_served_revision(&directory.join(name))).max()
         }
     };
     Ok(archived.max(replaced.unwrap_or_default()).max(facts.revision()))
@@ -33,7 +39,7 @@ pub(super) fn known(source: &Source, facts: &Facts, wanted: &Wanted) -> Result<R
 
 /// The highest revision that clients may have seen from `data_dir`, including its directories that
 /// earlier restores and rollbacks moved aside.
-fn seen_at(data_dir: &Path) -> Option<Revision> {
+fn highest_served_revision(data_dir: &Path) -> Option<Revision> {
     // If the data directory is a mount point, a restore swaps its `member` subdirectory instead.
     let exchanged = [data_dir.to_owned(), data_dir.join("member")];
     let aside = exchanged.iter().flat_map(|exchanged| {
@@ -48,14 +54,14 @@ fn seen_at(data_dir: &Path) -> Option<Revision> {
         };
         entries.filter(is_it).map(|entry| entry.path())
     });
-    aside.chain([data_dir.to_owned()]).filter_map(|it| seen_of(&it)).max()
+    aside.chain([data_dir.to_owned()]).filter_map(|it| served_revision(&it)).max()
 }
 
 /// The revision of a data directory; `None` if it is missing or corrupt. Also `None` if it was
 /// restored but never started: no client has seen that revision, and the restore must be
 /// repeatable.
-pub(super) fn seen_of(data_dir: &Path) -> Option<Revision> {
-    let file = FileSource::open(&database_in(data_dir).ok()?).ok()?;
+pub(super) fn served_revision(data_dir: &Path) -> Option<Revision> {
+    let file = FileSource::open(&find_database(data_dir).ok()?).ok()?;
     let facts = Backend::open(file).ok()?.facts().ok()?;
     // A restored WAL starts with one entry for each member.
     let begins_with = facts.members.len() as u64;
@@ -66,27 +72,28 @@ pub(super) fn seen_of(data_dir: &Path) -> Option<Revision> {
 /// Refuses an automatic bump above the default if members are restored on separate hosts. All hosts
 /// must use the same bump, but each sees only its own disk, so the user must pass the amount to all
 /// of them.
-pub(super) fn check_others_know(
+pub(super) fn ensure_consistent_bump(
     plan: &Plan,
     highest: Revision,
-    wanted: &Wanted,
+    options: &RestoreOptions,
 ) -> Result<(), Failure> {
-    let is_alone = match wanted.directories {
-        Directories::One { .. } => plan.cluster.members.len() == 1,
-        Directories::All(_) => true,
+    let is_alone = match options.directories {
+        TargetDirectories::One { .. } => plan.cluster.members.len() == 1,
+        TargetDirectories::All(_) => true,
     };
-    let is_told = wanted.bump != BumpRequest::IfKubernetes || wanted.highest.is_some();
+    let is_told =
+        options.parse_bump != BumpRequest::IfKubernetes || options.highest_revision.is_some();
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_told => {
-            let what = format!(
+            let message = format!(
                 "the default revision bump is too small: the archive or a data directory on this \
                  host already reached revision {highest}. Adding {} to revision {} does not give \
                  a safely higher revision, so clients that saw the higher revisions would miss \
                  changes",
-                grouped(DEFAULT_BUMP),
+                group_digits(DEFAULT_BUMP),
                 plan.revision
             );
-            Err(Failure::refused(what).remedy(format!(
+            Err(Failure::refused(message).remedy(format!(
                 "restore every host with --bump-revision {} --mark-compacted. If other members \
                  were already restored from this backup and are running, use the same \
                  --bump-revision value as for those members",

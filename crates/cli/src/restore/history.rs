@@ -1,7 +1,7 @@
 //! How much history a restored database or an exported snapshot keeps.
 
 use crate::failure::Failure;
-use crate::source::{Kind, Source};
+use crate::source::{Source, SourceKind};
 use rekindle_archive::BaseRecords;
 use rekindle_bolt::{Pair, Scan};
 use rekindle_etcd::restore::{Compactor, Records, Source as Content, Survivors};
@@ -17,23 +17,23 @@ const CACHE_BYTES: u64 = 48 << 20;
 
 /// The amount of history that the user requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Keep {
+pub(crate) enum KeepHistory {
     /// The history that the cluster had at the restore point.
     #[default]
-    AsCluster,
+    AsInCluster,
     /// Only the newest version of each live key.
     LiveOnly,
     /// The history from this revision on, or all that the source has if that is less.
     From(Revision),
 }
 
-impl Keep {
+impl KeepHistory {
     /// The meaning of `--compact` and `--compact-revision`.
     pub(crate) fn from_flags(compact: bool, compact_revision: Option<i64>) -> Self {
         match (compact, compact_revision.and_then(Revision::new)) {
             (true, _) => Self::LiveOnly,
             (false, Some(revision)) => Self::From(revision),
-            (false, None) => Self::AsCluster,
+            (false, None) => Self::AsInCluster,
         }
     }
 
@@ -47,11 +47,11 @@ impl Keep {
             (Self::From(revision), _) if revision < facts.revision() => Some(revision),
             // Also at the source's own compact revision: etcd may not have finished that compaction.
             (Self::LiveOnly | Self::From(_), _) => return Ok(Some(facts.revision())),
-            (Self::AsCluster, Kind::Base(base)) if !base.is_as_saved() => {
+            (Self::AsInCluster, SourceKind::Base(base)) if !base.is_exactly_base() => {
                 let timeline = base.entry.header.facts.timeline;
                 base.archive.compact_revision_at(timeline, base.revision())?
             }
-            (Self::AsCluster, _) => None,
+            (Self::AsInCluster, _) => None,
         };
         let own = facts.compaction.revision().unwrap_or_default();
         Ok(revision.filter(|revision| *revision > own))
@@ -59,7 +59,7 @@ impl Keep {
 }
 
 /// A source together with the compaction that selects which of its records are written.
-pub(crate) struct History<'a> {
+pub(crate) struct CompactedSource<'a> {
     pub source: &'a Source,
     /// The revision at which records are compacted while they are copied; `None` keeps all records.
     pub compact_revision: Option<Revision>,
@@ -67,7 +67,7 @@ pub(crate) struct History<'a> {
     survivors: OnceLock<Survivors>,
 }
 
-impl<'a> History<'a> {
+impl<'a> CompactedSource<'a> {
     pub(crate) fn new(source: &'a Source, compact_revision: Option<Revision>) -> Self {
         Self { source, compact_revision, survivors: OnceLock::new() }
     }
@@ -88,8 +88,8 @@ impl<'a> History<'a> {
             false => read(),
         };
         survivors.map(Survivors::leaf_bytes).map_err(|failure| match self.source.kind {
-            Kind::Base(_) => failure,
-            _ => failure.at(&self.source.path),
+            SourceKind::Base(_) => failure,
+            _ => failure.with_path(&self.source.path),
         })
     }
 
@@ -99,9 +99,9 @@ impl<'a> History<'a> {
             return Ok(survivors);
         }
         // A file is cheap to read twice.
-        let cache = if matches!(self.source.kind, Kind::Base(_)) { CACHE_BYTES } else { 0 };
+        let cache = if matches!(self.source.kind, SourceKind::Base(_)) { CACHE_BYTES } else { 0 };
         let revision = self.compact_revision.unwrap_or_default();
-        let mut compactor = Compactor::new(revision, self.tombstones(), cache);
+        let mut compactor = Compactor::new(revision, self.tombstone_rule(), cache);
         for_each_record(self.source, |pair| match stop.load(Ordering::Relaxed) {
             true => Err(rekindle_datadir::Error::Interrupted.into()),
             false => Ok(compactor.add(pair)?),
@@ -122,7 +122,7 @@ impl<'a> History<'a> {
             None => self.source.records()?,
         };
         let records = records.as_mut().map(|records| records as &mut dyn Records);
-        let leased_from = self.source.leased_from();
+        let leased_from = self.source.unknown_leases_from();
         write(Content { db: backend.db(), records, leased_from, survivors })
     }
 
@@ -136,16 +136,18 @@ impl<'a> History<'a> {
         match self.compact_revision {
             None => HashRequest::default(),
             compact_revision => {
-                HashRequest { revision: None, compact_revision, tombstones: self.tombstones() }
+                HashRequest { revision: None, compact_revision, tombstones: self.tombstone_rule() }
             }
         }
     }
 
     /// The compaction rule of the etcd release that wrote the source. Only an archive records that
     /// release.
-    fn tombstones(&self) -> TombstonesAtCompaction {
-        let Kind::Base(base) = &self.source.kind else { return TombstonesAtCompaction::default() };
-        let version = Version::parse(&base.entry.header.facts.etcd);
+    fn tombstone_rule(&self) -> TombstonesAtCompaction {
+        let SourceKind::Base(base) = &self.source.kind else {
+            return TombstonesAtCompaction::default();
+        };
+        let version = Version::parse(&base.entry.header.facts.etcd_version);
         version.map(TombstonesAtCompaction::of).unwrap_or_default()
     }
 }

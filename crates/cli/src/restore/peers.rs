@@ -2,10 +2,10 @@
 //! unused. The other URLs may be used only by members of the same new cluster, restored on their
 //! own hosts.
 
-use super::request::Wanted;
+use super::request::RestoreOptions;
 use crate::failure::{Code, Failure};
-use crate::source::{Kind, Source};
-use crate::terminal::Calls;
+use crate::source::{Source, SourceKind};
+use crate::terminal::CallRunner;
 use rekindle_client::{AtPeerUrl, Timeouts, at_peer_url};
 use rekindle_datadir::Target;
 use rekindle_etcd::{Cluster, ClusterId, Member};
@@ -20,16 +20,17 @@ pub(super) fn check(
     cluster: &Cluster,
     reuses_ids: bool,
     targets: &[Target],
-    wanted: &Wanted,
+    options: &RestoreOptions,
     source: &Source,
 ) -> Result<(), Failure> {
     // Nothing has been changed yet, so Ctrl-C can simply end the process.
-    let calls = Calls::new(Arc::default())?;
+    let calls = CallRunner::new(Arc::default())?;
     let urls = cluster
         .members
         .iter()
         .flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.as_str())));
-    let found = calls.wait(ask(urls.clone().map(|(_, url)| url.to_owned()), wanted))?;
+    let found =
+        calls.wait(probe_peer_urls(urls.clone().map(|(_, url)| url.to_owned()), options))?;
     let has_started = |member: &Member| {
         let own = found.iter().filter_map(|found| match found {
             AtPeerUrl::Cluster { id, started } if *id == cluster.id.0 => Some(started),
@@ -38,7 +39,7 @@ pub(super) fn check(
         own.flatten().any(|id| *id == member.id.0)
     };
     if let Some(target) = targets.iter().find(|target| !reuses_ids && has_started(&target.member)) {
-        let what = format!(
+        let message = format!(
             "cannot restore member {}: it has already run in cluster {}, which is still running. \
              The restored member would forget the writes that it acknowledged, and they could be \
              lost",
@@ -46,29 +47,29 @@ pub(super) fn check(
         );
         let remedy = "use rekindle replace to replace a member that lost its data; to restore the whole \
              cluster again, first stop etcd on every host";
-        return Err(Failure::refused(what).remedy(remedy));
+        return Err(Failure::refused(message).remedy(remedy));
     }
     for ((member, url), found) in urls.zip(found) {
         let restored_here = targets.iter().any(|target| target.member == *member);
-        if let Some(who) = in_the_way(&found, cluster.id, restored_here || reuses_ids) {
+        if let Some(server) = describe_conflict(&found, cluster.id, restored_here || reuses_ids) {
             let remedy = remedy(&found, source);
-            return Err(refusal(member, url, cluster.id, &who).remedy(remedy));
+            return Err(refusal(member, url, cluster.id, &server).remedy(remedy));
         }
     }
     Ok(())
 }
 
 /// Probes all URLs concurrently, because each host that is down takes the full dial timeout.
-async fn ask(
+async fn probe_peer_urls(
     urls: impl Iterator<Item = String>,
-    wanted: &Wanted,
+    options: &RestoreOptions,
 ) -> Result<Vec<AtPeerUrl>, Failure> {
-    let asked = urls.map(|url| {
-        let identity = wanted.peer_identity.clone();
+    let probes = urls.map(|url| {
+        let identity = options.peer_identity.clone();
         tokio::spawn(async move { at_peer_url(&url, identity, &Timeouts::default()).await })
     });
     let mut found = Vec::new();
-    for answer in asked.collect::<Vec<_>>() {
+    for answer in probes.collect::<Vec<_>>() {
         let panicked =
             |error| Failure::new(Code::Failed, format!("cannot check a peer URL: {error}"));
         found.push(answer.await.map_err(panicked)??);
@@ -78,10 +79,14 @@ async fn ask(
 
 /// Describes the server that blocks a peer URL, if any. With `is_anyone`, every server blocks it;
 /// otherwise, members of `cluster_id` do not.
-fn in_the_way(found: &AtPeerUrl, cluster_id: ClusterId, is_anyone: bool) -> Option<String> {
+fn describe_conflict(
+    found: &AtPeerUrl,
+    cluster_id: ClusterId,
+    any_server_blocks: bool,
+) -> Option<String> {
     match found {
         AtPeerUrl::Nobody => None,
-        AtPeerUrl::Cluster { id, .. } if ClusterId(*id) == cluster_id && !is_anyone => None,
+        AtPeerUrl::Cluster { id, .. } if ClusterId(*id) == cluster_id && !any_server_blocks => None,
         AtPeerUrl::Cluster { id, .. } => {
             Some(format!("a member of cluster {} is running there", ClusterId(*id)))
         }
@@ -91,12 +96,12 @@ fn in_the_way(found: &AtPeerUrl, cluster_id: ClusterId, is_anyone: bool) -> Opti
     }
 }
 
-fn refusal(member: &Member, url: &str, cluster_id: ClusterId, who: &str) -> Failure {
-    let what = format!(
-        "peer URL {url} is in use: member {} of the new cluster {cluster_id} needs it, but {who}",
+fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> Failure {
+    let message = format!(
+        "peer URL {url} is in use: member {} of the new cluster {cluster_id} needs it, but {server}",
         member.name
     );
-    Failure::refused(what)
+    Failure::refused(message)
 }
 
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
@@ -105,9 +110,9 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
     // The members that were already restored may have backed up to the archive, which makes their
     // new cluster the default source.
     match (found, &source.kind) {
-        (AtPeerUrl::Cluster { id, .. }, Kind::Base(base))
+        (AtPeerUrl::Cluster { id, .. }, SourceKind::Base(base))
             if ClusterId(*id) == base.entry.header.facts.cluster
-                && let Some(before) = base.came_before() =>
+                && let Some(before) = base.predecessor() =>
         {
             format!(
                 "{remedy}. If the running members were just restored from this archive, \
@@ -124,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_cluster_on_other_hosts_may_serve() {
+    fn allows_only_same_cluster_on_other_hosts() {
         let other = "a member of cluster 2 is running there";
         let unknown = "a server of an unknown cluster is running there (silent)";
         let cluster = |id| AtPeerUrl::Cluster { id, started: Vec::new() };
@@ -138,7 +143,11 @@ mod tests {
             (AtPeerUrl::Unknown("silent".to_owned()), false, Some(unknown)),
             (AtPeerUrl::Unknown("silent".to_owned()), true, Some(unknown)),
         ] {
-            assert_eq!(in_the_way(&found, ClusterId(1), here).as_deref(), want, "{found:?} {here}");
+            assert_eq!(
+                describe_conflict(&found, ClusterId(1), here).as_deref(),
+                want,
+                "{found:?} {here}"
+            );
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Refuses a restored database with which etcd would reject all writes.
 
-use super::history::History;
+use super::history::CompactedSource;
 use crate::failure::Failure;
 use crate::manifest::Manifest;
 use crate::output;
-use crate::source::{Kind, Source};
+use crate::source::{Source, SourceKind};
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{AlarmKind, Facts};
 
 /// Room below the quota for etcd's own first transactions and a first write.
-const HEADROOM: u64 = 1 << 20;
+const HEADROOM_BYTES: u64 = 1 << 20;
 /// Minimum size of the change log, in bytes, for a warning about uncompacted history.
-const LONG_HISTORY: u64 = 16 << 20;
+const LONG_HISTORY_BYTES: u64 = 16 << 20;
 
 /// The `--quota-backend-bytes` that the restored etcd will run with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +28,9 @@ pub(crate) enum Quota {
 impl Quota {
     /// Determines the quota for restoring `source`. `given` is the value from flags or etcd's
     /// settings.
-    pub(crate) fn of(given: Option<u64>, source: &Source, facts: &Facts) -> Self {
+    pub(crate) fn for_source(given: Option<u64>, source: &Source, facts: &Facts) -> Self {
         let source_size = match &source.kind {
-            Kind::Base(base) => base.entry.header.facts.logical_bytes,
+            SourceKind::Base(base) => base.entry.header.facts.logical_bytes,
             _ => source.size(),
         };
         Self::decide(given, source_size, has_nospace(facts))
@@ -55,40 +55,40 @@ impl Quota {
     }
 
     fn fits(self, size: u64) -> bool {
-        size.saturating_add(HEADROOM.min(self.bytes() / 20)) <= self.bytes()
+        size.saturating_add(HEADROOM_BYTES.min(self.bytes() / 20)) <= self.bytes()
     }
 
     /// Checks the size before anything is written. Reads all records only if the whole source does
     /// not fit. The estimate leaves out partly filled pages, so the written size must be checked too.
-    pub(crate) fn check_estimate(self, history: &History<'_>) -> Result<(), Failure> {
+    pub(crate) fn check_estimate(self, history: &CompactedSource<'_>) -> Result<(), Failure> {
         let whole = match &history.source.kind {
-            Kind::Base(_) => super::largest_size(&history.source.backend()?) / 2,
+            SourceKind::Base(_) => super::max_database_size(&history.source.backend()?) / 2,
             _ => history.source.size(),
         };
         if self.fits(whole) { Ok(()) } else { self.check(history.leaf_bytes()?, history) }
     }
 
     /// Refuses a database of `size` bytes that does not fit.
-    pub(crate) fn check(self, size: u64, history: &History<'_>) -> Result<(), Failure> {
+    pub(crate) fn check(self, size: u64, history: &CompactedSource<'_>) -> Result<(), Failure> {
         if self.fits(size) {
             return Ok(());
         }
-        let quota = output::bytes(self.bytes());
+        let quota = output::format_bytes(self.bytes());
         let quota = match self {
             Self::Known(_) => format!("the quota is {quota}"),
             Self::Assumed | Self::AboveDefault => format!("etcd's default quota is {quota}"),
         };
-        let what = format!(
+        let message = format!(
             "database space exceeded: the restored database needs at least {}, and {quota}. \
              etcd would reject all writes",
-            output::bytes(size)
+            output::format_bytes(size)
         );
-        let larger = sufficient(size);
+        let larger = suggested_quota(size);
         let raise = format!(
             "set etcd's own --quota-backend-bytes to {larger} or more on every member, and add \
              --quota-backend-bytes={larger} to this command"
         );
-        Err(Failure::refused(what).remedy(match history.is_live_only() {
+        Err(Failure::refused(message).remedy(match history.is_live_only() {
             true => raise,
             false => format!(
                 "add --compact to restore only the current version of each key. To keep the \
@@ -98,13 +98,13 @@ impl Quota {
     }
 
     /// A warning for the plan if the quota is not known but matters.
-    pub(crate) fn warning(self, facts: &Facts, history: &History<'_>) -> Option<String> {
+    pub(crate) fn warning(self, facts: &Facts, history: &CompactedSource<'_>) -> Option<String> {
         match self {
             Self::AboveDefault => Some(format!(
                 "the backup is larger than etcd's default quota of {}. Start etcd with the same \
                  --quota-backend-bytes as before. Add the same flag to this command to check that \
                  the database fits",
-                output::bytes(DEFAULT_QUOTA)
+                output::format_bytes(DEFAULT_QUOTA)
             )),
             Self::Assumed if has_nospace(facts) && !history.is_live_only() => Some(
                 "the cluster had reached its database size quota. Unless you raised the quota, \
@@ -123,21 +123,21 @@ impl Quota {
 }
 
 /// The quota in the manifest that `--config` names, if it sets one.
-pub(crate) fn configured() -> Option<u64> {
+pub(crate) fn configured_bytes() -> Option<u64> {
     let manifest = Manifest::read(crate::configured::cluster()?.manifest.as_ref()?).ok()?;
     parse_setting(manifest.flag("quota-backend-bytes")?)
 }
 
 /// Whether the change log adds much history that no recorded compaction removes.
-fn has_long_history(history: &History<'_>) -> bool {
-    let Kind::Base(base) = &history.source.kind else { return false };
-    let least = base.entry.header.facts.logical_bytes.max(LONG_HISTORY);
+fn has_long_history(history: &CompactedSource<'_>) -> bool {
+    let SourceKind::Base(base) = &history.source.kind else { return false };
+    let least = base.entry.header.facts.logical_bytes.max(LONG_HISTORY_BYTES);
     history.compact_revision.is_none() && base.tail.as_ref().is_some_and(|tail| tail.bytes > least)
 }
 
 /// A quota under which a database of `size` bytes can double.
-pub(crate) fn sufficient(size: u64) -> u64 {
-    size.saturating_mul(2).max(HEADROOM).checked_next_power_of_two().unwrap_or(u64::MAX)
+pub(crate) fn suggested_quota(size: u64) -> u64 {
+    size.saturating_mul(2).max(HEADROOM_BYTES).checked_next_power_of_two().unwrap_or(u64::MAX)
 }
 
 /// Parses the value of etcd's `--quota-backend-bytes`: 0 is the default, and a negative number
@@ -170,11 +170,11 @@ mod tests {
         assert!(accepts(None, 3 * GIB, false, 3 * GIB));
         assert!(!accepts(None, 2 * GIB + 4096, true, 2 * GIB));
         assert!(!accepts(Some(0), 3 * GIB, false, 3 * GIB));
-        assert!(accepts(Some(sufficient(3 * GIB)), GIB, false, 3 * GIB));
+        assert!(accepts(Some(suggested_quota(3 * GIB)), GIB, false, 3 * GIB));
     }
 
     #[test]
-    fn settings_mean_what_they_mean_to_etcd() {
+    fn parses_quota_setting_like_etcd() {
         let parsed = ["0", "-1", "4096", "2GB"].map(parse_setting);
         assert_eq!(parsed, [Some(DEFAULT_QUOTA), Some(u64::MAX), Some(4096), None]);
     }

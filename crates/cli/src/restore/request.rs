@@ -1,6 +1,6 @@
 //! The flags of `rekindle restore`, checked against each other and against a manifest.
 
-use super::history::Keep;
+use super::history::KeepHistory;
 use super::separate_hosts::is_placeholder;
 use crate::args::{LeasesArg, RestoreArgs};
 use crate::failure::Failure;
@@ -18,17 +18,17 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// The validated options of a restore.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct RestoreOptions {
     pub initial_cluster: InitialCluster,
     /// The `--initial-cluster-token` value. The manifest's token is never used: it belongs to the
     /// old cluster, and etcd ignores it after the first start.
     pub token: Option<String>,
-    pub directories: Directories,
-    pub bump: BumpRequest,
+    pub directories: TargetDirectories,
+    pub parse_bump: BumpRequest,
     /// The highest known revision, if the coordinator of a multi-host restore supplied it.
-    pub highest: Option<Revision>,
+    pub highest_revision: Option<Revision>,
     pub leases: LeaseFate,
-    pub keep: Keep,
+    pub keep_history: KeepHistory,
     /// The quota from the flag or the manifest.
     pub quota: Option<u64>,
     /// The peer certificate and key from the manifest, used to probe peer URLs.
@@ -37,7 +37,7 @@ pub(crate) struct Wanted {
 
 /// The data directories that a restore creates.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Directories {
+pub(crate) enum TargetDirectories {
     /// The directories of a single member.
     One { name: String, data_dir: PathBuf, wal_dir: Option<PathBuf> },
     /// One data directory for each member, under this parent directory.
@@ -45,14 +45,14 @@ pub(crate) enum Directories {
 }
 
 /// Merges command-line flags with a manifest's settings, and rejects contradictions.
-struct Merged<'a> {
+struct FlagMerger<'a> {
     manifest: Option<&'a Manifest>,
 }
 
-impl<'a> Merged<'a> {
+impl<'a> FlagMerger<'a> {
     /// Reads a setting from the manifest. A value that the manifest does not determine is an error
     /// unless `is_optional` is set.
-    fn listed<T>(
+    fn manifest_setting<T>(
         &self,
         is_optional: bool,
         read: impl Fn(&'a Manifest) -> Result<Option<T>, Failure>,
@@ -64,51 +64,57 @@ impl<'a> Merged<'a> {
     }
 
     /// Whether a manifest shows the flag, resolvable or not.
-    fn shows(&self, flag: &str) -> bool {
-        self.manifest.is_some_and(|manifest| manifest.mentions(flag))
+    fn manifest_has_flag(&self, flag: &str) -> bool {
+        self.manifest.is_some_and(|manifest| manifest.mentions_flag(flag))
     }
 
     /// Refuses to use the default of a setting that the user expects from a manifest.
     fn ensure_no_manifest(&self, flag: &str) -> Result<(), Failure> {
         self.manifest.map_or(Ok(()), |manifest| {
-            Err(manifest.unresolved(flag, "the manifest does not set this flag"))
+            Err(manifest.unresolved_error(flag, "the manifest does not set this flag"))
         })
     }
 
-    fn text(&self, flag: &str, given: Option<&String>) -> Result<Option<String>, Failure> {
-        let listed = self.listed(given.is_some(), |manifest| manifest.setting(flag))?;
-        self.agree(flag, given.cloned(), listed.map(str::to_owned))
+    fn merge_text(&self, flag: &str, given: Option<&String>) -> Result<Option<String>, Failure> {
+        let listed = self.manifest_setting(given.is_some(), |manifest| manifest.setting(flag))?;
+        self.ensure_equal(flag, given.cloned(), listed.map(str::to_owned))
     }
 
-    fn path(&self, flag: &str, given: Option<&PathBuf>) -> Result<Option<PathBuf>, Failure> {
-        let listed = self.listed(given.is_some(), |manifest| manifest.directory(flag))?;
+    fn merge_path(&self, flag: &str, given: Option<&PathBuf>) -> Result<Option<PathBuf>, Failure> {
+        let listed = self.manifest_setting(given.is_some(), |manifest| manifest.directory(flag))?;
         let shown = |path: PathBuf| path.display().to_string();
-        let agreed = self.agree(flag, given.cloned().map(shown), listed.map(shown))?;
+        let agreed = self.ensure_equal(flag, given.cloned().map(shown), listed.map(shown))?;
         Ok(agreed.map(PathBuf::from))
     }
 
     /// The initial cluster from the flag or the manifest. The flag may list more members, because
     /// kubeadm writes only those that existed when the host joined.
-    fn cluster(&self, given: Option<&String>) -> Result<Option<InitialCluster>, Failure> {
-        let is_optional = given.is_some() || !self.shows("initial-cluster");
-        let listed = self.listed(is_optional, |manifest| manifest.setting("initial-cluster"))?;
+    fn merge_cluster(&self, given: Option<&String>) -> Result<Option<InitialCluster>, Failure> {
+        let is_optional = given.is_some() || !self.manifest_has_flag("initial-cluster");
+        let listed =
+            self.manifest_setting(is_optional, |manifest| manifest.setting("initial-cluster"))?;
         let (Some(given), Some(listed)) = (given, listed) else {
             return given.map(String::as_str).or(listed).map(parse_cluster).transpose();
         };
         let (cluster, known) = (parse_cluster(given)?, parse_cluster(listed)?);
         let is_given = |(name, urls)| {
-            name_at(&cluster, urls).is_some_and(|given| given == name || is_placeholder(given))
+            member_name_at(&cluster, urls)
+                .is_some_and(|given| given == name || is_placeholder(given))
         };
         // The manifest may also list members that were removed since. Only its own member must be given.
-        let own = self.manifest.and_then(|manifest| manifest.flag("name"));
-        let own = own.filter(|own| known.peer_urls(own).is_some());
-        if !known.iter().filter(|(name, _)| own.is_none_or(|own| own == *name)).all(is_given) {
-            return Err(self.contradiction("initial-cluster", given, listed));
+        let own_name = self.manifest.and_then(|manifest| manifest.flag("name"));
+        let own_name = own_name.filter(|own_name| known.peer_urls(own_name).is_some());
+        if !known
+            .iter()
+            .filter(|(name, _)| own_name.is_none_or(|own_name| own_name == *name))
+            .all(is_given)
+        {
+            return Err(self.conflict_error("initial-cluster", given, listed));
         }
         Ok(Some(cluster))
     }
 
-    fn agree(
+    fn ensure_equal(
         &self,
         flag: &str,
         given: Option<String>,
@@ -116,28 +122,28 @@ impl<'a> Merged<'a> {
     ) -> Result<Option<String>, Failure> {
         match (given, listed) {
             (Some(given), Some(listed)) if given != listed => {
-                Err(self.contradiction(flag, &given, &listed))
+                Err(self.conflict_error(flag, &given, &listed))
             }
             (given, listed) => Ok(given.or(listed)),
         }
     }
 
-    fn contradiction(&self, flag: &str, given: &str, listed: &str) -> Failure {
+    fn conflict_error(&self, flag: &str, given: &str, listed: &str) -> Failure {
         let path = self.manifest.map(|manifest| manifest.path.display().to_string());
-        let what = format!(
+        let message = format!(
             "--{flag} is \"{given}\", but manifest {} sets it to \"{listed}\"",
             path.unwrap_or_default()
         );
-        Failure::refused(what).remedy(
+        Failure::refused(message).remedy(
             "use the same value in both, or remove either the flag or --from-manifest; etcd will \
              start with the value in the manifest",
         )
     }
 }
 
-impl Wanted {
+impl RestoreOptions {
     pub(crate) fn new(args: &RestoreArgs, manifest: Option<&Manifest>) -> Result<Self, Failure> {
-        let merged = Merged { manifest };
+        let merger = FlagMerger { manifest };
         let peer_file = |flag| manifest.and_then(|manifest| manifest.path_flag(flag));
         let peer_identity = TlsFiles {
             cert: peer_file("peer-cert-file"),
@@ -146,12 +152,13 @@ impl Wanted {
         };
         let (initial_cluster, directories) = match &args.members {
             Some(directory) => {
-                let cluster = merged.cluster(args.initial_cluster.as_ref())?.ok_or_else(|| {
-                    Failure::usage("--members requires --initial-cluster with all members")
-                })?;
-                (cluster, Directories::All(directory.clone()))
+                let cluster =
+                    merger.merge_cluster(args.initial_cluster.as_ref())?.ok_or_else(|| {
+                        Failure::usage("--members requires --initial-cluster with all members")
+                    })?;
+                (cluster, TargetDirectories::All(directory.clone()))
             }
-            None => one_member(args, &merged)?,
+            None => resolve_single_member(args, &merger)?,
         };
         if let Some(manifest) = manifest.filter(|_| initial_cluster.iter().count() > 1) {
             ensure_keeps_members(manifest)?;
@@ -164,14 +171,14 @@ impl Wanted {
             initial_cluster,
             token: args.initial_cluster_token.clone(),
             directories,
-            bump: bump(args)?,
-            highest: args.highest_revision.and_then(Revision::new),
+            parse_bump: parse_bump(args)?,
+            highest_revision: args.highest_revision.and_then(Revision::new),
             leases: match args.leases {
                 LeasesArg::Restore => LeaseFate::Restore,
                 LeasesArg::Expire => LeaseFate::Expire,
                 LeasesArg::Detach => LeaseFate::Detach,
             },
-            keep: Keep::from_flags(args.compact, args.compact_revision),
+            keep_history: KeepHistory::from_flags(args.compact, args.compact_revision),
             quota,
             peer_identity,
         })
@@ -183,25 +190,27 @@ fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
     if !forces_new_cluster(&manifest.flags_on_host()) {
         return Ok(());
     }
-    let what = format!(
+    let message = format!(
         "manifest {} has --force-new-cluster, so etcd would drop all other members when it starts",
         manifest.path.display()
     );
-    Err(Failure::refused(what)
+    Err(Failure::refused(message)
         .remedy("remove --force-new-cluster from the manifest, and run this command again"))
 }
 
 fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
     const FLAG: &str = "quota-backend-bytes";
-    let Some(manifest) = manifest else { return Ok(super::quota::configured()) };
+    let Some(manifest) = manifest else { return Ok(super::quota::configured_bytes()) };
     let Some(text) = manifest.flag(FLAG) else {
-        return match manifest.mentions(FLAG) {
-            true => Err(manifest.unresolved(FLAG, "a script in the manifest sets this flag")),
+        return match manifest.mentions_flag(FLAG) {
+            true => Err(manifest.unresolved_error(FLAG, "a script in the manifest sets this flag")),
             false => Ok(None),
         };
     };
     if text.contains('$') {
-        return Err(manifest.unresolved(FLAG, &format!("the value \"{text}\" contains a variable")));
+        return Err(
+            manifest.unresolved_error(FLAG, &format!("the value \"{text}\" contains a variable"))
+        );
     }
     let fault =
         || Failure::usage(format!("invalid --quota-backend-bytes in the manifest: \"{text}\""));
@@ -213,11 +222,11 @@ fn parse_cluster(text: &str) -> Result<InitialCluster, Failure> {
         .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))
 }
 
-fn one_member(
+fn resolve_single_member(
     args: &RestoreArgs,
-    merged: &Merged<'_>,
-) -> Result<(InitialCluster, Directories), Failure> {
-    let (name, advertised, cluster) = identity(args, merged)?;
+    merger: &FlagMerger<'_>,
+) -> Result<(InitialCluster, TargetDirectories), Failure> {
+    let (name, advertised, cluster) = member_identity(args, merger)?;
     let Some(listed) = cluster.peer_urls(&name) else {
         return Err(Failure::refused(format!(
             "--name is \"{name}\", which is not in --initial-cluster \"{cluster}\""
@@ -233,39 +242,42 @@ fn one_member(
         ))
         .remedy("use the same peer URLs in both flags, because etcd compares them at startup"));
     }
-    let data_dir = merged.path("data-dir", args.data_dir.as_ref())?;
+    let data_dir = merger.merge_path("data-dir", args.data_dir.as_ref())?;
     if data_dir.is_none() {
-        merged.ensure_no_manifest("data-dir")?;
+        merger.ensure_no_manifest("data-dir")?;
     }
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
-    let wal_dir = match merged.shows("wal-dir") {
-        true => merged.path("wal-dir", args.wal_dir.as_ref())?,
+    let wal_dir = match merger.manifest_has_flag("wal-dir") {
+        true => merger.merge_path("wal-dir", args.wal_dir.as_ref())?,
         false => args.wal_dir.clone(),
     };
-    if let Some(manifest) = merged.manifest.filter(|it| it.mounts_wal() && wal_dir.is_none()) {
-        return Err(manifest.unresolved("wal-dir", "a separate volume is mounted at member/wal"));
+    if let Some(manifest) = merger.manifest.filter(|it| it.mounts_wal() && wal_dir.is_none()) {
+        return Err(
+            manifest.unresolved_error("wal-dir", "a separate volume is mounted at member/wal")
+        );
     }
-    Ok((cluster, Directories::One { name, data_dir, wal_dir }))
+    Ok((cluster, TargetDirectories::One { name, data_dir, wal_dir }))
 }
 
 /// The member's name in the cluster, its peer URLs if they are stated, and the cluster.
-fn identity(
+fn member_identity(
     args: &RestoreArgs,
-    merged: &Merged<'_>,
+    merger: &FlagMerger<'_>,
 ) -> Result<(String, Option<Vec<Url>>, InitialCluster), Failure> {
     const URLS: &str = "initial-advertise-peer-urls";
-    let name = merged.text("name", args.name.as_ref())?;
-    let cluster = merged.cluster(args.initial_cluster.as_ref())?;
+    let name = merger.merge_text("name", args.name.as_ref())?;
+    let cluster = merger.merge_cluster(args.initial_cluster.as_ref())?;
     let given = args.initial_advertise_peer_urls.as_ref();
     // A member list has the URLs too.
-    let listed = merged.listed(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
-    let advertised = merged.agree(URLS, given.cloned(), listed.map(str::to_owned))?;
+    let listed =
+        merger.manifest_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
+    let advertised = merger.ensure_equal(URLS, given.cloned(), listed.map(str::to_owned))?;
     let advertised = advertised.map(|text| parse_urls(&text)).transpose()?;
     let at_urls = cluster.as_ref().zip(advertised.as_ref());
-    let name = match (name, at_urls.and_then(|(cluster, urls)| name_at(cluster, urls))) {
+    let name = match (name, at_urls.and_then(|(cluster, urls)| member_name_at(cluster, urls))) {
         (_, Some(found)) if is_placeholder(found) => found.to_owned(),
         (Some(name), _) => name,
-        (None, Some(found)) if merged.manifest.is_none() => found.to_owned(),
+        (None, Some(found)) if merger.manifest.is_none() => found.to_owned(),
         (None, _) => DEFAULT_NAME.to_owned(),
     };
     let cluster = match (cluster, &advertised) {
@@ -275,7 +287,7 @@ fn identity(
             parse_cluster(&parts.join(","))?
         }
         (None, None) => {
-            merged.ensure_no_manifest(URLS)?;
+            merger.ensure_no_manifest(URLS)?;
             parse_cluster(&format!("{name}={DEFAULT_PEER_URL}"))?
         }
     };
@@ -283,7 +295,7 @@ fn identity(
 }
 
 /// The name of the member that has exactly these peer URLs.
-fn name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a str> {
+fn member_name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a str> {
     cluster.iter().find(|(_, listed)| *listed == urls).map(|(name, _)| name)
 }
 
@@ -298,7 +310,7 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
 
 /// Validates the bump flags. As in etcdutl, both or neither must be given; `--bump-revision 0`
 /// alone disables the automatic bump for Kubernetes.
-fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
+fn parse_bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
     match (args.bump_revision, args.mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),
         (Some(0), false) => Ok(BumpRequest::Never),
@@ -312,7 +324,10 @@ fn bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
 
 /// Resolves the data and WAL directories to absolute paths without symbolic links, and detects
 /// mount points.
-pub(crate) fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Place, Failure> {
+pub(crate) fn resolve_directories(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<Place, Failure> {
     let data_dir = real_path(data_dir)?;
     if data_dir.parent().is_none() {
         return Err(Failure::usage("--data-dir must not be the root directory")
@@ -322,12 +337,12 @@ pub(crate) fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Place, 
     if let Some(wal_dir) = &wal_dir
         && (data_dir.starts_with(wal_dir) || wal_dir.starts_with(data_dir.join("member/snap")))
     {
-        let what = format!(
+        let message = format!(
             "--wal-dir {} and --data-dir {} overlap",
             wal_dir.display(),
             data_dir.display()
         );
-        return Err(Failure::usage(what));
+        return Err(Failure::usage(message));
     }
     Ok(Place::new(&data_dir, wal_dir.as_deref(), &mount_points()?))
 }
@@ -395,44 +410,48 @@ mod tests {
     use crate::failure::Code;
     use clap::Parser;
 
-    fn wanted(flags: &str, manifest: Option<&Manifest>) -> Result<Wanted, Failure> {
-        let words = ["rekindle", "restore", "snap.db"];
-        let words = words.into_iter().chain(flags.split_whitespace());
-        match Args::try_parse_from(words).unwrap().command {
-            Command::Restore(args) => Wanted::new(&args, manifest),
+    fn parse_options(flags: &str, manifest: Option<&Manifest>) -> Result<RestoreOptions, Failure> {
+        let argv = ["rekindle", "restore", "snap.db"];
+        let argv = argv.into_iter().chain(flags.split_whitespace());
+        match Args::try_parse_from(argv).unwrap().command {
+            Command::Restore(args) => RestoreOptions::new(&args, manifest),
             _ => unreachable!(),
         }
     }
 
     fn check_refused(flags: &str, want: &str) {
-        assert_eq!(wanted(flags, None).unwrap_err().what, want, "{flags}");
+        assert_eq!(parse_options(flags, None).unwrap_err().message, want, "{flags}");
     }
 
     #[test]
-    fn defaults_are_etcdutls() {
-        let wanted = wanted("", None).unwrap();
-        assert_eq!(wanted.initial_cluster.to_string(), "default=http://localhost:2380");
+    fn uses_etcdutl_defaults() {
+        let options = parse_options("", None).unwrap();
+        assert_eq!(options.initial_cluster.to_string(), "default=http://localhost:2380");
         let name = "default".to_owned();
         let data_dir = PathBuf::from("default.etcd");
-        assert_eq!(wanted.directories, Directories::One { name, data_dir, wal_dir: None });
-        assert_eq!((wanted.token, wanted.bump), (None, BumpRequest::IfKubernetes));
+        assert_eq!(options.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
+        assert_eq!((options.token, options.parse_bump), (None, BumpRequest::IfKubernetes));
     }
 
     #[test]
     fn a_name_and_urls_alone_make_a_cluster_of_one() {
-        let wanted = wanted("--name n1 --initial-advertise-peer-urls http://h:2,http://h:1", None);
-        assert_eq!(wanted.unwrap().initial_cluster.to_string(), "n1=http://h:1,n1=http://h:2");
+        let options =
+            parse_options("--name n1 --initial-advertise-peer-urls http://h:2,http://h:1", None);
+        assert_eq!(options.unwrap().initial_cluster.to_string(), "n1=http://h:1,n1=http://h:2");
     }
 
     #[test]
     fn without_a_name_the_peer_urls_select_the_member() {
         let flags = "--initial-cluster n1=http://h:1,n2=http://h:2 --data-dir d --initial-advertise-peer-urls";
-        let found = wanted(&format!("{flags} http://h:2"), None).unwrap().directories;
+        let found = parse_options(&format!("{flags} http://h:2"), None).unwrap().directories;
         assert_eq!(
             found,
-            Directories::One { name: "n2".into(), data_dir: "d".into(), wal_dir: None }
+            TargetDirectories::One { name: "n2".into(), data_dir: "d".into(), wal_dir: None }
         );
-        assert_eq!(wanted(&format!("{flags} http://h:3"), None).unwrap_err().code, Code::Refused);
+        assert_eq!(
+            parse_options(&format!("{flags} http://h:3"), None).unwrap_err().code,
+            Code::Refused
+        );
     }
 
     #[test]
@@ -454,8 +473,8 @@ mod tests {
     }
 
     #[test]
-    fn bump_and_compaction_go_together() {
-        let bump = |flags| wanted(flags, None).map(|wanted| wanted.bump);
+    fn bump_requires_mark_compacted() {
+        let bump = |flags| parse_options(flags, None).map(|options| options.parse_bump);
         assert_eq!(bump("--bump-revision 0"), Ok(BumpRequest::Never));
         assert_eq!(bump("--bump-revision 9 --mark-compacted"), Ok(BumpRequest::By(9)));
         check_refused("--bump-revision 9", "--bump-revision requires --mark-compacted");
@@ -468,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_fills_in_and_may_not_be_contradicted() {
+    fn manifest_supplies_defaults_and_rejects_conflicts() {
         let yaml = "
 kind: Pod
 spec:
@@ -481,29 +500,29 @@ spec:
         std::fs::write(&file, yaml).unwrap();
         let manifest = Manifest::read(&file).unwrap();
         std::fs::remove_file(&file).unwrap();
-        let filled = wanted("", Some(&manifest)).unwrap();
+        let filled = parse_options("", Some(&manifest)).unwrap();
         assert_eq!(filled.initial_cluster.to_string(), "cp=https://h:2380");
         assert_eq!(filled.quota, Some(8 << 30));
         let (name, data_dir) = ("cp".to_owned(), PathBuf::from("/var/lib/etcd"));
-        assert_eq!(filled.directories, Directories::One { name, data_dir, wal_dir: None });
-        assert!(wanted("--name cp", Some(&manifest)).is_ok());
-        let refused = wanted("--name other", Some(&manifest)).unwrap_err();
+        assert_eq!(filled.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
+        assert!(parse_options("--name cp", Some(&manifest)).is_ok());
+        let refused = parse_options("--name other", Some(&manifest)).unwrap_err();
         let want =
             format!("--name is \"other\", but manifest {} sets it to \"cp\"", file.display());
-        assert_eq!(refused.what, want);
+        assert_eq!(refused.message, want);
 
         let more = "--initial-cluster cp=https://h:2380,cp2=https://i:2380";
-        let cluster = wanted(more, Some(&manifest)).unwrap().initial_cluster;
+        let cluster = parse_options(more, Some(&manifest)).unwrap().initial_cluster;
         assert_eq!(cluster.to_string(), "cp=https://h:2380,cp2=https://i:2380");
         for other in ["cp=https://h:1,cp2=https://i:2380", "cp2=https://i:2380"] {
             let refused =
-                wanted(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
+                parse_options(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
             let want = format!(
                 "--initial-cluster is \"{other}\", but manifest {} sets it to \
                  \"cp=https://h:2380\"",
                 file.display()
             );
-            assert_eq!((refused.code, refused.what), (Code::Refused, want));
+            assert_eq!((refused.code, refused.message), (Code::Refused, want));
         }
     }
 

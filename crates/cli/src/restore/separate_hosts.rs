@@ -1,38 +1,42 @@
 //! Checks for a cluster that is restored host by host: every host must arrive at the same members and the same restore point.
 
-use super::request::{Directories, Wanted};
-use crate::archive::Point;
+use super::request::{RestoreOptions, TargetDirectories};
+use crate::archive::PointSpec;
 use crate::args::RestoreArgs;
 use crate::failure::Failure;
 use crate::member::VotersAt;
-use crate::recover::quoted;
-use crate::source::{Kind, Source};
+use crate::recover::shell_quote;
+use crate::source::{Source, SourceKind};
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{InitialCluster, Member, Url};
 
 /// Prefix of the placeholder name for a member whose name is missing from a backup (etcd 3.5.1 to
 /// 3.5.19). etcd replaces the placeholder with its own `--name` at its first start.
-const PLACEHOLDER: &str = "unnamed-";
+const PLACEHOLDER_PREFIX: &str = "unnamed-";
 
 pub(super) fn is_placeholder(name: &str) -> bool {
-    name.starts_with(PLACEHOLDER)
+    name.starts_with(PLACEHOLDER_PREFIX)
 }
 
 fn name_or_placeholder(id: u64, name: &str) -> String {
-    if name.is_empty() { format!("{PLACEHOLDER}{id:x}") } else { name.to_owned() }
+    if name.is_empty() { format!("{PLACEHOLDER_PREFIX}{id:x}") } else { name.to_owned() }
 }
 
 /// Refuses a restore that the other hosts would not repeat identically.
-pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Result<(), Failure> {
+pub(super) fn check(
+    args: &RestoreArgs,
+    source: &Source,
+    options: &RestoreOptions,
+) -> Result<(), Failure> {
     if args.from_manifest.is_some() && args.initial_cluster.is_none() {
-        ensure_lists_all_members(source, &wanted.initial_cluster)?;
+        ensure_lists_all_members(source, &options.initial_cluster)?;
     }
-    let is_one_of_several = matches!(wanted.directories, Directories::One { .. })
-        && wanted.initial_cluster.iter().count() > 1;
+    let is_one_of_several = matches!(options.directories, TargetDirectories::One { .. })
+        && options.initial_cluster.iter().count() > 1;
     match (&source.kind, relative_time(args)) {
-        (Kind::Base(base), Some(age)) if is_one_of_several => {
+        (SourceKind::Base(base), Some(age)) if is_one_of_several => {
             let revision = base.revision();
-            let what = format!(
+            let message = format!(
                 "the relative time {age} selects a different restore point on each host, so the \
                  members would not form one cluster. On this host, it currently selects revision \
                  {revision}"
@@ -42,7 +46,7 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
             if !source.is_temporary() {
                 remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
             }
-            Err(Failure::refused(what).remedy(remedy))
+            Err(Failure::refused(message).remedy(remedy))
         }
         _ => Ok(()),
     }
@@ -52,7 +56,7 @@ pub(super) fn check(args: &RestoreArgs, source: &Source, wanted: &Wanted) -> Res
 /// that existed when the node joined, and only the node itself after an upgrade. A manifest that
 /// shares no peer URL with the backup describes a new cluster, so only its size is compared.
 fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
-    let evidence = VotersAt::of_source(source)?;
+    let evidence = VotersAt::from_source(source)?;
     let voters = evidence.iter().flat_map(|at| at.voters.sets()).max_by_key(|set| set.len());
     let count = listed.iter().count();
     let Some(voters) = voters else { return Ok(()) };
@@ -79,7 +83,7 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
         }
     ));
     if voters.iter().any(|voter| voter.peer_urls.is_empty()) {
-        failure = failure.and(
+        failure = failure.append(
             "the backup does not record the peer URL of every member: add the missing \
                   members to --initial-cluster",
         );
@@ -87,7 +91,7 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
     Err(failure.remedy(format!(
         "run this command on every host with --initial-cluster={}. If you want a different set of \
          members, list those members instead",
-        quoted(&members.join(","))
+        shell_quote(&members.join(","))
     )))
 }
 
@@ -95,21 +99,24 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
 fn relative_time(args: &RestoreArgs) -> Option<&str> {
     let source = args.source.as_deref().filter(|path| !path.exists());
     let suffix = source.and_then(|path| path.to_str()?.rsplit_once('@')).map(|(_, point)| point);
-    let on_day = |text: &str, day: i64| Point::parse(text, Moment(day * 86_400_000)).ok();
+    let on_day = |text: &str, day: i64| PointSpec::parse(text, Moment(day * 86_400_000)).ok();
     let is_relative = |text: &&str| on_day(text, 0) != on_day(text, 2);
     args.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
 }
 
 /// The members as they go into the default token. A member whose name the backup lacks gets its placeholder, so that hosts agree on
 /// the cluster ID whether they were given the placeholder or the real name.
-pub(super) fn for_token(cluster: &InitialCluster, of_backup: &[Member]) -> InitialCluster {
+pub(super) fn members_for_token(
+    cluster: &InitialCluster,
+    backup_members: &[Member],
+) -> InitialCluster {
     let mut parts = Vec::new();
     for (name, urls) in cluster.iter() {
         let is_it = |old: &&Member| {
             (old.name.is_empty() || is_placeholder(&old.name))
                 && urls.iter().any(|url| old.peer_urls.iter().any(|old| old == url.as_str()))
         };
-        let old = of_backup.iter().find(is_it);
+        let old = backup_members.iter().find(is_it);
         let name = old.map_or(name.to_owned(), |old| name_or_placeholder(old.id.0, &old.name));
         parts.extend(urls.iter().map(|url| format!("{name}={url}")));
     }

@@ -1,27 +1,27 @@
 //! Formats a restore's plan and result for display.
 
-use super::highest::seen_of;
-use super::history::History;
+use super::highest::served_revision;
+use super::history::CompactedSource;
 use super::quota::Quota;
-use super::request::Wanted;
+use super::request::RestoreOptions;
 use super::separate_hosts::is_placeholder;
-use crate::archive::shown;
-use crate::output::{self, grouped};
-use crate::source::{CHANGED_BYTES_MAX, Kind, Source};
-use crate::status::{alarm_name, boots_line};
+use crate::archive::format_time;
+use crate::output::{self, group_digits};
+use crate::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind};
+use crate::status::{alarm_name, compatibility_line};
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
 use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
 use rekindle_etcd::{Changed, Facts, Revision};
 use std::collections::BTreeSet;
 
 /// Maximum number of key names listed for each kind of change.
-const KEYS_SHOWN: usize = 10;
+const MAX_KEYS_SHOWN: usize = 10;
 
 /// The inputs for formatting a restore plan.
-pub(crate) struct PlanText<'a> {
+pub(crate) struct PlanFormatter<'a> {
     pub source: &'a Source,
     pub facts: &'a Facts,
-    pub wanted: &'a Wanted,
+    pub options: &'a RestoreOptions,
     pub plan: &'a Plan,
     pub targets: &'a [Target],
     /// For each target, whether its data directory has contents that will be moved aside.
@@ -32,39 +32,39 @@ pub(crate) struct PlanText<'a> {
     /// read.
     pub changed: Result<Option<Changed>, String>,
     /// Describes the objects to download, if the source is an archive.
-    pub reads: Option<String>,
-    pub history: &'a History<'a>,
+    pub downloads: Option<String>,
+    pub history: &'a CompactedSource<'a>,
     pub quota: Quota,
 }
 
-impl PlanText<'_> {
-    pub(crate) fn text(&self) -> String {
+impl PlanFormatter<'_> {
+    pub(crate) fn render(&self) -> String {
         let plan = self.plan;
         let mut rows = vec![
             ("source", self.source_line()),
             ("revision", self.revision_line()),
-            ("etcd", boots_line(self.facts)),
+            ("etcd", compatibility_line(self.facts)),
             ("cluster", format!("{} with token {}", plan.cluster.id, plan.cluster.token)),
             ("members", self.member_lines()),
             ("target", self.target_lines()),
         ];
-        if let Some(reads) = &self.reads {
+        if let Some(reads) = &self.downloads {
             rows.insert(1, ("download", reads.clone()));
         }
-        if let Kind::Base(base) = &self.source.kind {
-            let own = base.left_out().map(|own| own + &self.fates());
-            let left_out: Vec<_> = own.into_iter().chain(base.later_clusters()).collect();
+        if let SourceKind::Base(base) = &self.source.kind {
+            let own = base.describe_later_changes().map(|own| own + &self.key_change_lines());
+            let left_out: Vec<_> = own.into_iter().chain(base.describe_successors()).collect();
             if !left_out.is_empty() {
                 rows.insert(3, ("not restored", left_out.join("\n")));
             }
         }
-        if let Kind::Base(base) = &self.source.kind
-            && let Some(at) = base.users_of
+        if let SourceKind::Base(base) = &self.source.kind
+            && let Some(at) = base.auth_time
         {
             let users = format!(
                 "users, roles and passwords will be restored as of {}, because the change log \
                  does not record them",
-                shown(at)
+                format_time(at)
             );
             rows.insert(3, ("users", users));
         }
@@ -100,17 +100,17 @@ impl PlanText<'_> {
         if !warnings.is_empty() {
             rows.push(("warning", warnings.join("\n")));
         }
-        format!("Restore plan\n{}", output::lines(&rows))
+        format!("Restore plan\n{}", output::key_value_lines(&rows))
     }
 
     /// Describes the keys that were created, deleted or modified after the restore point, one line
     /// for each kind.
-    fn fates(&self) -> String {
+    fn key_change_lines(&self) -> String {
         let changed = match &self.changed {
             Ok(Some(changed)) if changed.is_empty() => return String::new(),
             Ok(Some(changed)) => changed,
             Ok(None) => {
-                let most = output::bytes(CHANGED_BYTES_MAX);
+                let most = output::format_bytes(MAX_CHANGE_SCAN_BYTES);
                 return format!(
                     "\nthe affected keys are not listed, because the change log after this \
                      restore point is larger than {most}"
@@ -124,12 +124,16 @@ impl PlanText<'_> {
             ("were deleted later and will be restored", &changed.deleted),
         ];
         for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
-            text += &format!("\n  {} keys {fate}: {}", grouped(names.len()), some_of(names));
+            text += &format!(
+                "\n  {} keys {fate}: {}",
+                group_digits(names.len()),
+                format_key_sample(names)
+            );
         }
         if changed.written > 0 {
             text += &format!(
                 "\n  {} keys were modified later and will revert to their earlier values",
-                grouped(changed.written)
+                group_digits(changed.written)
             );
         }
         text
@@ -138,7 +142,9 @@ impl PlanText<'_> {
     fn source_line(&self) -> String {
         let digest = match (&self.source.kind, self.checks_digest) {
             (_, true) => ", SHA-256 will be verified during the restore",
-            (Kind::Snapshot(_), false) => ", SHA-256 will not be verified (--skip-hash-check)",
+            (SourceKind::Snapshot(_), false) => {
+                ", SHA-256 will not be verified (--skip-hash-check)"
+            }
             _ => "",
         };
         format!("{}: {}{digest}", self.source.path.display(), self.source.describe())
@@ -152,9 +158,9 @@ impl PlanText<'_> {
                 "{}, will be bumped by {} to {}; all earlier revisions will be marked as \
                  compacted{}",
                 plan.revision,
-                grouped(bump.amount),
+                group_digits(bump.amount),
                 bump.to,
-                match self.wanted.bump {
+                match self.options.parse_bump {
                     BumpRequest::IfKubernetes =>
                         ",\nso that Kubernetes clients reload their caches (disable with \
                          --bump-revision 0)",
@@ -181,7 +187,7 @@ impl PlanText<'_> {
                 line += &format!(", with the WAL in {}", wal.wal_dir.display());
             }
             if *replaced {
-                let at = seen_of(&place.data_dir).map(|at| format!(" (revision {at})"));
+                let at = served_revision(&place.data_dir).map(|at| format!(" (revision {at})"));
                 let (at, before) = (at.unwrap_or_default(), place.before(self.time));
                 line += &format!("\n  the existing data{at} will be moved to {}", before.display());
                 if let Some(wal) = &place.wal {
@@ -196,7 +202,7 @@ impl PlanText<'_> {
     fn warnings(&self) -> Vec<String> {
         let plan = self.plan;
         let mut warnings = Vec::new();
-        warnings.extend(self.other_members());
+        warnings.extend(self.membership_warning());
         if let Some(highest) = plan.not_above {
             warnings.push(format!(
                 "the cluster had already reached revision {highest}: clients that saw this \
@@ -204,7 +210,7 @@ impl PlanText<'_> {
                  --bump-revision to prevent this"
             ));
         }
-        if let Some((data_dir, seen)) = self.newer_there() {
+        if let Some((data_dir, seen)) = self.newer_data_dir() {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
                  If etcd can still start on that directory, you can keep the newer data; check it \
@@ -225,7 +231,7 @@ impl PlanText<'_> {
                 AlarmFate::Cleared(alarm) => format!(
                     "the backup's {} alarm will be cleared if the database fits the quota of {}",
                     alarm_name(alarm.kind),
-                    output::bytes(self.quota.bytes())
+                    output::format_bytes(self.quota.bytes())
                 ),
                 AlarmFate::Kept(alarm) => format!(
                     "the {} alarm will stay active and block the cluster; after you fix its \
@@ -247,19 +253,19 @@ impl PlanText<'_> {
                     .into(),
             );
         }
-        if let Kind::Database = &self.source.kind {
+        if let SourceKind::Database = &self.source.kind {
             warnings.push(
                 "this db file has no checksum, so its integrity cannot be verified. It is not a \
                  valid backup if it is truncated, or if it was copied while etcd was running"
                     .into(),
             );
         }
-        warnings.extend(self.lost_with_the_log());
+        warnings.extend(self.wal_loss_warnings());
         warnings
     }
 
     /// A warning if the new cluster has other members than the source's.
-    fn other_members(&self) -> Option<String> {
+    fn membership_warning(&self) -> Option<String> {
         let new = &self.plan.cluster.members;
         // A backup can lack the name of a promoted learner.
         let name = |member: &rekindle_etcd::Member| {
@@ -285,23 +291,22 @@ impl PlanText<'_> {
 
     /// The path and revision of a replaced data directory that is newer than the backup. `None` if
     /// the user deliberately selected an earlier restore point.
-    fn newer_there(&self) -> Option<(String, Revision)> {
+    fn newer_data_dir(&self) -> Option<(String, Revision)> {
         let replaced = self.targets.iter().zip(self.replaced).filter(|(_, replaced)| **replaced);
         let seen = replaced.filter_map(|(target, _)| {
             let data_dir = &target.place.data_dir;
-            Some((data_dir.display().to_string(), seen_of(data_dir)?))
+            Some((data_dir.display().to_string(), served_revision(data_dir)?))
         });
         let newest = seen.max_by_key(|(_, seen)| *seen)?;
         // Evaluated last, because it reads from the archive.
-        let is_earlier =
-            || matches!(&self.source.kind, Kind::Base(base) if base.left_out().is_some());
+        let is_earlier = || matches!(&self.source.kind, SourceKind::Base(base) if base.describe_later_changes().is_some());
         Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
     }
 
     /// Warnings about writes that are in the source member's WAL but not in its database.
-    fn lost_with_the_log(&self) -> Vec<String> {
+    fn wal_loss_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Kind::DataDir(log) = &self.source.kind {
+        if let SourceKind::DataDir(log) = &self.source.kind {
             let applied = self.facts.consistent_index.unwrap_or_default();
             let beyond = log.state.beyond(applied);
             if log.segments == 0 || log.damage.is_some() {
@@ -317,7 +322,7 @@ impl PlanText<'_> {
                     "{} entries are in the member's WAL but not in its database. They will be \
                      lost, and may include acknowledged writes. To keep them, start etcd on that \
                      directory once if possible, then stop it",
-                    grouped(beyond)
+                    group_digits(beyond)
                 ));
             }
         }
@@ -325,13 +330,13 @@ impl PlanText<'_> {
     }
 }
 
-/// Formats the first [`KEYS_SHOWN`] keys and the number of remaining ones.
-pub(crate) fn some_of(keys: &[Vec<u8>]) -> String {
-    let shown = keys.iter().take(KEYS_SHOWN);
+/// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
+pub(crate) fn format_key_sample(keys: &[Vec<u8>]) -> String {
+    let shown = keys.iter().take(MAX_KEYS_SHOWN);
     let shown = shown.map(|key| String::from_utf8_lossy(key).escape_debug().to_string());
-    let more = match keys.len().saturating_sub(KEYS_SHOWN) {
+    let more = match keys.len().saturating_sub(MAX_KEYS_SHOWN) {
         0 => String::new(),
-        more => format!(" and {} more", grouped(more)),
+        more => format!(" and {} more", group_digits(more)),
     };
     shown.collect::<Vec<_>>().join(", ") + &more
 }
@@ -352,14 +357,14 @@ pub(crate) fn result_text(
 ) -> String {
     let mut lines = vec![format!(
         "restored {} key versions up to revision {}; database size is {} per member",
-        grouped(restored.records),
+        group_digits(restored.records),
         plan.final_revision(),
-        output::bytes(restored.size)
+        output::format_bytes(restored.size)
     )];
     for (target, aside) in targets.iter().zip(&restored.set_aside) {
         lines.push(format!("{}: {}", target.member.name, target.place.data_dir.display()));
         if let Some(aside) = aside {
-            let back = back_command(&target.place);
+            let back = rollback_command(&target.place);
             lines.push(format!(
                 "  old data moved to {}; to roll back, run: {back}",
                 aside.display()
@@ -370,7 +375,7 @@ pub(crate) fn result_text(
         lines.push(format!(
             "{} lease(s) have no recorded TTL. Unless they are renewed, they will expire \
              {UNKNOWN_LEASE_S} s after etcd starts, and their keys will be deleted",
-            grouped(restored.unknown_leases)
+            group_digits(restored.unknown_leases)
         ));
     }
     if !restored.mended.is_empty() {
@@ -391,8 +396,8 @@ pub(crate) fn result_text(
         let hosts = if others == 1 { "host".to_owned() } else { format!("{others} hosts") };
         let point = match &source.kind {
             // A relative time or `latest` could select a different restore point on each host.
-            Kind::Base(base) => {
-                format!("{} (use this exact restore point)", base.named())
+            SourceKind::Base(base) => {
+                format!("{} (use this exact restore point)", base.exact_argument())
             }
             _ => "the same source".to_owned(),
         };
@@ -408,7 +413,7 @@ pub(crate) fn result_text(
 }
 
 /// The command that rolls back a restore of `place`.
-fn back_command(place: &Place) -> String {
+fn rollback_command(place: &Place) -> String {
     let mut command =
         format!("rekindle restore --rollback --data-dir {}", place.data_dir.display());
     if let Some(wal) = &place.wal {
@@ -423,7 +428,7 @@ pub(crate) fn resume_plan(place: &Place) -> String {
 }
 
 /// Formats the plan of `--rollback`.
-pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
+pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
     let data_dir = place.data_dir.display();
     match undo {
         Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
@@ -439,7 +444,7 @@ pub(crate) fn roll_back_plan(place: &Place, undo: &Undo, now: &str) -> String {
 }
 
 /// Formats the result of `--resume` or `--rollback`.
-pub(crate) fn ended_text(place: &Place, ended: &Ended) -> String {
+pub(crate) fn completion_text(place: &Place, ended: &Ended) -> String {
     let data_dir = place.data_dir.display();
     match ended {
         Ended::Completed => format!("finished the restore of {data_dir}\n"),

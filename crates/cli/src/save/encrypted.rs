@@ -5,16 +5,16 @@ use crate::args::SaveArgs;
 use crate::configured;
 use crate::failure::{Code, Failure};
 use crate::snapshots::Encryption;
-use crate::terminal::Calls;
+use crate::terminal::CallRunner;
 use bytes::Bytes;
-use rekindle_archive::{Place, Recipient};
+use rekindle_archive::{Location, Recipient};
 use rekindle_etcd::Crc32c;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 /// Bytes that are read from the spool at once.
-const PIECE: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The public keys to encrypt to: those of the flags, or else those that the configuration has for the target. An empty
 /// list means no encryption.
@@ -36,7 +36,7 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
     }
     let encrypts = cluster.snapshots.iter().any(|job| !job.recipients.is_empty())
         || cluster.archives.iter().any(|archive| !archive.identities.is_empty());
-    let is_remote = matches!(Place::parse(target), Ok(Place::Bucket { .. }));
+    let is_remote = matches!(Location::parse(target), Ok(Location::Bucket { .. }));
     if encrypts && is_remote && cluster.archive(target).is_none() {
         eprintln!(
             "warning: the snapshot file {target} will be unencrypted, although other \
@@ -47,35 +47,35 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
 }
 
 /// A checked snapshot in the spool.
-pub(super) struct Spooled<'a> {
+pub(super) struct SpooledSnapshot<'a> {
     pub path: &'a Path,
     /// CRC-32C of the bytes that the member sent.
     pub crc: u32,
 }
 
-impl Spooled<'_> {
+impl SpooledSnapshot<'_> {
     /// Encrypts the snapshot into `write`, and returns the number of bytes written.
     pub(super) fn encrypt(
         &self,
         encryption: Encryption<'_>,
-        calls: &Calls,
+        calls: &CallRunner,
         write: impl FnMut(Bytes) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         let failed = |error| Failure::io("reading", self.path, &error);
         let file = File::open(self.path).map_err(failed)?;
         let mut crc = Crc32c::new();
         let mut next = || {
-            calls.go_on()?;
+            calls.check_interrupted()?;
             let mut piece = Vec::new();
-            (&file).take(PIECE).read_to_end(&mut piece).map_err(failed)?;
+            (&file).take(CHUNK_BYTES).read_to_end(&mut piece).map_err(failed)?;
             crc.update(&piece);
             Ok((!piece.is_empty()).then(|| Bytes::from(piece)))
         };
-        let size = encryption.copy(std::iter::from_fn(|| next().transpose()), write)?;
+        let size = encryption.encrypt(std::iter::from_fn(|| next().transpose()), write)?;
         if crc.value() != self.crc {
-            let what =
+            let message =
                 format!("checksum mismatch: {} changed after it was written", self.path.display());
-            return Err(Failure::new(Code::BadData, what).remedy(
+            return Err(Failure::new(Code::BadData, message).remedy(
                 "check the disk of the staging directory, or choose another directory with --spool",
             ));
         }

@@ -8,23 +8,24 @@ mod object;
 mod previous;
 mod publish;
 
-use crate::archive::{Pin, now};
+use crate::archive::{KeyPin, now};
 use crate::args::SaveArgs;
 use crate::connect::{connect, explain};
 use crate::failure::{Code, Failure};
-use crate::output::{self, Output, grouped};
+use crate::output::{self, Output, group_digits};
 use crate::snapshots::Storage;
 use crate::spool::Spool;
-use crate::status::SOUND;
-use crate::terminal::{self, Calls};
+use crate::status::INTACT_MESSAGE;
+use crate::terminal::{self, CallRunner};
 use crate::time;
-use previous::Previous;
-use publish::Unpublished;
+use previous::PreviousSnapshot;
+use publish::UnpublishedSnapshot;
 use rekindle_agent::snapshot::{
-    self, NoMember, ReceiveFault, Received, Sinks, ask_all, complaints, next_batch, receive,
+    self, NoMemberError, ReceiveError, ReceivedSnapshot, Sinks, next_batch, query_statuses,
+    receive, status_errors,
 };
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{EncryptedHeader, Origin, Recipient};
+use rekindle_archive::{EncryptedHeader, Recipient, SnapshotOrigin};
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
 use rekindle_datadir::{Disk, FileSource, NewSnapshot, RealDisk};
 use rekindle_etcd::digest::Sha256Digest;
@@ -36,26 +37,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
-    let pattern = args.store.place(args.target.as_deref())?;
+    let pattern = args.store.location(args.target.as_deref())?;
     let recipients = encrypted::recipients(args, &pattern)?;
-    let target = Target::new(args, pattern.clone(), &recipients)?;
+    let target = SaveTarget::new(args, pattern.clone(), &recipients)?;
     let connection = connect(&args.connect)?;
     let previous = target.previous(&pattern, args)?;
-    let calls = Calls::new(terminal::stop_flag()?)?;
-    let client = calls.wait(crate::discovery::one_cluster(connection.client))?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
+    let client = calls.wait(crate::discovery::single_cluster_client(connection.client))?;
     let client = match connection.all_members {
-        true => calls.wait(all_members(client))?,
+        true => calls.wait(discover_members(client))?,
         false => client,
     };
-    let patience = args.connect.command_timeout.unwrap_or(Duration::from_secs(5));
-    let mut chosen = calls.wait(pick(&client, args.without_quorum, patience))?;
+    let timeout = args.connect.command_timeout.unwrap_or(Duration::from_secs(5));
+    let mut chosen = calls.wait(select_members(&client, args.without_quorum, timeout))?;
     loop {
         let member = chosen.members.remove(0);
-        let attempt = Attempt {
-            target: &target,
+        let attempt = SaveAttempt {
+            resolve_target_file: &target,
             recipients: &recipients,
             previous: previous.as_ref(),
-            floor: chosen.floor,
+            min_revision: chosen.min_revision,
             calls: &calls,
         };
         match attempt.save(member) {
@@ -64,11 +65,11 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
                 if matches!(failure.code, Code::Transient | Code::BadData)
                     && !chosen.members.is_empty() =>
             {
-                eprintln!("warning: {}", failure.what);
+                eprintln!("warning: {}", failure.message);
             }
             Err(failure) => return Err(failure),
             Ok(done) => {
-                let Done { output, alarm } = done?;
+                let SaveOutcome { output, deferred_failure: alarm } = done?;
                 output.print(args.output.format())?;
                 return alarm.map_or(Ok(()), Err);
             }
@@ -77,27 +78,27 @@ pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
 }
 
 /// The result of a save, and a problem to report even though the save succeeded.
-struct Done {
+struct SaveOutcome {
     output: Output,
-    alarm: Option<Failure>,
+    deferred_failure: Option<Failure>,
 }
 
 /// The destination of a snapshot.
-enum Target {
+enum SaveTarget {
     File {
-        file: PathBuf,
+        staging_file: PathBuf,
         /// The directory in which known mount points are recorded.
         known: PathBuf,
         /// Holds the plaintext if the file is encrypted.
         spool: Option<Spool>,
     },
     /// A base backup in an archive.
-    Archive(Box<base::Place>),
+    Archive(Box<base::ArchiveTarget>),
     /// A single object in object storage.
-    Object(Box<object::Object>),
+    Object(Box<object::ObjectTarget>),
 }
 
-impl Target {
+impl SaveTarget {
     fn new(
         args: &SaveArgs,
         mut pattern: String,
@@ -108,29 +109,31 @@ impl Target {
             pattern.push('/');
         }
         let is_url = pattern.contains("://");
-        let text = if is_url { filled(&pattern)? } else { pattern.clone() };
-        if let Some(archive) = crate::archive::find(&text, &args.store)? {
+        let text = if is_url { expand_date_patterns(&pattern)? } else { pattern.clone() };
+        if let Some(archive) = crate::archive::try_open_archive(&text, &args.store)? {
             if !recipients.is_empty() {
-                let what = format!(
+                let message = format!(
                     "cannot set recipients for {text}: it is an archive, and an archive's \
                      encryption is set when it is created"
                 );
-                return Err(Failure::usage(what).remedy("remove --recipient and --recipients-file"));
+                return Err(
+                    Failure::usage(message).remedy("remove --recipient and --recipients-file")
+                );
             }
-            crate::archive::keep_to_ourselves();
-            return Ok(Self::Archive(Box::new(base::Place::new(archive, args)?)));
+            crate::archive::set_private_umask();
+            return Ok(Self::Archive(Box::new(base::ArchiveTarget::new(archive, args)?)));
         }
         if let Some((place, point)) = text.rsplit_once('@')
             && !point.contains('/')
-            && crate::archive::find(place, &args.store)?.is_some()
+            && crate::archive::try_open_archive(place, &args.store)?.is_some()
         {
-            let what =
+            let message =
                 format!("cannot save to {text}: it names a restore point of archive {place}");
-            return Err(Failure::usage(what)
+            return Err(Failure::usage(message)
                 .remedy(format!("specify the archive without a restore point: {place}")));
         }
         let spool = Spool::new(args.spool.directory(), "any")?;
-        Pin::refuse_lost(spool.directory(), &text)?;
+        KeyPin::ensure_not_pinned(spool.directory(), &text)?;
         if args.keys.fingerprint.is_some() || args.keys.signing_key.is_some() {
             return Err(Failure::usage(format!(
                 "{text} is not an archive, so it has no key fingerprint or signing key"
@@ -140,39 +143,44 @@ impl Target {
         let spool =
             (!recipients.is_empty()).then(|| object::spool_for(&pattern, args)).transpose()?;
         match text.strip_prefix("file://") {
-            Some(path) => Self::of_file(path, spool, args),
+            Some(path) => Self::for_file(path, spool, args),
             None if is_url => {
-                crate::archive::keep_to_ourselves();
-                Ok(Self::Object(Box::new(object::Object::new(&text, &pattern, args)?)))
+                crate::archive::set_private_umask();
+                Ok(Self::Object(Box::new(object::ObjectTarget::new(&text, &pattern, args)?)))
             }
-            None => Self::of_file(&text, spool, args),
+            None => Self::for_file(&text, spool, args),
         }
     }
 
-    fn of_file(text: &str, spool: Option<Spool>, args: &SaveArgs) -> Result<Self, Failure> {
-        let file = target(text)?;
+    fn for_file(text: &str, spool: Option<Spool>, args: &SaveArgs) -> Result<Self, Failure> {
+        let file = resolve_target_file(text)?;
         let known = Spool::new(args.spool.directory(), "any")?.directory().to_owned();
         mounts::check(&known, &file)?;
-        Ok(Self::File { file, known, spool })
+        Ok(Self::File { staging_file: file, known, spool })
     }
 
     /// The snapshot with which the new one is compared: the one it replaces, or else the newest of the pattern.
-    fn previous(&self, pattern: &str, args: &SaveArgs) -> Result<Option<Previous>, Failure> {
+    fn previous(
+        &self,
+        pattern: &str,
+        args: &SaveArgs,
+    ) -> Result<Option<PreviousSnapshot>, Failure> {
         let (storage, name) = match self {
-            Self::File { file, .. } => (Storage::Files, file.display().to_string()),
+            Self::File { staging_file: file, .. } => (Storage::Files, file.display().to_string()),
             Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
             Self::Archive(_) => return Ok(None),
         };
         if args.allow_history_loss {
             return Ok(None);
         }
-        Ok(Previous::at(storage, &name)?.or_else(|| Previous::in_series(pattern, &args.store)))
+        Ok(PreviousSnapshot::replaced_by(storage, &name)?
+            .or_else(|| PreviousSnapshot::newest_in_series(pattern, &args.store)))
     }
 
     /// The file that receives the stream.
-    fn file(&self) -> &Path {
+    fn staging_file(&self) -> &Path {
         match self {
-            Self::File { file, spool: None, .. } => file,
+            Self::File { staging_file: file, spool: None, .. } => file,
             _ => self.spool().map_or(Path::new(""), |spool| &spool.file),
         }
     }
@@ -188,7 +196,7 @@ impl Target {
 }
 
 /// Expands the date fields in a name.
-fn filled(text: &str) -> Result<String, Failure> {
+fn expand_date_patterns(text: &str) -> Result<String, Failure> {
     time::fill_pattern(text, jiff::Timestamp::now()).map_err(|fault| {
         Failure::usage(format!("invalid date pattern in \"{text}\": {fault}")).remedy(
             "use % only to start a date field such as %Y, and write %% for a literal percent sign",
@@ -197,18 +205,18 @@ fn filled(text: &str) -> Result<String, Failure> {
 }
 
 /// The file that marks a directory as an archive.
-const ARCHIVE: &str = "archive.json";
+const ARCHIVE_MARKER: &str = "archive.json";
 
 /// Expands the date fields in a file name. Refuses a directory, and an existing file that must not
 /// be overwritten.
-fn target(text: &str) -> Result<PathBuf, Failure> {
+fn resolve_target_file(text: &str) -> Result<PathBuf, Failure> {
     if text.is_empty() || text == "-" {
         return Err(Failure::usage(format!("invalid snapshot file name \"{text}\"")).remedy(
             "specify a file name; a snapshot cannot be written to standard output, because it is \
              verified before it is published",
         ));
     }
-    let filled = filled(text)?;
+    let filled = expand_date_patterns(text)?;
     let path = PathBuf::from(&filled);
     if filled.ends_with('/') || path.is_dir() || path.file_name().is_none() {
         return Err(Failure::usage(format!("{filled} is a directory, but not an archive")).remedy(
@@ -217,15 +225,15 @@ fn target(text: &str) -> Result<PathBuf, Failure> {
         ));
     }
     let folder = path.parent().unwrap_or(Path::new("."));
-    if folder.join(ARCHIVE).exists() {
-        let what = format!("cannot save a snapshot file inside archive {}", folder.display());
-        return Err(Failure::usage(what)
+    if folder.join(ARCHIVE_MARKER).exists() {
+        let message = format!("cannot save a snapshot file inside archive {}", folder.display());
+        return Err(Failure::usage(message)
             .remedy("specify the archive itself, or a file outside the archive"));
     }
-    replaceable(&path)?;
+    ensure_replaceable(&path)?;
     if path.exists() && !is_snapshot_or_empty(&path)? {
-        let what = format!("refusing to overwrite {filled}: the file is not an etcd snapshot");
-        return Err(Failure::refused(what)
+        let message = format!("refusing to overwrite {filled}: the file is not an etcd snapshot");
+        return Err(Failure::refused(message)
             .remedy("choose another file name, or remove the existing file first"));
     }
     Ok(path)
@@ -248,7 +256,7 @@ fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
 }
 
 /// Refuses anything but a regular file, and a locked file, such as the database of a running etcd.
-pub(crate) fn replaceable(path: &Path) -> Result<(), Failure> {
+pub(crate) fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found.file_type(),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -256,7 +264,7 @@ pub(crate) fn replaceable(path: &Path) -> Result<(), Failure> {
         }
         Err(error) => return Err(Failure::io("inspecting", path, &error)),
     };
-    let refused = |what: &str| Failure::refused(format!("{} is {what}", path.display()));
+    let refused = |message: &str| Failure::refused(format!("{} is {message}", path.display()));
     if found.is_symlink() {
         return Err(refused("a symbolic link, which the snapshot would replace")
             .remedy("specify the link's target instead"));
@@ -282,7 +290,7 @@ pub(crate) fn missing_directories(target: &Path) -> Vec<&Path> {
 }
 
 /// A client for all members. Falls back to the given endpoints if the members cannot be listed.
-async fn all_members(client: Client) -> Result<Client, Failure> {
+async fn discover_members(client: Client) -> Result<Client, Failure> {
     Ok(match client.of_all_members().await {
         Ok(all) => all,
         Err(error) => {
@@ -296,18 +304,18 @@ async fn all_members(client: Client) -> Result<Client, Failure> {
 }
 
 /// The members that a snapshot can be taken from, best first.
-struct Chosen {
+struct SnapshotCandidates {
     members: Vec<(Member, MemberStatus)>,
     /// The snapshot must not be older than this revision.
-    floor: i64,
+    min_revision: i64,
 }
 
-async fn pick(
+async fn select_members(
     client: &Client,
     without_quorum: bool,
-    patience: Duration,
-) -> Result<Chosen, Failure> {
-    let floor = match client.linearizable_revision().await {
+    timeout: Duration,
+) -> Result<SnapshotCandidates, Failure> {
+    let min_revision = match client.linearizable_revision().await {
         Ok(revision) => revision,
         Err(error) if without_quorum => {
             eprintln!(
@@ -318,37 +326,37 @@ async fn pick(
         }
         Err(error) => return Err(explain(error)),
     };
-    let candidates = ask_all(client).await;
-    for complaint in complaints(&candidates) {
+    let candidates = query_statuses(client).await;
+    for complaint in status_errors(&candidates) {
         eprintln!("warning: {complaint}");
     }
-    let picked = snapshot::pick(client, candidates, floor, patience).await;
+    let picked = snapshot::pick(client, candidates, min_revision, timeout).await;
     let members = picked.map_err(|error| match error {
-        NoMember::Behind { .. } => Failure::new(Code::Transient, error.to_string())
+        NoMemberError::Lagging { .. } => Failure::new(Code::Transient, error.to_string())
             .remedy("list more members in --endpoints, or add --cluster to use all members"),
-        NoMember::Strangers(_) => Failure::usage(error.to_string()),
-        NoMember::Nobody { .. } => Failure::new(Code::Failed, error.to_string()),
+        NoMemberError::MixedClusters(_) => Failure::usage(error.to_string()),
+        NoMemberError::NoneEligible { .. } => Failure::new(Code::Failed, error.to_string()),
     })?;
-    Ok(Chosen { members, floor })
+    Ok(SnapshotCandidates { members, min_revision })
 }
 
 /// One attempt to save, from one member.
-struct Attempt<'a> {
-    target: &'a Target,
+struct SaveAttempt<'a> {
+    resolve_target_file: &'a SaveTarget,
     /// Public keys to encrypt a file or object to; empty for no encryption.
     recipients: &'a [Recipient],
-    previous: Option<&'a Previous>,
-    floor: i64,
-    calls: &'a Calls,
+    previous: Option<&'a PreviousSnapshot>,
+    min_revision: i64,
+    calls: &'a CallRunner,
 }
 
-impl Attempt<'_> {
+impl SaveAttempt<'_> {
     /// The outer error is a problem with the member, so another member may succeed. The inner error
     /// is any other problem.
     fn save(
         &self,
         (member, member_status): (Member, MemberStatus),
-    ) -> Result<Result<Done, Failure>, Failure> {
+    ) -> Result<Result<SaveOutcome, Failure>, Failure> {
         let role = match member_status.leader == member_status.header.member_id {
             true => "leader",
             false => "follower",
@@ -356,18 +364,18 @@ impl Attempt<'_> {
         let version = &member_status.version;
         eprintln!("saving from {} ({role}, etcd {version})", member.endpoint());
         warn_of_version(version);
-        if let Some(spool) = self.target.spool()
+        if let Some(spool) = self.resolve_target_file.spool()
             && let Err(failure) = spool.check_space(member_status.db_size)
         {
             return Ok(Err(failure));
         }
         let started = Instant::now();
-        let mut snapshot = match self.begin() {
+        let mut snapshot = match self.create_file() {
             Ok(snapshot) => snapshot,
             Err(failure) => return Ok(Err(failure)),
         };
-        let mut upload = match self.target {
-            Target::Object(object) if self.recipients.is_empty() => Some(object.upload()),
+        let mut upload = match self.resolve_target_file {
+            SaveTarget::Object(object) if self.recipients.is_empty() => Some(object.start_upload()),
             _ => None,
         };
         let received = AtomicU64::new(0);
@@ -377,47 +385,60 @@ impl Attempt<'_> {
             let next = move || self.calls.wait(next_batch(&mut stream));
             match receive(next, now, sinks, &received) {
                 // Another member would not help with a storage failure.
-                Err(ReceiveFault::Store(fault)) => Ok(Err(fault.into())),
+                Err(ReceiveError::Store(fault)) => Ok(Err(fault.into())),
                 received => Ok::<_, Failure>(Ok(received?)),
             }
         };
         let position = || received.load(Ordering::Relaxed);
-        let Received { digest, crc, state } =
+        let ReceivedSnapshot { digest, crc, state_time: state } =
             match terminal::watching("saving", None, position, work)? {
                 Ok(received) => received,
                 Err(failure) => return Ok(Err(failure)),
             };
         let streamed = started.elapsed();
         snapshot.flush()?;
-        let said = Said { status: &member_status, crc, state };
-        let (checked, base) = match self.target {
-            Target::Archive(place) => match self.archive(place, snapshot.part(), &said)? {
-                Ok((checked, base)) => (checked, Some(base)),
-                Err(failure) => return Ok(Err(failure)),
-            },
+        let stream_info = StreamInfo { status: &member_status, crc, taken_at: state };
+        let (checked, base) = match self.resolve_target_file {
+            SaveTarget::Archive(place) => {
+                match self.add_to_archive(place, snapshot.part(), &stream_info)? {
+                    Ok((checked, base)) => (checked, Some(base)),
+                    Err(failure) => return Ok(Err(failure)),
+                }
+            }
             _ => (self.check(&mut snapshot)?, None),
         };
         if base.is_none() {
-            self.calls.go_on()?;
+            self.calls.check_interrupted()?;
         }
         let endpoint = member.endpoint().to_string();
         let version = member_status.version;
         let size = received.into_inner();
-        let saved = Saved { digest, checked, size, streamed, endpoint, role, version };
+        let saved = SavedSnapshot {
+            digest,
+            checked,
+            size,
+            stream_duration: streamed,
+            endpoint,
+            role,
+            version,
+        };
         Ok(match base {
-            Some(base) => Ok(Done { output: base.output(&saved), alarm: base.alarm() }),
-            None => self.publish(Unpublished { snapshot, upload, crc }, saved),
+            Some(base) => Ok(SaveOutcome {
+                output: base.output(&saved),
+                deferred_failure: base.contradiction(),
+            }),
+            None => self.publish(UnpublishedSnapshot { snapshot, upload, crc }, saved),
         })
     }
 
     /// Creates the file and its parent directories.
-    fn begin(&self) -> Result<NewSnapshot<'static>, Failure> {
-        let missing = missing_directories(self.target.file());
-        let begin = match self.target.spool() {
+    fn create_file(&self) -> Result<NewSnapshot<'static>, Failure> {
+        let missing = missing_directories(self.resolve_target_file.staging_file());
+        let begin = match self.resolve_target_file.spool() {
             None => NewSnapshot::create,
             Some(_) => NewSnapshot::passing,
         };
-        let snapshot = begin(&RealDisk, self.target.file())?;
+        let snapshot = begin(&RealDisk, self.resolve_target_file.staging_file())?;
         for directory in missing {
             eprintln!("created directory {}", directory.display());
         }
@@ -425,30 +446,30 @@ impl Attempt<'_> {
     }
 
     /// Stores the file as a base backup. The nested errors are as in [`Self::save`].
-    fn archive<'p>(
+    fn add_to_archive<'p>(
         &self,
-        place: &'p base::Place,
+        place: &'p base::ArchiveTarget,
         part: &Path,
-        said: &Said<'_>,
-    ) -> Result<Result<(Checked, base::Base<'p>), Failure>, Failure> {
-        let header = &said.status.header;
-        let origin = Origin {
+        stream_info: &StreamInfo<'_>,
+    ) -> Result<Result<(CheckedSnapshot, base::SavedBase<'p>), Failure>, Failure> {
+        let header = &stream_info.status.header;
+        let origin = SnapshotOrigin {
             cluster: ClusterId(header.cluster_id),
             member: MemberId(header.member_id),
-            etcd: said.status.version.clone(),
-            state: said.state,
-            current: self.floor > 0,
+            etcd_version: stream_info.status.version.clone(),
+            state_at: stream_info.taken_at,
+            is_linearizable: self.min_revision > 0,
         };
-        let judge = |checked: &Checked| self.judge(checked);
-        place.add(part, &origin, said.crc, &judge, self.calls.stop())
+        let judge = |checked: &CheckedSnapshot| self.validate(checked);
+        place.add_base(part, &origin, stream_info.crc, &judge, self.calls.stop())
     }
 
     /// Verifies the entire file while it is synced to disk.
-    fn check(&self, snapshot: &mut NewSnapshot<'_>) -> Result<Checked, Failure> {
+    fn check(&self, snapshot: &mut NewSnapshot<'_>) -> Result<CheckedSnapshot, Failure> {
         let part = snapshot.part().to_owned();
         let (checked, synced) = std::thread::scope(|threads| {
-            let checked = threads.spawn(|| read_back(&part));
-            let synced = match self.target.spool() {
+            let checked = threads.spawn(|| check_snapshot_file(&part));
+            let synced = match self.resolve_target_file.spool() {
                 None => snapshot.sync(),
                 // A staging file needs no sync, because it is removed once the backup is stored.
                 Some(_) => Ok(()),
@@ -462,69 +483,69 @@ impl Attempt<'_> {
             (checked.join().unwrap_or_else(panicked), synced)
         });
         synced?;
-        let checked = checked.map_err(of_member)?;
-        self.judge(&checked)?;
+        let checked = checked.map_err(member_failure)?;
+        self.validate(&checked)?;
         Ok(checked)
     }
 
     /// Checks that the snapshot is recent enough and not corrupt.
-    fn judge(&self, Checked { status, facts }: &Checked) -> Result<(), Failure> {
+    fn validate(&self, CheckedSnapshot { status, facts }: &CheckedSnapshot) -> Result<(), Failure> {
         let revision = facts.revision();
-        if revision.get() < self.floor {
-            let what = format!(
+        if revision.get() < self.min_revision {
+            let message = format!(
                 "the snapshot is out of date: it has revision {revision}, but the cluster had \
                  already reached revision {}",
-                self.floor
+                self.min_revision
             );
-            return Err(Failure::new(Code::Transient, what));
+            return Err(Failure::new(Code::Transient, message));
         }
         if status.report.content_damage > 0 || status.record_damage_total > 0 {
             let findings = status.report.findings.iter().map(ToString::to_string);
             let records = status.record_damage.iter().map(ToString::to_string);
             let first = findings.chain(records).next().unwrap_or_default();
-            return Err(damaged(&first));
+            return Err(corrupt_member_error(&first));
         }
         Ok(())
     }
 }
 
 /// The facts about a snapshot that come from the member and the stream.
-struct Said<'a> {
+struct StreamInfo<'a> {
     status: &'a MemberStatus,
     /// CRC-32C of the received bytes.
     crc: u32,
-    state: Moment,
+    taken_at: Moment,
 }
 
 /// The results of verifying a snapshot.
-struct Checked {
+struct CheckedSnapshot {
     status: Status,
     facts: Facts,
 }
 
 /// Attributes corruption in a snapshot to the member's database.
-fn of_member(failure: Failure) -> Failure {
+fn member_failure(failure: Failure) -> Failure {
     match failure.code {
-        Code::BadData => damaged(&failure.what),
+        Code::BadData => corrupt_member_error(&failure.message),
         _ => failure,
     }
 }
 
-fn damaged(first: &str) -> Failure {
-    let what = format!("the member's database is corrupt, and so is its snapshot: {first}");
-    Failure::new(Code::BadData, what).remedy(
+fn corrupt_member_error(first: &str) -> Failure {
+    let message = format!("the member's database is corrupt, and so is its snapshot: {first}");
+    Failure::new(Code::BadData, message).remedy(
         "save from another member (--endpoints), and replace the corrupt member; the snapshot was \
          discarded",
     )
 }
 
-fn read_back(part: &Path) -> Result<Checked, Failure> {
+fn check_snapshot_file(part: &Path) -> Result<CheckedSnapshot, Failure> {
     let source = FileSource::open(part)
         .map_err(|error| Failure::io("opening", part, &error))?
         .reading_ahead();
     let backend = Backend::open(source)?;
     // Computing the key count this way needs constant memory.
-    Ok(Checked { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
+    Ok(CheckedSnapshot { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
 }
 
 fn warn_of_version(version: &str) {
@@ -534,18 +555,18 @@ fn warn_of_version(version: &str) {
 }
 
 /// A snapshot that was received and verified.
-struct Saved {
+struct SavedSnapshot {
     digest: Sha256Digest,
-    checked: Checked,
+    checked: CheckedSnapshot,
     /// File size in bytes.
     size: u64,
-    streamed: Duration,
+    stream_duration: Duration,
     endpoint: String,
     role: &'static str,
     version: String,
 }
 
-impl Saved {
+impl SavedSnapshot {
     fn output(&self, target: String) -> Output {
         let status = &self.checked.status;
         let simple = format!("Snapshot saved at {target}\nServer version {}", self.version);
@@ -562,8 +583,8 @@ impl Saved {
         out.add("endpoint", "Endpoint", self.endpoint.clone());
         out.add("role", "Role", self.role);
         out.add("etcdVersion", "Etcd version", self.version.clone());
-        let rate = self.size as f64 / self.streamed.as_secs_f64().max(1e-9);
-        out.text = output::lines(&[
+        let rate = self.size as f64 / self.stream_duration.as_secs_f64().max(1e-9);
+        out.text = output::key_value_lines(&[
             ("saved", target),
             ("revision", self.checked.facts.revision().to_string()),
             ("keys", self.keys_line()),
@@ -571,9 +592,9 @@ impl Saved {
                 "size",
                 format!(
                     "{} ({} in use), received at {}/s",
-                    output::bytes(self.size),
-                    output::bytes(status.report.usage.in_use_bytes()),
-                    output::bytes(rate as u64)
+                    output::format_bytes(self.size),
+                    output::format_bytes(status.report.usage.in_use_bytes()),
+                    output::format_bytes(rate as u64)
                 ),
             ),
             ("SHA-256", format!("{} (verified)", self.digest)),
@@ -585,20 +606,20 @@ impl Saved {
     }
 
     fn keys_line(&self) -> String {
-        let records = grouped(self.checked.status.records);
+        let records = group_digits(self.checked.status.records);
         match self.checked.status.live_keys {
-            Some(keys) => format!("{} ({records} key versions)", grouped(keys)),
+            Some(keys) => format!("{} ({records} key versions)", group_digits(keys)),
             None => format!("{records} key versions (a compaction is in progress)"),
         }
     }
 
     fn checker_line(&self) -> String {
         match self.checked.status.report.findings_total {
-            0 => SOUND.to_owned(),
+            0 => INTACT_MESSAGE.to_owned(),
             count => format!(
                 "all keys and values are intact, but the database's internal metadata has {} \
                  error(s); the first is: {}",
-                grouped(count),
+                group_digits(count),
                 self.checked
                     .status
                     .report
@@ -611,16 +632,16 @@ impl Saved {
     }
 }
 
-impl From<ReceiveFault<Self>> for Failure {
-    fn from(fault: ReceiveFault<Self>) -> Self {
+impl From<ReceiveError<Self>> for Failure {
+    fn from(fault: ReceiveError<Self>) -> Self {
         match fault {
-            ReceiveFault::Stream(failure) => failure,
-            ReceiveFault::File(error) => error.into(),
-            ReceiveFault::Store(fault) => fault.into(),
-            fault @ (ReceiveFault::Damaged(_) | ReceiveFault::Stuck(_)) => {
+            ReceiveError::Stream(failure) => failure,
+            ReceiveError::File(error) => error.into(),
+            ReceiveError::Store(fault) => fault.into(),
+            fault @ (ReceiveError::Corrupt(_) | ReceiveError::Stalled(_)) => {
                 Self::new(Code::Transient, fault.to_string())
             }
-            fault @ ReceiveFault::Panicked => Self::new(Code::Failed, fault.to_string()),
+            fault @ ReceiveError::Panicked => Self::new(Code::Failed, fault.to_string()),
         }
     }
 }

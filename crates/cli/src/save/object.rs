@@ -6,17 +6,17 @@
 use crate::args::SaveArgs;
 use crate::failure::Failure;
 use crate::spool::Spool;
-use rekindle_archive::{Place, Store, Upload};
+use rekindle_archive::{Location, Store, Upload};
 
 /// Maximum length of a staging file's name, without the extension.
-const NAME_MAX: usize = 100;
+const MAX_SPOOL_NAME_LEN: usize = 100;
 
 /// The destination object.
-pub(super) struct Object {
+pub(super) struct ObjectTarget {
     pub store: Store,
     pub name: String,
     /// The object's full URL.
-    pub shown: String,
+    pub url: String,
     /// The staging file in which the snapshot is verified.
     pub spool: Spool,
 }
@@ -24,21 +24,21 @@ pub(super) struct Object {
 /// The spool file for a target. Its name is stable, so the next run replaces what a killed run left.
 pub(super) fn spool_for(pattern: &str, args: &SaveArgs) -> Result<Spool, Failure> {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-    let spooled: String = pattern.chars().map(plain).take(NAME_MAX).collect();
+    let spooled: String = pattern.chars().map(plain).take(MAX_SPOOL_NAME_LEN).collect();
     Spool::new(args.spool.directory(), &format!("{spooled}.db"))
 }
 
-impl Object {
+impl ObjectTarget {
     /// `pattern` is the URL as given, and `text` is the URL with its date fields expanded.
     pub(super) fn new(text: &str, pattern: &str, args: &SaveArgs) -> Result<Self, Failure> {
-        let place = Place::parse(text)?;
+        let place = Location::parse(text)?;
         let folder = text.ends_with('/');
         let (place, name) = place.split_object().filter(|_| !folder).ok_or_else(|| {
-            let what = format!(
+            let message = format!(
                 "{} is not an archive, and the URL has no object name for a snapshot",
                 text.trim_end_matches('/')
             );
-            Failure::usage(what).remedy(
+            Failure::usage(message).remedy(
                 "add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an \
                  archive at an empty prefix with `rekindle archive init`",
             )
@@ -46,11 +46,11 @@ impl Object {
         let store = args.store.open(&place)?;
         let spool = spool_for(pattern, args)?;
         let shown = store.full_name(&name);
-        Ok(Self { store, name, shown, spool })
+        Ok(Self { store, name, url: shown, spool })
     }
 
     /// Starts the upload. An upload that is dropped before completion leaves nothing behind.
-    pub(super) fn upload(&self) -> Upload {
+    pub(super) fn start_upload(&self) -> Upload {
         self.store.upload(&self.name)
     }
 }

@@ -3,9 +3,9 @@
 use crate::archive::now;
 use crate::args::StoreArgs;
 use crate::failure::Failure;
-use crate::snapshots::{Listing, Series, Storage, Stored};
+use crate::snapshots::{ListingScope, Series, SnapshotMetadata, Storage};
 use rekindle_agent::jobs::is_dated;
-use rekindle_archive::{Recipient, StoreFaultKind};
+use rekindle_archive::{Recipient, StoreErrorKind};
 use rekindle_etcd::Lineage;
 
 /// Number of unreadable snapshots that the search for the previous one goes through at most.
@@ -15,19 +15,19 @@ const SEARCH_DEPTH: usize = 3;
 ///
 /// It must be read before the cluster's revision is. Otherwise another host could store a newer snapshot in between, which
 /// would look like a rollback.
-pub(super) struct Previous {
+pub(super) struct PreviousSnapshot {
     storage: Storage,
     name: String,
-    stored: Stored,
+    stored: SnapshotMetadata,
     /// Whether the new snapshot takes its name.
     is_replaced: bool,
 }
 
-impl Previous {
+impl PreviousSnapshot {
     /// The snapshot that a save to `name` will replace, if there is one.
-    pub(super) fn at(storage: Storage, name: &str) -> Result<Option<Self>, Failure> {
+    pub(super) fn replaced_by(storage: Storage, name: &str) -> Result<Option<Self>, Failure> {
         if let Storage::Objects(store) = &storage
-            && store.open_ranged(name).is_err_and(|fault| fault.kind == StoreFaultKind::Denied)
+            && store.open_ranged(name).is_err_and(|fault| fault.kind == StoreErrorKind::Denied)
         {
             // Without the right to list, S3 also denies reading an object that does not exist.
             if store.modified(name).is_ok() {
@@ -45,12 +45,12 @@ impl Previous {
 
     /// The newest snapshot of a date pattern. Errors are ignored: nothing is replaced, and `prune-snapshots` checks again
     /// before it removes anything.
-    pub(super) fn in_series(pattern: &str, store: &StoreArgs) -> Option<Self> {
+    pub(super) fn newest_in_series(pattern: &str, store: &StoreArgs) -> Option<Self> {
         if !is_dated(pattern) {
             return None;
         }
         let Series { storage, snapshots, .. } =
-            Series::find(pattern, store, Listing::Bounded).ok()?;
+            Series::find(pattern, store, ListingScope::Bounded).ok()?;
         let now = now();
         let past = snapshots.into_iter().filter(|snapshot| snapshot.at <= now);
         let (name, stored) = past.take(SEARCH_DEPTH).find_map(|snapshot| {
@@ -95,7 +95,7 @@ impl Previous {
             preserve()?
         } else {
             if let Err(failure) = self.storage.mark(&self.name) {
-                eprintln!("warning: {}", failure.what);
+                eprintln!("warning: {}", failure.message);
             }
             self.storage.location(&self.name)
         };

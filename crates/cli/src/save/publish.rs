@@ -1,7 +1,7 @@
 //! The last step of saving to a file or an object: the checked snapshot gets its name.
 
-use super::encrypted::Spooled;
-use super::{Attempt, Done, Saved, Target, mounts};
+use super::encrypted::SpooledSnapshot;
+use super::{SaveAttempt, SaveOutcome, SaveTarget, SavedSnapshot, mounts};
 use crate::failure::{Code, Failure};
 use crate::snapshots::Encryption;
 use crate::terminal::transferring;
@@ -11,7 +11,7 @@ use rekindle_etcd::{Backend, Lineage};
 use std::path::Path;
 
 /// A snapshot that was received and checked, but is not visible yet.
-pub(super) struct Unpublished {
+pub(super) struct UnpublishedSnapshot {
     pub snapshot: NewSnapshot<'static>,
     /// The upload that ran while an unencrypted snapshot was received.
     pub upload: Option<Upload>,
@@ -19,21 +19,25 @@ pub(super) struct Unpublished {
     pub crc: u32,
 }
 
-impl Attempt<'_> {
+impl SaveAttempt<'_> {
     /// Encrypts the snapshot if there are recipients, protects the previous one, and gives the new one its name.
-    pub(super) fn publish(&self, new: Unpublished, mut saved: Saved) -> Result<Done, Failure> {
-        let Unpublished { mut snapshot, upload, crc } = new;
+    pub(super) fn publish(
+        &self,
+        new: UnpublishedSnapshot,
+        mut saved: SavedSnapshot,
+    ) -> Result<SaveOutcome, Failure> {
+        let UnpublishedSnapshot { mut snapshot, upload, crc } = new;
         let part = snapshot.part().to_owned();
         let lineage = self.lineage(&part)?;
-        let spooled = Spooled { path: &part, crc };
+        let spooled = SpooledSnapshot { path: &part, crc };
         let encryption = Encryption { recipients: self.recipients, lineage: &lineage };
         let is_encrypted = !self.recipients.is_empty();
         let keep_previous = || match self.previous {
             Some(previous) => previous.keep_if_abandoned(&lineage, self.recipients),
             None => Ok(None),
         };
-        let (location, kept) = match self.target {
-            Target::File { file, known, .. } => {
+        let (location, kept) = match self.resolve_target_file {
+            SaveTarget::File { staging_file: file, known, .. } => {
                 if is_encrypted {
                     let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
                     let write = |bytes| Ok(encrypted.write(&[bytes])?);
@@ -45,8 +49,8 @@ impl Attempt<'_> {
                 mounts::remember(known, file);
                 (file.display().to_string(), kept)
             }
-            Target::Object(object) => {
-                let mut upload = upload.unwrap_or_else(|| object.upload());
+            SaveTarget::Object(object) => {
+                let mut upload = upload.unwrap_or_else(|| object.start_upload());
                 let kept = transferring("uploading", || {
                     if is_encrypted {
                         let write = |bytes| Ok(upload.write(bytes)?);
@@ -56,9 +60,9 @@ impl Attempt<'_> {
                     upload.complete()?;
                     Ok::<_, Failure>(kept)
                 })?;
-                (object.shown.clone(), kept)
+                (object.url.clone(), kept)
             }
-            Target::Archive(_) => {
+            SaveTarget::Archive(_) => {
                 return Err(Failure::new(
                     Code::Failed,
                     "internal error: no base backup was written to the archive",
@@ -74,12 +78,12 @@ impl Attempt<'_> {
         if let Some(kept) = kept {
             output.add("previousKept", "Previous kept", kept);
         }
-        Ok(Done { output, alarm: None })
+        Ok(SaveOutcome { output, deferred_failure: None })
     }
 
     fn lineage(&self, part: &Path) -> Result<Lineage, Failure> {
         let file = FileSource::open(part).map_err(|error| Failure::io("opening", part, &error))?;
-        let earlier = self.previous.and_then(super::Previous::lineage);
+        let earlier = self.previous.and_then(super::PreviousSnapshot::lineage);
         Ok(Lineage::of(&Backend::open(file)?, earlier)?)
     }
 }

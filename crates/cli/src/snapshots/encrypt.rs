@@ -3,10 +3,10 @@
 use super::Storage;
 use crate::args::StoreArgs;
 use crate::configured;
-use crate::connect::environment;
+use crate::connect::env_var;
 use crate::failure::{Code, Failure};
 use bytes::Bytes;
-use rekindle_archive::{Place, Recipient, SnapshotEncryptor};
+use rekindle_archive::{Location, Recipient, SnapshotEncryptor};
 use rekindle_etcd::Lineage;
 use std::path::{Path, PathBuf};
 
@@ -19,9 +19,9 @@ pub(crate) struct Encryption<'a> {
 
 impl Encryption<'_> {
     /// Encrypts `pieces` into `write`, and returns the number of bytes written.
-    pub(crate) fn copy(
+    pub(crate) fn encrypt(
         self,
-        pieces: impl Iterator<Item = Result<Bytes, Failure>>,
+        chunks: impl Iterator<Item = Result<Bytes, Failure>>,
         mut write: impl FnMut(Bytes) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         let failed = |error| Failure::new(Code::Failed, format!("encryption failed: {error}"));
@@ -32,7 +32,7 @@ impl Encryption<'_> {
             size += ciphertext.len() as u64;
             write(ciphertext.into())
         };
-        for piece in pieces {
+        for piece in chunks {
             emit(encryptor.update(&piece?).map_err(failed)?)?;
         }
         emit(encryptor.finish().map_err(failed)?)?;
@@ -43,8 +43,8 @@ impl Encryption<'_> {
 /// Whether a path or URL names an encrypted snapshot. Errors are left to the command that opens it.
 pub(crate) fn is_encrypted(source: &Path, store: &StoreArgs) -> bool {
     let inspect = || {
-        let (storage, name) = match Place::parse(source.to_str()?).ok()? {
-            Place::Directory(path) => (Storage::Files, path.to_str()?.to_owned()),
+        let (storage, name) = match Location::parse(source.to_str()?).ok()? {
+            Location::Directory(path) => (Storage::Files, path.to_str()?.to_owned()),
             object => {
                 let (folder, name) = object.split_object()?;
                 (Storage::Objects(store.open(&folder).ok()?), name)
@@ -60,6 +60,6 @@ pub(crate) fn is_encrypted(source: &Path, store: &StoreArgs) -> bool {
 pub(crate) fn configured_identities() -> Vec<PathBuf> {
     let archives = configured::cluster().into_iter().flat_map(|cluster| &cluster.archives);
     let files = archives.flat_map(|archive| &archive.identities).filter(|file| file.exists());
-    let from_environment = environment("REKINDLE_IDENTITY");
+    let from_environment = env_var("REKINDLE_IDENTITY");
     files.cloned().chain(from_environment.iter().flat_map(std::env::split_paths)).collect()
 }

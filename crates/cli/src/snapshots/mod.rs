@@ -6,6 +6,6 @@ mod series;
 mod storage;
 
 pub(crate) use encrypt::{Encryption, configured_identities, is_encrypted};
-pub(crate) use retention::{Markers, keep_abandoned_histories};
-pub(crate) use series::{Dated, Listing, Series};
-pub(crate) use storage::{Storage, Stored};
+pub(crate) use retention::{MarkerChanges, keep_abandoned_histories};
+pub(crate) use series::{DatedSnapshot, ListingScope, Series};
+pub(crate) use storage::{SnapshotMetadata, Storage};

@@ -1,14 +1,14 @@
 //! Keeps the last snapshot from before a rollback of the cluster, regardless of the retention
 //! rules.
 
-use super::{Dated, Storage};
+use super::{DatedSnapshot, Storage};
 use crate::failure::Failure;
-use rekindle_archive::Reason;
+use rekindle_archive::RetentionReason;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Lineage, Revision};
 
 /// A snapshot whose lineage was read.
-struct Examined<'a> {
+struct ExaminedSnapshot<'a> {
     /// Its index in the series.
     index: usize,
     name: &'a str,
@@ -19,7 +19,7 @@ struct Examined<'a> {
 
 /// Markers to maintain when the plan is executed, by snapshot name.
 #[derive(Default)]
-pub(crate) struct Markers<'a> {
+pub(crate) struct MarkerChanges<'a> {
     /// To be created before anything is removed.
     pub missing: Vec<&'a str>,
     /// To be removed after their snapshots.
@@ -29,28 +29,27 @@ pub(crate) struct Markers<'a> {
 /// Changes the `reasons` of the snapshots that must be kept although the rules would remove them.
 pub(crate) fn keep_abandoned_histories<'a>(
     storage: &Storage,
-    newest_first: &'a [Dated],
-    reasons: &mut [Reason],
+    newest_first: &'a [DatedSnapshot],
+    reasons: &mut [RetentionReason],
     now: Moment,
-) -> Result<Markers<'a>, Failure> {
-    let mut markers = Markers::default();
+) -> Result<MarkerChanges<'a>, Failure> {
+    let mut markers = MarkerChanges::default();
     // The highest revision of the later snapshots that were read.
     let mut highest: Option<Revision> = None;
     for snapshot in examine(storage, newest_first, reasons)?.into_iter().rev() {
         let Some(reason) = reasons.get_mut(snapshot.index) else { continue };
         let revision = snapshot.lineage.revision();
-        let is_relevant = snapshot.is_abandoned || !reason.stays();
+        let is_relevant = snapshot.is_abandoned || !reason.is_kept();
         let marked_at = if is_relevant { storage.marked_at(snapshot.name)? } else { None };
         if snapshot.is_abandoned && marked_at.is_none() {
             markers.missing.push(snapshot.name);
         }
-        if !reason.stays() {
+        if !reason.is_kept() {
             let noticed = marked_at.or(snapshot.is_abandoned.then_some(now));
             let kept = match highest {
-                None => Some(Reason::NewestReadable),
-                Some(highest) => {
-                    noticed.and_then(|at| Reason::of_abandoned(revision, highest, at, now))
-                }
+                None => Some(RetentionReason::NewestReadable),
+                Some(highest) => noticed
+                    .and_then(|at| RetentionReason::for_abandoned(revision, highest, at, now)),
             };
             match kept {
                 Some(kept) => *reason = kept,
@@ -66,14 +65,14 @@ pub(crate) fn keep_abandoned_histories<'a>(
 /// therefore reads only a few, however many are kept.
 fn examine<'a>(
     storage: &Storage,
-    newest_first: &'a [Dated],
-    reasons: &[Reason],
-) -> Result<Vec<Examined<'a>>, Failure> {
-    let goes = |index: usize| reasons.get(index).is_some_and(|reason| !reason.stays());
-    let mut examined: Vec<Examined<'a>> = Vec::new();
+    newest_first: &'a [DatedSnapshot],
+    reasons: &[RetentionReason],
+) -> Result<Vec<ExaminedSnapshot<'a>>, Failure> {
+    let goes = |index: usize| reasons.get(index).is_some_and(|reason| !reason.is_kept());
+    let mut examined: Vec<ExaminedSnapshot<'a>> = Vec::new();
     // Whether no snapshot was skipped since the last one in `examined`.
     let mut is_adjacent = false;
-    for (index, Dated { name, .. }) in newest_first.iter().enumerate().rev() {
+    for (index, DatedSnapshot { name, .. }) in newest_first.iter().enumerate().rev() {
         let has_any = !examined.is_empty();
         let previous = examined.last_mut().filter(|_| is_adjacent);
         let is_wanted = goes(index)
@@ -96,7 +95,7 @@ fn examine<'a>(
         if let Some(previous) = previous {
             previous.is_abandoned = previous.lineage.is_abandoned_by(&lineage);
         }
-        examined.push(Examined { index, name, lineage, is_abandoned: false });
+        examined.push(ExaminedSnapshot { index, name, lineage, is_abandoned: false });
         is_adjacent = true;
     }
     Ok(examined)

@@ -3,16 +3,16 @@
 use super::Storage;
 use crate::args::StoreArgs;
 use crate::failure::Failure;
-use rekindle_agent::config::date_in;
-use rekindle_archive::Place;
+use rekindle_agent::config::parse_date_from_name;
+use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of objects in a bounded listing.
-const BOUNDED_OBJECTS: usize = 20_000;
+const MAX_LISTED_OBJECTS: usize = 20_000;
 
 /// A snapshot with a date in its name.
-pub(crate) struct Dated {
+pub(crate) struct DatedSnapshot {
     pub name: String,
     pub bytes: u64,
     pub at: Moment,
@@ -20,7 +20,7 @@ pub(crate) struct Dated {
 
 /// How much of an object store is listed.
 #[derive(Clone, Copy)]
-pub(crate) enum Listing {
+pub(crate) enum ListingScope {
     /// The whole folder.
     Complete,
     /// A limited number of objects. If there are more, no snapshot is found.
@@ -31,9 +31,9 @@ pub(crate) enum Listing {
 pub(crate) struct Series {
     pub storage: Storage,
     /// Newest first.
-    pub snapshots: Vec<Dated>,
+    pub snapshots: Vec<DatedSnapshot>,
     /// Files of saves that are running or were killed. An object store has none.
-    pub parts: Vec<String>,
+    pub partial_files: Vec<String>,
 }
 
 impl Series {
@@ -41,13 +41,14 @@ impl Series {
     pub(crate) fn find(
         pattern: &str,
         store: &StoreArgs,
-        listing: Listing,
+        listing: ListingScope,
     ) -> Result<Self, Failure> {
-        let mut series = Self { storage: Storage::Files, snapshots: Vec::new(), parts: Vec::new() };
+        let mut series =
+            Self { storage: Storage::Files, snapshots: Vec::new(), partial_files: Vec::new() };
         if let Some((scheme, _)) = pattern.split_once("://").filter(|(scheme, _)| *scheme != "file")
         {
-            let fixed = fixed_part(pattern);
-            let place = Place::parse(fixed.trim_end_matches('/'))?;
+            let fixed = fixed_prefix(pattern);
+            let place = Location::parse(fixed.trim_end_matches('/'))?;
             let (store, root) = (store.open(&place)?, place.to_string());
             let rest = pattern.strip_prefix(&format!("{root}/")).ok_or_else(|| {
                 Failure::usage(format!(
@@ -57,19 +58,21 @@ impl Series {
             })?;
             let prefix = rest.split('%').next().unwrap_or_default();
             let listed = match listing {
-                Listing::Complete => store.list("")?,
-                Listing::Bounded => store.list_prefix(prefix, BOUNDED_OBJECTS)?.unwrap_or_default(),
+                ListingScope::Complete => store.list("")?,
+                ListingScope::Bounded => {
+                    store.list_prefix(prefix, MAX_LISTED_OBJECTS)?.unwrap_or_default()
+                }
             };
             series.snapshots.extend(listed.into_iter().filter_map(|object| {
                 let at = date_of(rest, &object.name)?;
-                Some(Dated { name: object.name, bytes: object.bytes, at })
+                Some(DatedSnapshot { name: object.name, bytes: object.bytes, at })
             }));
             series.storage = Storage::Objects(store);
         } else {
             // Refuses a mistyped URL.
-            Place::parse(pattern)?;
+            Location::parse(pattern)?;
             let pattern = pattern.strip_prefix("file://").unwrap_or(pattern);
-            walk(Path::new(fixed_part(pattern)), pattern, &mut series)?;
+            walk(Path::new(fixed_prefix(pattern)), pattern, &mut series)?;
         }
         series.snapshots.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
         Ok(series)
@@ -77,7 +80,7 @@ impl Series {
 }
 
 /// The leading directories of a pattern that contain no date field.
-fn fixed_part(pattern: &str) -> &str {
+fn fixed_prefix(pattern: &str) -> &str {
     let date = pattern.find('%').unwrap_or(pattern.len());
     let end = pattern.get(..date).and_then(|fixed| fixed.rfind('/')).map_or(0, |slash| slash + 1);
     match pattern.get(..end).unwrap_or_default() {
@@ -108,9 +111,9 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
             let name = name.display().to_string();
             if let Some(at) = date_of(pattern, &name) {
                 let bytes = entry.metadata().map_err(failure)?.len();
-                series.snapshots.push(Dated { name, bytes, at });
+                series.snapshots.push(DatedSnapshot { name, bytes, at });
             } else if name.strip_suffix(".part").is_some_and(|it| date_of(pattern, it).is_some()) {
-                series.parts.push(name);
+                series.partial_files.push(name);
             }
         }
     }
@@ -119,17 +122,17 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
 
 /// Parses the date in a name that matches the pattern.
 fn date_of(pattern: &str, name: &str) -> Option<Moment> {
-    date_in(pattern, name).map(|at| Moment(at.as_millisecond()))
+    parse_date_from_name(pattern, name).map(|at| Moment(at.as_millisecond()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::shown;
+    use crate::archive::format_time;
 
     #[test]
-    fn only_what_the_pattern_has_named_is_found() {
-        let date = |pattern, name| date_of(pattern, name).map(shown);
+    fn finds_only_names_matching_the_pattern() {
+        let date = |pattern, name| date_of(pattern, name).map(format_time);
         let pattern = "/b/etcd-%Y%m%dT%H%M%SZ.db";
         let found = date(pattern, "/b/etcd-20261120T090503Z.db");
         assert_eq!(found.as_deref(), Some("2026-11-20T09:05:03.000Z"));
@@ -149,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn where_they_are_looked_for() {
-        assert_eq!(fixed_part("/b/%Y/%m.db"), "/b/");
-        assert_eq!(fixed_part("/b/x-%Y.db"), "/b/");
-        assert_eq!(fixed_part("x-%Y.db"), ".");
-        assert_eq!(fixed_part("s3://bucket/a/x-%Y.db"), "s3://bucket/a/");
+    fn fixed_prefix_ends_before_date_pattern() {
+        assert_eq!(fixed_prefix("/b/%Y/%m.db"), "/b/");
+        assert_eq!(fixed_prefix("/b/x-%Y.db"), "/b/");
+        assert_eq!(fixed_prefix("x-%Y.db"), ".");
+        assert_eq!(fixed_prefix("s3://bucket/a/x-%Y.db"), "s3://bucket/a/");
     }
 }

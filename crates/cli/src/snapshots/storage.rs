@@ -5,7 +5,7 @@ use crate::failure::{Code, Failure};
 use bytes::Bytes;
 use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{EncryptedHeader, Recipient, Store, StoreFaultKind};
+use rekindle_archive::{EncryptedHeader, Recipient, Store, StoreErrorKind};
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Lineage};
@@ -25,7 +25,7 @@ pub(crate) enum Storage {
 }
 
 /// The properties of a stored snapshot that are readable without a private key.
-pub(crate) struct Stored {
+pub(crate) struct SnapshotMetadata {
     pub modified: Moment,
     pub is_encrypted: bool,
     /// `None` if the snapshot is corrupt, compressed, or was encrypted by another program.
@@ -46,20 +46,20 @@ impl Storage {
         &self,
         name: &str,
         earlier: Option<&Lineage>,
-    ) -> Result<Option<Stored>, Failure> {
+    ) -> Result<Option<SnapshotMetadata>, Failure> {
         let path = Path::new(name);
         let Self::Objects(store) = self else {
             let Some(modified) = self.modified(name)? else { return Ok(None) };
             return match FileSource::open(path) {
-                Ok(file) => read(&file, path, modified, earlier).map(Some),
+                Ok(file) => read_metadata(&file, path, modified, earlier).map(Some),
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(Failure::io("opening", path, &error)),
             };
         };
         let Some(object) = store.open_ranged(name)? else { return Ok(None) };
-        let stored = read(&object, path, object.modified(), earlier);
-        match object.take_fault() {
-            Some(fault) if fault.kind == StoreFaultKind::NotFound => Ok(None),
+        let stored = read_metadata(&object, path, object.modified(), earlier);
+        match object.take_error() {
+            Some(fault) if fault.kind == StoreErrorKind::NotFound => Ok(None),
             Some(fault) => Err(fault.into()),
             None => stored.map(Some),
         }
@@ -85,7 +85,7 @@ impl Storage {
 
     /// The time at which a snapshot was marked as the last one before a rollback.
     pub(crate) fn marked_at(&self, name: &str) -> Result<Option<Moment>, Failure> {
-        self.modified(&marker_of(name))
+        self.modified(&marker_name(name))
     }
 
     /// Marks a snapshot as the last one before a rollback. The marker outlives the evidence, which
@@ -94,7 +94,7 @@ impl Storage {
         if self.marked_at(name)?.is_some() {
             return Ok(());
         }
-        let marker = marker_of(name);
+        let marker = marker_name(name);
         let Self::Objects(store) = self else {
             let path = Path::new(&marker);
             let written = fs::write(path, MARKER_TEXT).and_then(|()| sync_parent(path));
@@ -107,7 +107,7 @@ impl Storage {
 
     /// Removes a snapshot's marker.
     pub(crate) fn unmark(&self, name: &str) -> Result<(), String> {
-        self.remove(&marker_of(name))
+        self.remove(&marker_name(name))
     }
 
     /// Removes a file or object. One that does not exist counts as removed.
@@ -126,7 +126,7 @@ impl Storage {
     pub(crate) fn preserve(
         &self,
         name: &str,
-        stored: &Stored,
+        stored: &SnapshotMetadata,
         recipients: &[Recipient],
     ) -> Result<String, Failure> {
         let time = Timestamp::from_millisecond(stored.modified.0).unwrap_or_default();
@@ -148,7 +148,7 @@ impl Storage {
         let mut write = |bytes| upload.write(bytes).map_err(Failure::from);
         match &stored.lineage {
             Some(lineage) if !stored.is_encrypted && !recipients.is_empty() => {
-                Encryption { recipients, lineage }.copy(pieces, write)?;
+                Encryption { recipients, lineage }.encrypt(pieces, write)?;
             }
             _ => pieces.try_for_each(|piece| write(piece?))?,
         }
@@ -158,7 +158,7 @@ impl Storage {
 }
 
 /// The marker is a hidden file, so that a script which looks for the newest snapshot does not find it.
-fn marker_of(name: &str) -> String {
+fn marker_name(name: &str) -> String {
     match name.rsplit_once('/') {
         Some((folder, file)) => format!("{folder}/.{file}.keep"),
         None => format!(".{name}.keep"),
@@ -170,23 +170,23 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn read(
+fn read_metadata(
     source: &impl ReadAt,
     path: &Path,
     modified: Moment,
     earlier: Option<&Lineage>,
-) -> Result<Stored, Failure> {
+) -> Result<SnapshotMetadata, Failure> {
     let size = usize::try_from(source.size()).unwrap_or(usize::MAX);
     let mut start = vec![0; size.min(EncryptedHeader::BYTES)];
     source.read_exact_at(&mut start, 0).map_err(|error| Failure::io("reading", path, &error))?;
     if let Some(EncryptedHeader { lineage }) = EncryptedHeader::parse(&start) {
-        return Ok(Stored { modified, is_encrypted: true, lineage });
+        return Ok(SnapshotMetadata { modified, is_encrypted: true, lineage });
     }
     let lineage = Backend::open(source).and_then(|backend| Lineage::of(&backend, earlier));
     let lineage = match lineage.map_err(Failure::from) {
         Ok(lineage) => Some(lineage),
         Err(failure) if failure.code == Code::BadData => None,
-        Err(failure) => return Err(failure.at(path)),
+        Err(failure) => return Err(failure.with_path(path)),
     };
-    Ok(Stored { modified, is_encrypted: false, lineage })
+    Ok(SnapshotMetadata { modified, is_encrypted: false, lineage })
 }

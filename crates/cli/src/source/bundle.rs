@@ -1,13 +1,15 @@
 //! Snapshots in compressed files and in bundles (tar or zip). `FILE#ENTRY` selects one database of a bundle.
 
 use crate::failure::{Code, Failure};
-use crate::fetch::unnamed;
-use crate::import::{room, too_large};
+use crate::fetch::unnamed_file;
+use crate::import::{available_space, too_large_error};
 use crate::output;
-use crate::recover::quoted;
+use crate::recover::shell_quote;
 use crate::spool::Spool;
 use rekindle_datadir::FileSource;
-use rekindle_import::{Database, SelectFault, Selection, UnpackFault, Unpacked, is_packed, unpack};
+use rekindle_import::{
+    BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, unpack,
+};
 use std::fs::File;
 use std::path::Path;
 
@@ -24,7 +26,7 @@ pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
 }
 
 /// A database that was unpacked into the spool.
-pub(super) struct Extracted {
+pub(super) struct ExtractedDatabase {
     pub file: FileSource,
     /// The database's name in the bundle; `None` if the file was only compressed.
     pub entry: Option<String>,
@@ -36,44 +38,44 @@ pub(super) fn extract(
     path: &Path,
     entry: Option<&str>,
     spool: Option<&Path>,
-) -> Result<Option<Extracted>, Failure> {
-    let failed = |fault| failure(fault, path);
+) -> Result<Option<ExtractedDatabase>, Failure> {
+    let failed = |fault| unpack_failure(fault, path);
     // Most files are not packed, and need no spool.
     if !is_packed(packed).map_err(failed)? {
-        return entry.map_or(Ok(None), |_| Err(not_a_bundle(path)));
+        return entry.map_or(Ok(None), |_| Err(not_a_bundle_error(path)));
     }
     let spool = Spool::new(spool, &format!("unpack-{}.db", std::process::id()))?;
-    let mut file = unnamed(&spool)?;
+    let mut file = unnamed_file(&spool)?;
     let Unpacked::Snapshot { bytes, selection, .. } =
-        unpack(packed, entry, &mut file, room(&spool)?).map_err(failed)?
+        unpack(packed, entry, &mut file, available_space(&spool)?).map_err(failed)?
     else {
         return Ok(None);
     };
     match &selection {
-        Some(selection) => report(selection, path, entry.is_some()),
-        None if entry.is_some() => return Err(not_a_bundle(path)),
+        Some(selection) => report_selection(selection, path, entry.is_some()),
+        None if entry.is_some() => return Err(not_a_bundle_error(path)),
         None => {}
     }
     let file = file.set_len(bytes).and_then(|()| FileSource::of(file));
     let file = file.map_err(|error| Failure::io("opening", &spool.file, &error))?;
-    Ok(Some(Extracted { file, entry: selection.map(|selection| selection.used.name) }))
+    Ok(Some(ExtractedDatabase { file, entry: selection.map(|selection| selection.extracted.name) }))
 }
 
-fn report(selection: &Selection, path: &Path, was_named: bool) {
-    let (bundle, name) = (path.display(), &selection.used.name);
+fn report_selection(selection: &BundleSelection, path: &Path, was_named: bool) {
+    let (bundle, name) = (path.display(), &selection.extracted.name);
     eprintln!("note: using the file {name} inside {bundle}");
     if !was_named && !selection.others.is_empty() {
         eprintln!(
             "warning: {name} is the only complete snapshot in {bundle}, but the file contains \
              other databases that may be newer. To use one of them, specify it as the source:{}",
-            sources(path, &selection.others)
+            list_databases(path, &selection.others)
         );
     }
-    if !was_named && !selection.packed.is_empty() {
+    if !was_named && !selection.packed_entries.is_empty() {
         eprintln!(
             "warning: {bundle} also contains compressed or encrypted files, which were not opened and may hold a newer \
              snapshot: {}. To use one, unpack it first",
-            selection.packed.join(", ")
+            selection.packed_entries.join(", ")
         );
     }
     if selection.has_wal {
@@ -87,16 +89,16 @@ fn report(selection: &Selection, path: &Path, was_named: bool) {
 }
 
 /// One line for each database, with the argument that selects it.
-fn sources(path: &Path, databases: &[Database]) -> String {
+fn list_databases(path: &Path, databases: &[Database]) -> String {
     let line = |database: &Database| {
-        let source = quoted(&format!("{}#{}", path.display(), database.name));
+        let source = shell_quote(&format!("{}#{}", path.display(), database.name));
         let kind = if database.is_snapshot() { "snapshot" } else { "no SHA-256" };
-        format!("\n  {source}  ({kind}, {})", output::bytes(database.bytes))
+        format!("\n  {source}  ({kind}, {})", output::format_bytes(database.bytes))
     };
     databases.iter().map(line).collect()
 }
 
-fn not_a_bundle(path: &Path) -> Failure {
+fn not_a_bundle_error(path: &Path) -> Failure {
     Failure::usage(format!(
         "cannot select an entry of {}: it is not a tar or zip file",
         path.display()
@@ -104,24 +106,24 @@ fn not_a_bundle(path: &Path) -> Failure {
     .remedy("remove the # and the entry name from the source")
 }
 
-fn failure(fault: UnpackFault, path: &Path) -> Failure {
+fn unpack_failure(fault: UnpackError, path: &Path) -> Failure {
     let name = path.display();
     match fault {
-        UnpackFault::Other { what, remedy } => {
+        UnpackError::Unsupported { what, remedy } => {
             Failure::new(Code::BadData, format!("cannot use {name} as a snapshot: it is {what}"))
                 .remedy(remedy)
         }
-        UnpackFault::TooLarge { most } => too_large(&name.to_string(), most),
-        UnpackFault::NotSelected { fault, databases } => {
+        UnpackError::TooLarge { most } => too_large_error(&name.to_string(), most),
+        UnpackError::NotSelected { fault, databases } => {
             let code = match fault {
-                SelectFault::Ambiguous => Code::Refused,
-                SelectFault::NoSuchEntry => Code::NotFound,
-                SelectFault::Incomplete(_) => Code::BadData,
+                SelectError::Ambiguous => Code::Refused,
+                SelectError::NoSuchEntry => Code::NotFound,
+                SelectError::Incomplete(_) => Code::BadData,
             };
             Failure::new(code, format!("unpacking {name}: {fault}")).remedy(format!(
                 "specify one of these entries as the source (rekindle status shows the revision \
                  of each):{}",
-                sources(path, &databases)
+                list_databases(path, &databases)
             ))
         }
         fault => Failure::new(Code::BadData, format!("unpacking {name}: {fault}"))

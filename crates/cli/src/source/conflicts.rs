@@ -1,6 +1,6 @@
 //! Refuses a restore point whose timeline holds two histories.
 
-use crate::archive::{Meant, Point};
+use crate::archive::{PointSpec, ResolvedPoint};
 use crate::failure::Failure;
 use rekindle_archive::{Archive, BaseEntry, Listing};
 
@@ -10,29 +10,29 @@ use rekindle_archive::{Archive, BaseEntry, Listing};
 pub(super) fn check_one_history(
     archive: &Archive,
     listing: &Listing,
-    point: &Point,
-    meant: &Meant,
+    point: &PointSpec,
+    resolved: &ResolvedPoint,
 ) -> Result<Option<String>, Failure> {
-    let to = meant.to.unwrap_or(meant.entry.header.facts.last);
-    let found = archive.check_point(listing, &meant.entry, to)?;
+    let to = resolved.target.unwrap_or(resolved.entry.header.facts.last);
+    let found = archive.check_point(listing, &resolved.entry, to)?;
     if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
         eprintln!(
             "warning: revision {to} could not be compared with the other backups of its timeline: {error}"
         );
     }
     let Some(conflict) = found.conflicts.last() else { return Ok(None) };
-    let what = format!(
+    let message = format!(
         "conflicting histories in timeline {}: {conflict}. etcd's data was probably rolled back",
-        meant.entry.header.facts.timeline
+        resolved.entry.header.facts.timeline
     );
-    let as_found = format!("{}:{to}", file_name(&meant.entry));
-    if point.names_base() {
-        eprintln!("warning: {what}");
+    let as_found = format!("{}:{to}", file_name(&resolved.entry));
+    if point.selects_base() {
+        eprintln!("warning: {message}");
         return Ok(Some(as_found));
     }
-    let (place, facts) = (archive.store().place(), &conflict.base.header.facts);
+    let (place, facts) = (archive.store().location(), &conflict.base.header.facts);
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
-    Err(Failure::refused(what).remedy(format!(
+    Err(Failure::refused(message).remedy(format!(
         "choose which history to restore, and remove other restore point flags. Use \
          {place}@{}:{revision} to restore revision {revision} from the conflicting base backup. \
          Use {place}@{as_found} to restore the originally selected data despite the conflict",

@@ -1,26 +1,26 @@
 //! Checks a restore point in the change log against problems that continuous backup recorded.
 
-use super::Users;
-use crate::archive::{Point, shown};
+use super::AuthPolicy;
+use crate::archive::{PointSpec, format_time};
 use crate::failure::Failure;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::{
-    Archive, BaseEntry, Dispute, Error, Listing, StoreFaultKind, Tail, UsersFrom,
+    Archive, BaseEntry, Dispute, Error, Listing, StoreErrorKind, Tail, UsersSource,
 };
 
 /// Refuses to restore a part of the change log that the next snapshot contradicted. Naming the
 /// timeline overrides this, because the member's disk may be at fault instead.
-pub(super) fn check_is_undisputed(
+pub(super) fn ensure_undisputed(
     archive: &Archive,
     listing: &Listing,
     tail: &Tail,
-    point: &Point,
-    users: Users,
+    point: &PointSpec,
+    users: AuthPolicy,
 ) -> Result<(), Failure> {
     let mut disputes = archive.disputes(listing)?.into_iter();
     let found = disputes.find(|it| it.timeline == tail.timeline && it.first <= tail.to);
-    let Some(dispute @ Dispute { timeline, first, by }) = found else { return Ok(()) };
-    if point.names_history() || !matches!(users, Users::Accepted(_)) {
+    let Some(dispute @ Dispute { timeline, first, disputed_by: by }) = found else { return Ok(()) };
+    if point.selects_timeline() || !matches!(users, AuthPolicy::Enforce(_)) {
         eprintln!("warning: {dispute}");
         return Ok(());
     }
@@ -35,14 +35,14 @@ pub(super) fn check_is_undisputed(
 
 /// Checks whether users or roles changed after the timeline's last base backup. The change log
 /// records that they changed, but not how. `base` holds the users that would be restored.
-pub(super) fn check_users_of_log(
+pub(super) fn check_auth_changes_in_log(
     archive: &Archive,
     listing: &Listing,
     entry: &BaseEntry,
     base: &Base,
-    users: Users,
+    users: AuthPolicy,
 ) -> Result<(), Failure> {
-    if matches!(users, Users::OfPoint | Users::Accepted(Some(UsersFrom::Point))) {
+    if matches!(users, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
         return Ok(());
     }
     let timeline = entry.header.facts.timeline;
@@ -51,7 +51,7 @@ pub(super) fn check_users_of_log(
     match archive.users_changed_after(last) {
         Ok(true) => {}
         Ok(false) => return Ok(()),
-        Err(Error::Store(fault)) if fault.kind != StoreFaultKind::NotFound => {
+        Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => {
             return Err(fault.into());
         }
         // Later data that is corrupt, or encrypted to newer keys, must not block an earlier restore
@@ -64,23 +64,23 @@ pub(super) fn check_users_of_log(
             return Ok(());
         }
     }
-    let since = shown(last.header.facts.state);
-    if base.asks_for_passwords()? {
+    let since = format_time(last.header.facts.state_at);
+    if base.is_auth_enabled()? {
         eprintln!(
             "warning: users or roles were changed after the base backup of {since}, and no \
                    backup contains that change; repeat the change after the restore"
         );
         return Ok(());
     }
-    let what = format!(
+    let message = format!(
         "authentication was enabled after the base backup of {since}, and no backup contains that \
          change: any client that can reach the restored cluster could read and change all data"
     );
-    if matches!(users, Users::Told) {
-        eprintln!("warning: {what}");
+    if matches!(users, AuthPolicy::Warn) {
+        eprintln!("warning: {message}");
         return Ok(());
     }
-    Err(Failure::refused(what).remedy(
+    Err(Failure::refused(message).remedy(
         "add --accept-auth-from point to restore without authentication, then create the users \
          and run etcdctl auth enable before clients can reach the cluster",
     ))

@@ -9,10 +9,10 @@
 //! Invariant: data that a user has restored or kept using never counts as an emptied directory.
 
 use super::memory;
-use super::said::Pages;
-use super::steps::{MARK, read_mark};
-use super::{Host, point};
-use crate::archive::shown;
+use super::said::LedgerContents;
+use super::steps::{MARKER_FILE, read_mark};
+use super::{Participant, point};
+use crate::archive::format_time;
 use crate::failure::{Code, Failure};
 use crate::member::local;
 use rekindle_agent::unattended::Phase;
@@ -22,35 +22,35 @@ use std::time::{Duration, SystemTime};
 
 /// Time after an empty start during which it is presumed to be an accident. The boot grace period
 /// is added to it.
-const YOUNG: Duration = Duration::from_secs(600);
+const ACCIDENT_WINDOW: Duration = Duration::from_secs(600);
 /// Interval, in milliseconds, for recording that the marker exists. A clock that is earlier than
 /// the recorded time is wrong.
-const NOTED_EVERY_MS: i64 = 300_000;
+const MARKER_RECORD_INTERVAL_MS: i64 = 300_000;
 
-impl Host {
+impl Participant {
     /// Whether etcd started on an empty directory although this host had data before.
     pub(super) fn is_emptied(&mut self) -> Result<bool, Failure> {
-        let place = &self.here.place;
-        if self.memory.fenced.is_none() {
+        let place = &self.local.paths;
+        if self.durable.fenced.is_none() {
             // A member that is stopped or has no WAL yet is being restored or is lost. Other checks
             // handle those cases.
             let has_begun = self.settings.hosts.len() == 1
-                && local::metadata(&local::log_directory(place)).is_some()
-                && local::runs(place)?
-                && !local::lacks_its_mount(&place.data_dir);
-            self.note_whether_emptied(&place.data_dir.clone(), has_begun)?;
+                && local::wal_metadata(&local::wal_directory(place)).is_some()
+                && local::is_running(place)?
+                && !local::is_mount_missing(&place.data_dir);
+            self.update_emptied_state(&place.data_dir.clone(), has_begun)?;
         }
-        Ok(self.memory.emptied.is_some())
+        Ok(self.durable.emptied.is_some())
     }
 
     /// Records whether `data` is still the data that this host had, and marks data that it sees for
     /// the first time.
-    pub(super) fn note_whether_emptied(
+    pub(super) fn update_emptied_state(
         &mut self,
         data: &Path,
         has_begun: bool,
     ) -> Result<(), Failure> {
-        let mut memory = self.memory.clone();
+        let mut memory = self.durable.clone();
         let is_known = read_mark(data).is_some();
         if self.settings.hosts.len() != 1 {
             memory.emptied = None;
@@ -58,47 +58,51 @@ impl Host {
             return Ok(());
         } else if is_known || was_restored(data) || memory.marked_at.is_none() {
             if !is_known {
-                mark(data)?;
+                write_marker(data)?;
             }
-            let now = moment(SystemTime::now()).0;
-            let until = |at: i64| at.saturating_add(NOTED_EVERY_MS);
+            let now = to_moment(SystemTime::now()).0;
+            let until = |at: i64| at.saturating_add(MARKER_RECORD_INTERVAL_MS);
             let is_noted = memory.marked_at.is_some_and(|at| (at..until(at)).contains(&now));
             if !is_noted {
                 memory.marked_at = Some(now);
             }
             memory.emptied = None;
-        } else if let Some(born) = born(data).filter(|_| memory.fenced.is_none() || !is_used(data))
+        } else if let Some(born) =
+            creation_time(data).filter(|_| memory.fenced.is_none() || !has_raft_snapshot(data))
         {
             // If fenced data has been used, the host's vote reports it instead.
-            memory.emptied = Some(moment(born).0);
+            memory.emptied = Some(to_moment(born).0);
         }
-        if memory != self.memory {
-            self.memory = memory;
-            self.memory.keep()?;
+        if memory != self.durable {
+            self.durable = memory;
+            self.durable.save()?;
         }
         Ok(())
     }
 
     /// Alerts an administrator if the empty start may have been intended, or if no backup can
     /// replace it. Returns whether it alerted.
-    pub(super) fn asks_what_emptied_it(&mut self, pages: &Pages) -> Result<bool, Failure> {
-        let Some(emptied) = self.memory.emptied.filter(|_| self.memory.fenced.is_none()) else {
+    pub(super) fn alert_if_emptied_unclear(
+        &mut self,
+        pages: &LedgerContents,
+    ) -> Result<bool, Failure> {
+        let Some(emptied) = self.durable.emptied.filter(|_| self.durable.fenced.is_none()) else {
             return Ok(false);
         };
-        let at = shown(Moment(emptied));
-        let young = YOUNG.saturating_add(self.settings.after_boot.0);
-        let age = moment(SystemTime::now()).0.saturating_sub(emptied);
+        let at = format_time(Moment(emptied));
+        let young = ACCIDENT_WINDOW.saturating_add(self.settings.after_boot.0);
+        let age = to_moment(SystemTime::now()).0.saturating_sub(emptied);
         let is_old = i64::try_from(young.as_millis()).is_ok_and(|young| age > young);
-        let why = if is_old || is_used(&self.here.place.data_dir) {
+        let why = if is_old || has_raft_snapshot(&self.local.paths.data_dir) {
             "the new data directory has been used since then, or data was copied into it"
-        } else if self.memory.marked_at.is_some_and(|known| emptied < known) {
+        } else if self.durable.marked_at.is_some_and(|known| emptied < known) {
             "this host's clock has moved backwards"
-        } else if point::newest(self.cluster, pages, Some(Moment(emptied)))?.is_none() {
+        } else if point::newest_point(self.cluster, pages, Some(Moment(emptied)))?.is_none() {
             "no archive has a restore point from before that time"
         } else {
             return Ok(false);
         };
-        self.telling.say(
+        self.status.publish(
             Phase::Asks,
             &format!(
                 "etcd's data directory was replaced at {at}, and is not restored automatically \
@@ -115,22 +119,25 @@ impl Host {
 
 /// Marks `data` as this host's data after an administrator has confirmed it. An existing marker is
 /// kept.
-pub(super) fn accept(data: &Path) -> Result<(), Failure> {
-    if read_mark(data).is_some() { Ok(()) } else { mark(data) }
+pub(super) fn accept_data(data: &Path) -> Result<(), Failure> {
+    if read_mark(data).is_some() { Ok(()) } else { write_marker(data) }
 }
 
 /// Writes a new random marker into `data`.
-pub(super) fn mark(data: &Path) -> Result<(), Failure> {
+pub(super) fn write_marker(data: &Path) -> Result<(), Failure> {
     let mut chance = [0; 8];
     getrandom::fill(&mut chance).map_err(|error| {
         Failure::new(Code::Failed, format!("cannot generate random bytes: {error}"))
     })?;
-    memory::write(&data.join(MARK), format!("{:016x}\n", u64::from_le_bytes(chance)).as_bytes())
+    memory::write_durably(
+        &data.join(MARKER_FILE),
+        format!("{:016x}\n", u64::from_le_bytes(chance)).as_bytes(),
+    )
 }
 
 /// Creation time of the data, taken from a directory that survives defragmentation. `None` if the
 /// file system does not record it.
-fn born(data: &Path) -> Option<SystemTime> {
+fn creation_time(data: &Path) -> Option<SystemTime> {
     std::fs::metadata(data.join("member/snap")).ok()?.created().ok()
 }
 
@@ -143,12 +150,12 @@ fn was_restored(data: &Path) -> bool {
 
 /// Whether a raft snapshot exists. etcd has then written at least 10,000 entries, here or before
 /// the data was copied, so it did not just start empty.
-fn is_used(data: &Path) -> bool {
+fn has_raft_snapshot(data: &Path) -> bool {
     let entries = std::fs::read_dir(data.join("member/snap")).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.path().extension().is_some_and(|end| end == "snap"))
 }
 
-fn moment(time: SystemTime) -> Moment {
+fn to_moment(time: SystemTime) -> Moment {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Moment(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
@@ -159,15 +166,15 @@ mod tests {
 
     /// A directory that was copied back also has no marker, but must not count as emptied.
     #[test]
-    fn copied_data_are_not_taken_for_an_emptied_directory() {
+    fn copied_directory_does_not_count_as_emptied() {
         let data = tempfile::tempdir().unwrap();
         let snap = data.path().join("member/snap");
         std::fs::create_dir_all(&snap).unwrap();
         std::fs::write(snap.join("db"), "").unwrap();
-        assert!(!is_used(data.path()) && !was_restored(data.path()));
+        assert!(!has_raft_snapshot(data.path()) && !was_restored(data.path()));
         let name = |index: u64| snap.join(format!("{:016x}-{index:016x}.snap", 1));
         std::fs::write(name(10_001), "").unwrap();
-        assert!(is_used(data.path()) && !was_restored(data.path()));
+        assert!(has_raft_snapshot(data.path()) && !was_restored(data.path()));
         std::fs::write(name(1), "").unwrap();
         assert!(was_restored(data.path()));
     }

@@ -5,65 +5,71 @@
 //! declared dead never starts etcd before it has read what happened to the cluster.
 
 use super::ledger::Ledger;
-use super::memory::{self, Memory, Promise};
-use super::said::{Begun, Descent, unknown_cluster};
+use super::memory::{self, DurableState, FencePromise};
+use super::said::{BeginRecord, ClusterOrigin, unknown_cluster};
 use crate::configured;
 use crate::failure::{Code, Failure};
-use crate::member::{Here, local};
-use rekindle_recovery::unattended::{Data, Mark, Own, may_start};
+use crate::member::{LocalMember, local};
+use rekindle_recovery::unattended::{OwnState, RestoreMark, VoteData, may_start};
 use std::collections::BTreeSet;
 use std::fs::File;
 
-const ASKED: &str = "unattended.boot";
+const BOOT_CHECK_FILE: &str = "unattended.boot";
 
 /// Refuses if automatic recovery relies on this host's etcd staying stopped.
-pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
+pub(crate) fn ensure_may_start(here: &LocalMember) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
-    match Memory::read()?.fenced {
-        Some(Promise { epoch, is_kept: false }) => {
+    match DurableState::load()?.fenced {
+        Some(FencePromise { epoch, is_kept: false }) => {
             return Err(Failure::refused(format!(
                 "{}: etcd must not start during automatic recovery: this host takes part in \
                  recovery attempt {epoch}, and the hosts have not yet agreed on a plan",
                 here.name
             ))
-            .remedy(super::LEAVE_IT));
+            .remedy(super::DO_NOT_INTERVENE));
         }
         // The recovery process holds the lock and is starting etcd. If that process was killed, the
         // normal checks apply.
-        Some(_) if memory::lock().is_err() => return Ok(()),
+        Some(_) if memory::lock_process().is_err() => return Ok(()),
         _ => {}
     }
-    let asked = memory::directory()?.join(ASKED);
-    let boot = memory::boot();
-    let has_asked =
-        !boot.is_empty() && std::fs::read_to_string(&asked).is_ok_and(|last| last == boot);
+    let boot_check_path = memory::state_dir()?.join(BOOT_CHECK_FILE);
+    let boot = memory::boot_id();
+    let has_asked = !boot.is_empty()
+        && std::fs::read_to_string(&boot_check_path).is_ok_and(|last| last == boot);
     // The cluster may have been recovered while this host was off. After one successful check in
     // this boot, unreachable storage no longer blocks a restart.
     let pages = Ledger::open(cluster, settings).and_then(|mut ledger| ledger.read());
     let pages = match pages {
         Ok(pages) => pages,
         Err(_) if has_asked => return Ok(()),
-        Err(failure) => return Err(not_yet(here, failure)),
+        Err(failure) => return Err(start_deferred(here, failure)),
     };
-    if let Some(found) = local::metadata(&local::log_directory(&here.place)) {
-        let Descent::Of(plan) = pages.descent(found.cluster.0) else {
+    if let Some(found) = local::wal_metadata(&local::wal_directory(&here.paths)) {
+        let ClusterOrigin::Plan(plan) = pages.origin(found.cluster.0) else {
             // An administrator created this cluster manually, so it may start.
-            eprintln!("warning: {}", unknown_cluster(&here.name, found.cluster.0).what);
+            eprintln!("warning: {}", unknown_cluster(&here.name, found.cluster.0).message);
             return Ok(());
         };
         let memberships = BTreeSet::new();
-        let data = Data { plan, last: (0, 0), revision: 0, contradicts: false, memberships };
-        let own = Own {
+        let data = VoteData {
+            plan,
+            last_entry: (0, 0),
+            revision: 0,
+            conflicts_with_archive: false,
+            memberships,
+        };
+        let own = OwnState {
             name: here.name.clone(),
             data: Some(data),
-            mark: Some(Mark::default()),
-            fenced: None,
+            mark: Some(RestoreMark::default()),
+            next_fenced_step: None,
             is_stuck: false,
             is_late: false,
             has_served: true,
         };
-        if !may_start(&own, &pages.seen(&settings.hosts, None)?) {
+        if !may_start(&own, &pages.to_view(&settings.hosts, None)?) {
             return Err(Failure::refused(format!(
                 "{}: etcd must not start: the cluster was recovered without this member, or a \
                  recovery is in progress",
@@ -75,16 +81,16 @@ pub(crate) fn check_it_may_start(here: &Here) -> Result<(), Failure> {
             ));
         }
     }
-    memory::write(&asked, boot.as_bytes())
+    memory::write_durably(&boot_check_path, boot.as_bytes())
 }
 
 /// Suspends automatic recovery on this host until the returned lock is dropped. `None` if automatic
 /// recovery is not configured.
-pub(crate) fn hold() -> Result<Option<File>, Failure> {
+pub(crate) fn suspend_auto_recovery() -> Result<Option<File>, Failure> {
     if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return Ok(None);
     }
-    let hand = memory::hand()?;
+    let hand = memory::open_action_lock()?;
     let locked = hand.lock();
     let failed = |error: std::io::Error| {
         Failure::new(
@@ -97,23 +103,23 @@ pub(crate) fn hold() -> Result<Option<File>, Failure> {
 
 /// Records that this host's member is about to join the current cluster. Later recoveries then wait
 /// for its vote, even if no agent runs here.
-pub(crate) fn joins(here: &Here) -> Result<(), Failure> {
+pub(crate) fn record_join(here: &LocalMember) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
     let mut ledger = Ledger::open(cluster, settings)?;
     let pages = ledger.read()?;
     if let Some((epoch, _)) = pages.successions().next() {
-        ledger.say(&format!("{:05}/begun/{}", epoch.0, here.name), &Begun { mark: 0 })?;
+        ledger.publish(&format!("{:05}/begun/{}", epoch.0, here.name), &BeginRecord { mark: 0 })?;
     }
-    let mut memory = Memory::read()?;
+    let mut memory = DurableState::load()?;
     match memory.fenced.take() {
-        Some(_) => memory.keep(),
+        Some(_) => memory.save(),
         None => Ok(()),
     }
 }
 
 /// Refuses to start a new cluster if the ledger knows an earlier cluster on these hosts.
-pub(crate) fn check_there_was_none(here: &Here) -> Result<(), Failure> {
+pub(crate) fn ensure_no_prior_cluster(here: &LocalMember) -> Result<(), Failure> {
     let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
     let pages = Ledger::open(cluster, settings)?.read()?;
@@ -133,7 +139,7 @@ pub(crate) fn check_there_was_none(here: &Here) -> Result<(), Failure> {
 
 /// Refuses a restore by `reconfigure` if automatic recovery is configured, because two restores
 /// would create two clusters.
-pub(crate) fn check_nobody_else_restores(here: &Here) -> Result<(), Failure> {
+pub(crate) fn ensure_no_auto_recovery(here: &LocalMember) -> Result<(), Failure> {
     match configured::cluster().is_some_and(|cluster| cluster.unattended.is_some()) {
         true => Err(Failure::new(
             Code::Transient,
@@ -151,11 +157,11 @@ pub(crate) fn check_nobody_else_restores(here: &Here) -> Result<(), Failure> {
     }
 }
 
-fn not_yet(here: &Here, failure: Failure) -> Failure {
+fn start_deferred(here: &LocalMember, failure: Failure) -> Failure {
     let what = format!(
         "{}: cannot check whether the cluster was recovered without this member while the host \
          was off: {}",
-        here.name, failure.what
+        here.name, failure.message
     );
     Failure::new(Code::Transient, what).remedy(
         "wait for the next start of etcd, which repeats this check. If that storage is \

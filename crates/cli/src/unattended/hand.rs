@@ -2,37 +2,40 @@
 
 use super::emptied;
 use super::ledger::Ledger;
-use super::memory::Memory;
-use super::said::{Adopted, Call, Dead, Decided, Descent, Pages, Succession};
-use super::{no_settings, own_member};
+use super::memory::DurableState;
+use super::said::{
+    Adoption, ClusterOrigin, DeadDeclaration, DecisionRecord, LedgerContents, LivenessCall,
+    Succession,
+};
+use super::{local_member, not_configured};
 use crate::args::ConnectArgs;
 use crate::configured;
 use crate::connect::connect;
 use crate::failure::Failure;
 use crate::output::print;
-use crate::terminal::{self, Calls, confirm};
+use crate::terminal::{self, CallRunner, confirm};
 use rekindle_agent::config::{Unattended, UnattendedHost};
 use rekindle_recovery::unattended::Epoch;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for an agent's reply. An idle agent reads the ledger once a minute.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(130);
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(130);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-fn open() -> Result<(&'static Unattended, Ledger, Pages, Epoch), Failure> {
-    let cluster = configured::cluster().ok_or_else(no_settings)?;
-    let settings = cluster.unattended.as_ref().ok_or_else(no_settings)?;
+fn open_ledger() -> Result<(&'static Unattended, Ledger, LedgerContents, Epoch), Failure> {
+    let cluster = configured::cluster().ok_or_else(not_configured)?;
+    let settings = cluster.unattended.as_ref().ok_or_else(not_configured)?;
     let mut ledger = Ledger::open(cluster, settings)?;
     let pages = ledger.read()?;
-    let open = pages.seen(&settings.hosts, None)?.open();
+    let open = pages.to_view(&settings.hosts, None)?.open_epoch();
     Ok((settings, ledger, pages, open))
 }
 
 /// `rekindle recover --declare-dead`: votes on behalf of hosts that are permanently off.
 pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<(), Failure> {
-    let (settings, mut ledger, pages, epoch) = open()?;
+    let (settings, mut ledger, pages, epoch) = open_ledger()?;
     if reason.trim().is_empty() {
         return Err(Failure::usage("--reason must not be empty").remedy(
             "use --reason to explain to other administrators why these hosts are declared dead",
@@ -45,15 +48,15 @@ pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<
                 "unknown host {name}: it is not in autoRecovery.hosts in the configuration"
             ))
         })?;
-        if pages.page(epoch).is_some_and(|page| page.has_voted(name)) {
+        if pages.epoch(epoch).is_some_and(|page| page.has_voted(name)) {
             return Err(Failure::refused(format!(
                 "cannot declare {name} dead: it has already reported its data in this recovery \
                  attempt"
             )));
         }
-        check_it_is_off(host)?;
+        ensure_unreachable(host)?;
     }
-    check_nobody_answers(names, settings, &mut ledger, epoch)?;
+    ensure_no_agent_replies(names, settings, &mut ledger, epoch)?;
     let all = names.join(", ");
     print(&format!(
         "The data on {all} will be abandoned, and the cluster will continue without it. etcd must \
@@ -64,12 +67,15 @@ pub(crate) fn declare_dead(names: &[String], reason: &str, yes: bool) -> Result<
         confirm(&format!("{all} will be declared dead (permanently switched off)."))?;
     }
     for name in names {
-        ledger.say(&format!("{:05}/dead/{name}", epoch.0), &Dead { reason: reason.to_owned() })?;
+        ledger.publish(
+            &format!("{:05}/dead/{name}", epoch.0),
+            &DeadDeclaration { reason: reason.to_owned() },
+        )?;
     }
     print(&format!("Declared {all} dead in recovery attempt {}.\n", epoch.0))
 }
 
-fn check_it_is_off(host: &UnattendedHost) -> Result<(), Failure> {
+fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
     for url in &host.peer_urls {
         let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
         let mut found = address.trim_end_matches('/').to_socket_addrs().map_err(|error| {
@@ -79,7 +85,7 @@ fn check_it_is_off(host: &UnattendedHost) -> Result<(), Failure> {
             ))
             .remedy("fix name resolution, or use the host's IP address in the configuration")
         })?;
-        if found.any(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok()) {
+        if found.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) {
             return Err(Failure::refused(format!(
                 "cannot declare {} dead: {url} still accepts connections",
                 host.name
@@ -95,19 +101,21 @@ fn check_it_is_off(host: &UnattendedHost) -> Result<(), Failure> {
 
 /// Calls the hosts through the ledger and refuses if an agent replies. A direct probe is not
 /// enough, because this host may be cut off.
-fn check_nobody_answers(
+fn ensure_no_agent_replies(
     names: &[String],
     settings: &Unattended,
     ledger: &mut Ledger,
     epoch: Epoch,
 ) -> Result<(), Failure> {
     let pages = ledger.read()?;
-    let last = |pages: &Pages, name: &str| pages.page(epoch).and_then(|page| page.call(name));
+    let last = |pages: &LedgerContents, name: &str| {
+        pages.epoch(epoch).and_then(|page| page.last_call(name))
+    };
     for name in names {
         let number = last(&pages, name).map_or(0, |(number, _)| number + 1);
-        ledger.say(&format!("{:05}/called/{name}/{number:05}", epoch.0), &Call {})?;
+        ledger.publish(&format!("{:05}/called/{name}/{number:05}", epoch.0), &LivenessCall {})?;
     }
-    let patience = ANSWERS_WITHIN.min(settings.within.0);
+    let patience = REPLY_TIMEOUT.min(settings.within.0);
     eprintln!(
         "waiting up to {} s to see whether the agents on these hosts respond through the \
          archive's storage",
@@ -115,7 +123,7 @@ fn check_nobody_answers(
     );
     let until = Instant::now() + patience;
     while Instant::now() < until {
-        std::thread::sleep(LOOKS_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
         let pages = ledger.read()?;
         let answers = |name: &&String| last(&pages, name).is_some_and(|(_, answered)| answered);
         if let Some(name) = names.iter().find(answers) {
@@ -132,7 +140,7 @@ fn check_nobody_answers(
 }
 
 /// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.
-pub(crate) fn brought_back(connect_args: &ConnectArgs) {
+pub(crate) fn adopt_or_warn(connect_args: &ConnectArgs) {
     if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return;
     }
@@ -140,17 +148,17 @@ pub(crate) fn brought_back(connect_args: &ConnectArgs) {
         eprintln!(
             "warning: cannot register the recovered cluster for automatic recovery: {}. Run \
              `rekindle unattended --adopt` on a host with a healthy member",
-            failure.what
+            failure.message
         );
     }
 }
 
 /// `rekindle unattended --adopt`: registers the running cluster as the current one.
 pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
-    let (settings, ledger, pages, epoch) = open()?;
-    let here = own_member(connect_args)?;
+    let (settings, ledger, pages, epoch) = open_ledger()?;
+    let here = local_member(connect_args)?;
     let client = connect(connect_args)?.client;
-    let calls = Calls::new(terminal::stop_flag()?)?;
+    let calls = CallRunner::new(terminal::stop_flag()?)?;
     calls.wait(client.linearizable_revision())?;
     let cluster = calls.wait(client.member_list())?.header.cluster_id;
     let is_newest = match pages.successions().next() {
@@ -160,14 +168,14 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
     if is_newest {
         // If etcd started on an empty directory, the administrator now confirms that this was
         // intended.
-        emptied::accept(&here.place.data_dir)?;
+        emptied::accept_data(&here.paths.data_dir)?;
         return print(&format!(
             "Cluster {cluster:x} is already registered for automatic recovery.\n"
         ));
     }
     // A cluster that started empty may reuse the ID of an earlier cluster.
-    let is_emptied = Memory::read()?.emptied.is_some();
-    let is_known = pages.descent(cluster) != Descent::Unknown;
+    let is_emptied = DurableState::load()?.emptied.is_some();
+    let is_known = pages.origin(cluster) != ClusterOrigin::Unknown;
     if is_known && !is_emptied && pages.successions().next().is_some() {
         return Err(Failure::refused(format!(
             "cannot adopt cluster {cluster:x}: a recovery has replaced it with a newer cluster"
@@ -178,21 +186,21 @@ pub(super) fn adopt(connect_args: &ConnectArgs) -> Result<(), Failure> {
         ));
     }
     let is_fenced =
-        |host: &UnattendedHost| pages.page(epoch).is_some_and(|page| page.has_voted(&host.name));
+        |host: &UnattendedHost| pages.epoch(epoch).is_some_and(|page| page.has_voted(&host.name));
     if let Some(host) = settings.hosts.iter().find(|host| is_fenced(host)) {
         return Err(Failure::refused(format!(
             "cannot adopt the cluster: {} is already taking part in an automatic recovery attempt",
             host.name
         ))
-        .remedy(super::LEAVE_IT));
+        .remedy(super::DO_NOT_INTERVENE));
     }
     let mut replaces = pages.clusters();
     replaces.remove(&cluster);
     let members = settings.hosts.iter().map(|host| host.name.clone()).collect();
-    let adopted = Adopted { members, succession: Succession { cluster, replaces } };
-    match ledger.say(&format!("{:05}/decision", epoch.0), &Decided::Adopted(adopted))? {
+    let adopted = Adoption { members, succession: Succession { cluster, replaces } };
+    match ledger.publish(&format!("{:05}/decision", epoch.0), &DecisionRecord::Adopted(adopted))? {
         true => {
-            emptied::accept(&here.place.data_dir)?;
+            emptied::accept_data(&here.paths.data_dir)?;
             print(&format!(
                 "{}: registered cluster {cluster:x} for automatic recovery (recovery attempt \
                  {}).\n",

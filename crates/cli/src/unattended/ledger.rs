@@ -4,27 +4,27 @@
 //! Invariant: an object is accepted only if a known host signed it, and no host can write in the
 //! name of another.
 
-use super::said::{Hello, Pages, bad};
+use super::said::{LedgerContents, Registration, invalid_object};
 use crate::archive::open_configured;
 use crate::failure::{Code, Failure};
 use rekindle_agent::config::{Cluster, Unattended};
-use rekindle_archive::{Probe, Signer, SigningKey, Store, StoreFaultKind, stated};
+use rekindle_archive::{Probe, Signer, SigningKey, Store, StoreErrorKind, verify_statement};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-const FOLDER: &str = "recovery/unattended";
+const LEDGER_PREFIX: &str = "recovery/unattended";
 /// Size limit of a ledger object, in bytes.
-const BYTES_MAX: u64 = 1 << 20;
+const OBJECT_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Ledger {
     pub store: Store,
-    folder: String,
+    prefix: String,
     key: SigningKey,
     roster: BTreeMap<String, Signer>,
     /// Earlier keys of the hosts. Objects signed with these keys stay valid.
-    former: Vec<(String, Signer)>,
+    former_keys: Vec<(String, Signer)>,
     /// Cache of verified objects by name. Objects never change.
-    known: BTreeMap<String, Vec<u8>>,
+    verified: BTreeMap<String, Vec<u8>>,
 }
 
 impl Ledger {
@@ -46,9 +46,9 @@ impl Ledger {
             roster.insert(host.name.clone(), signer);
         }
         let store = open_configured(archive)?.store().clone();
-        let folder = format!("{FOLDER}/{}", cluster.name);
+        let folder = format!("{LEDGER_PREFIX}/{}", cluster.name);
         let (former, known) = Default::default();
-        Ok(Self { store, folder, key, roster, former, known })
+        Ok(Self { store, prefix: folder, key, roster, former_keys: former, verified: known })
     }
 
     /// Checks that this host's signing key matches its public key in the configuration.
@@ -74,21 +74,21 @@ impl Ledger {
     pub(super) fn probe(&self) -> Result<(), Failure> {
         let probe = Probe::run(&self.store, &format!("unattended-{}", std::process::id()))?;
         let fault =
-            probe.findings.iter().find_map(|it| Some((it.wanted.words(), it.fault.as_ref()?)));
+            probe.findings.iter().find_map(|it| Some((it.capability.name(), it.error.as_ref()?)));
         fault.map_or(Ok(()), |(wanted, why)| {
             Err(Failure::refused(format!(
                 "cannot use {} to coordinate automatic recovery: {wanted}: {why}",
-                self.store.place()
+                self.store.location()
             ))
             .remedy("set autoRecovery.archive to an archive on a different storage backend"))
         })
     }
 
-    pub(super) fn read(&mut self) -> Result<Pages, Failure> {
+    pub(super) fn read(&mut self) -> Result<LedgerContents, Failure> {
         let mut unread = Vec::new();
-        for listed in self.store.list(&self.folder)? {
-            if !self.known.contains_key(&listed.name) {
-                let object = self.store.read(&listed.name, BYTES_MAX)?;
+        for listed in self.store.list(&self.prefix)? {
+            if !self.verified.contains_key(&listed.name) {
+                let object = self.store.read(&listed.name, OBJECT_BYTES_MAX)?;
                 unread.push((listed.name, object));
             }
         }
@@ -97,50 +97,51 @@ impl Ledger {
         let mut left = usize::MAX;
         while unread.len() < left {
             left = unread.len();
-            unread.retain(|(name, object)| !self.understands(name, object));
+            unread.retain(|(name, object)| !self.cache_if_signed(name, object));
         }
         if let Some((name, object)) = unread.first() {
-            self.believed(name, object)?;
+            self.verify(name, object)?;
         }
-        let mut pages = Pages::default();
-        for (name, said) in &self.known {
+        let mut pages = LedgerContents::default();
+        for (name, said) in &self.verified {
             pages
-                .add(&self.parts(name), said)
-                .map_err(|why| bad(&self.store.full_name(name), &why))?;
+                .add(&self.name_parts(name), said)
+                .map_err(|why| invalid_object(&self.store.full_name(name), &why))?;
         }
         Ok(pages)
     }
 
     /// Caches the object if a known host signed it, and returns whether it did.
-    fn understands(&mut self, name: &str, object: &[u8]) -> bool {
-        let Ok(said) = self.believed(name, object) else { return false };
-        if let ["hosts", ..] = *self.parts(name)
-            && let Ok(hello) = serde_json::from_slice::<Hello>(&said)
+    fn cache_if_signed(&mut self, name: &str, object: &[u8]) -> bool {
+        let Ok(said) = self.verify(name, object) else { return false };
+        if let ["hosts", ..] = *self.name_parts(name)
+            && let Ok(hello) = serde_json::from_slice::<Registration>(&said)
         {
             let keys = hello.hosts.into_iter();
             let keys = keys.filter_map(|(host, _, key)| Some((host, key.parse().ok()?)));
-            self.former.extend(keys);
+            self.former_keys.extend(keys);
         }
-        self.known.insert(name.to_owned(), said);
+        self.verified.insert(name.to_owned(), said);
         true
     }
 
-    fn parts<'a>(&self, name: &'a str) -> Vec<&'a str> {
-        let below = name.strip_prefix(&self.folder).unwrap_or(name);
+    fn name_parts<'a>(&self, name: &'a str) -> Vec<&'a str> {
+        let below = name.strip_prefix(&self.prefix).unwrap_or(name);
         below.split('/').filter(|part| !part.is_empty()).collect()
     }
 
-    fn believed(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
-        let bad = |why: &str| bad(&self.store.full_name(name), why);
-        let (signer, said) = stated(name, object)
+    fn verify(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
+        let bad = |why: &str| invalid_object(&self.store.full_name(name), why);
+        let (signer, said) = verify_statement(name, object)
             .ok_or_else(|| bad("the stored recovery record has no valid signature"))?;
-        let mut keys = self.roster.iter().chain(self.former.iter().map(|(host, key)| (host, key)));
+        let mut keys =
+            self.roster.iter().chain(self.former_keys.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
         let host = host.ok_or_else(|| {
             bad("the stored recovery record is not signed by any configured host")
         })?;
         // Only a host itself may sign objects about its own state.
-        let of_itself = match *self.parts(name) {
+        let of_itself = match *self.name_parts(name) {
             ["hosts", of, _]
             | [_, "suspects" | "answers", of, _]
             | [_, "votes" | "published" | "begun", of] => Some(of),
@@ -155,14 +156,14 @@ impl Ledger {
     }
 
     /// Creates a signed object. Returns false if the name already exists.
-    pub(super) fn say(&self, name: &str, said: &impl Serialize) -> Result<bool, Failure> {
-        let name = format!("{}/{name}", self.folder);
+    pub(super) fn publish(&self, name: &str, said: &impl Serialize) -> Result<bool, Failure> {
+        let name = format!("{}/{name}", self.prefix);
         let mut text = serde_json::to_vec(said)
             .map_err(|error| Failure::new(Code::Failed, format!("writing {name}: {error}")))?;
         text.push(b'\n');
-        match self.store.create(&name, self.key.state(&name, &text)) {
+        match self.store.create(&name, self.key.sign_statement(&name, &text)) {
             Ok(()) => Ok(true),
-            Err(fault) if fault.kind == StoreFaultKind::Exists => Ok(false),
+            Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(false),
             Err(fault) => Err(fault.into()),
         }
     }
@@ -175,25 +176,32 @@ mod tests {
 
     fn ledger(store: &Store, key: SigningKey, roster: &BTreeMap<String, Signer>) -> Ledger {
         let (former, known) = Default::default();
-        let folder = format!("{FOLDER}/prod");
-        Ledger { store: store.clone(), folder, key, roster: roster.clone(), former, known }
+        let folder = format!("{LEDGER_PREFIX}/prod");
+        Ledger {
+            store: store.clone(),
+            prefix: folder,
+            key,
+            roster: roster.clone(),
+            former_keys: former,
+            verified: known,
+        }
     }
 
     /// An attacker with write access to the storage can block a recovery, but cannot impersonate a
     /// host.
     #[test]
-    fn what_no_host_has_signed_for_itself_is_not_believed() {
+    fn rejects_objects_not_signed_by_their_author() {
         let keys = ["a", "b", "stranger"].map(|name| (name, SigningKey::generate().unwrap()));
         let of = |(name, key): &(&str, SigningKey)| ((*name).to_owned(), key.public());
         let roster: BTreeMap<_, _> = keys.iter().take(2).map(of).collect();
         let [(_, a), (_, b), (_, stranger)] = keys;
         let check = |key: SigningKey, name: &str, want: Option<&str>| {
             let store = Store::memory().unwrap();
-            let said = ledger(&store, key, &roster).say(name, &json!({}));
+            let said = ledger(&store, key, &roster).publish(name, &json!({}));
             assert!(said.unwrap());
             let own = SigningKey::generate().unwrap();
             let mut reader = ledger(&store, own, &roster);
-            let read = reader.read().err().map(|failure| failure.what).unwrap_or_default();
+            let read = reader.read().err().map(|failure| failure.message).unwrap_or_default();
             assert!(want.map_or(read.is_empty(), |want| read.contains(want)), "{name}: {read}");
         };
         check(a, "00000/suspects/a/00000", Some("stuck"));

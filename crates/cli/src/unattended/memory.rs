@@ -7,17 +7,17 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "unattended.json";
-const LOCK: &str = "unattended.lock";
-const HAND: &str = "unattended.hand";
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const STATE_FILE: &str = "unattended.json";
+const PROCESS_LOCK_FILE: &str = "unattended.lock";
+const ACTION_LOCK_FILE: &str = "unattended.hand";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Memory {
+pub(super) struct DurableState {
     /// ID of the ledger that this state refers to.
     pub ledger: Option<String>,
-    pub fenced: Option<Promise>,
+    pub fenced: Option<FencePromise>,
     /// The last open epoch in which the cluster had a leader.
     pub served: Option<u16>,
     /// The open epoch in which etcd was last restarted after a decision without a restore. This
@@ -38,22 +38,22 @@ pub(super) struct Memory {
 
 /// This host's promise to keep etcd stopped until the epoch is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Promise {
+pub(super) struct FencePromise {
     pub epoch: u16,
     /// Whether the epoch is decided and etcd is being started.
     pub is_kept: bool,
 }
 
-pub(super) fn directory() -> Result<PathBuf, Failure> {
-    configured::state().ok_or_else(|| {
+pub(super) fn state_dir() -> Result<PathBuf, Failure> {
+    configured::state_dir().ok_or_else(|| {
         Failure::usage("automatic recovery is not configured")
             .remedy("add --config FILE with a configuration that has `autoRecovery`")
     })
 }
 
-impl Memory {
-    pub(super) fn read() -> Result<Self, Failure> {
-        let path = directory()?.join(FILE);
+impl DurableState {
+    pub(super) fn load() -> Result<Self, Failure> {
+        let path = state_dir()?.join(STATE_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 Failure::refused(format!("cannot parse {}: {error}", path.display())).remedy(
@@ -67,14 +67,14 @@ impl Memory {
     }
 
     /// Writes the state durably. Call this before any action that depends on the state.
-    pub(super) fn keep(&self) -> Result<(), Failure> {
+    pub(super) fn save(&self) -> Result<(), Failure> {
         let bytes = serde_json::to_vec(self).unwrap_or_default();
-        write(&directory()?.join(FILE), &bytes)
+        write_durably(&state_dir()?.join(STATE_FILE), &bytes)
     }
 }
 
 /// Replaces a file atomically and durably.
-pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let part = path.with_added_extension("part");
     let parent = path.parent().unwrap_or(Path::new("/"));
     let written = File::create(&part).and_then(|mut file| {
@@ -87,9 +87,9 @@ pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// Takes the lock that allows one automatic recovery process per host.
-pub(super) fn lock() -> Result<File, Failure> {
-    let directory = directory()?;
-    let path = directory.join(LOCK);
+pub(super) fn lock_process() -> Result<File, Failure> {
+    let directory = state_dir()?;
+    let path = directory.join(PROCESS_LOCK_FILE);
     let made = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
     let file = made.map_err(|error| Failure::io("opening", &path, &error))?;
     match file.try_lock() {
@@ -106,14 +106,14 @@ pub(super) fn lock() -> Result<File, Failure> {
 
 /// Opens the lock file that guards lifting fences and starting etcd on this host. Automatic
 /// recovery holds it for one step, and a manual command for its whole run.
-pub(super) fn hand() -> Result<File, Failure> {
-    let directory = directory()?;
-    let path = directory.join(HAND);
+pub(super) fn open_action_lock() -> Result<File, Failure> {
+    let directory = state_dir()?;
+    let path = directory.join(ACTION_LOCK_FILE);
     let made = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
     made.map_err(|error| Failure::io("opening", &path, &error))
 }
 
 /// The kernel's ID of the current boot. Empty if it cannot be read.
-pub(super) fn boot() -> String {
-    std::fs::read_to_string(BOOT).unwrap_or_default().trim().to_owned()
+pub(super) fn boot_id() -> String {
+    std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_owned()
 }

@@ -1,15 +1,17 @@
 //! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
 
-use super::said::{Disk, Pages, Point};
-use crate::archive::{ReadKeys, WriteKeys, now, open_configured, shown, with_signing_key};
+use super::said::{DiskSummary, LedgerContents, LedgerPoint};
+use crate::archive::{
+    ReadKeyArgs, WriteKeyArgs, format_time, now, open_configured, with_signing_key,
+};
 use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
-use crate::member::{Here, local, on_host, replay};
-use crate::source::{Access, Kind, Source, Users};
+use crate::member::{LocalMember, local, on_host, replay};
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::spool::Spool;
 use rekindle_agent::config::{self, Cluster};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{BaseRequest, Comparison, Origin, Progress, prepare_base};
+use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
 use rekindle_datadir::Fence;
 use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::BTreeSet;
@@ -19,28 +21,28 @@ use std::time::Duration;
 
 /// Timeout for etcd to apply the entries that are only in the WAL. A large WAL has tens of
 /// thousands of them.
-const REPLAYED_WITHIN: Duration = Duration::from_secs(300);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The newest restore point in all archives, or the last one before `before`. Fails if any archive
 /// is unreachable, because it may have a newer point.
-pub(super) fn newest(
+pub(super) fn newest_point(
     cluster: &Cluster,
-    pages: &Pages,
+    pages: &LedgerContents,
     before: Option<Moment>,
-) -> Result<Option<Point>, Failure> {
+) -> Result<Option<LedgerPoint>, Failure> {
     let mut found = Vec::new();
     for archive in &cluster.archives {
-        found.extend(newest_of(archive, pages, before)?);
+        found.extend(newest_point_in(archive, pages, before)?);
     }
     let current = pages.successions().next().map(|(_, succession)| succession.cluster);
     Ok(found.into_iter().max_by_key(|point| (Some(point.cluster) == current, point.revision)))
 }
 
-fn newest_of(
+fn newest_point_in(
     archive: &config::Archive,
-    pages: &Pages,
+    pages: &LedgerContents,
     before: Option<Moment>,
-) -> Result<Option<Point>, Failure> {
+) -> Result<Option<LedgerPoint>, Failure> {
     let listing = open_configured(archive)?.list()?;
     if let (true, Some(error)) = (listing.bases.is_empty(), listing.unreadable.into_iter().next()) {
         return Err(error.into());
@@ -50,7 +52,7 @@ fn newest_of(
         Some((_, succession)) if has.contains(&succession.cluster) => Some(succession.cluster),
         // The current cluster has no backup yet, so use the point that it was restored from.
         Some((epoch, _)) => {
-            let began = pages.planned(epoch).map(|planned| planned.point.clone());
+            let began = pages.plan(epoch).map(|planned| planned.point.clone());
             return Ok(began.filter(|point| point.place == archive.place));
         }
         None => match *has.intersection(&pages.clusters()).collect::<Vec<_>>() {
@@ -63,9 +65,9 @@ fn newest_of(
     if has.is_empty() {
         return Ok(None);
     }
-    let at = before.map_or_else(|| "latest".to_owned(), shown);
+    let at = before.map_or_else(|| "latest".to_owned(), format_time);
     let of_cluster = wanted.map(|cluster| format!("{}:", ClusterId(cluster))).unwrap_or_default();
-    let histories = match wanted.filter(|_| before.is_none() && is_of_plan(pages)) {
+    let histories = match wanted.filter(|_| before.is_none() && is_created_by_plan(pages)) {
         // Only a plan creates this cluster ID, so several timelines can only come from agents that
         // began continuous backup at once. All are valid, and the longest contains the others.
         Some(cluster) => {
@@ -75,27 +77,28 @@ fn newest_of(
         }
         None => BTreeSet::from([of_cluster]),
     };
-    let points = histories.iter().map(|history| point_of(archive, &format!("{history}{at}")));
+    let points = histories.iter().map(|history| resolve_point(archive, &format!("{history}{at}")));
     let points = points.collect::<Result<Vec<_>, _>>()?;
     Ok(points.into_iter().max_by_key(|point| point.revision))
 }
 
 /// Whether the current cluster was created by an automatic recovery plan, and not adopted.
-fn is_of_plan(pages: &Pages) -> bool {
-    pages.successions().next().is_some_and(|(epoch, _)| pages.planned(epoch).is_some())
+fn is_created_by_plan(pages: &LedgerContents) -> bool {
+    pages.successions().next().is_some_and(|(epoch, _)| pages.plan(epoch).is_some())
 }
 
-fn point_of(archive: &config::Archive, point: &str) -> Result<Point, Failure> {
+fn resolve_point(archive: &config::Archive, point: &str) -> Result<LedgerPoint, Failure> {
     let place = &archive.place;
-    let (store, keys) = (StoreArgs::default(), ReadKeys::default());
-    let users = Users::Accepted(None);
-    let access = Access { store: &store, spool: None, keys: &keys, point: None, users };
+    let (store, keys) = (StoreArgs::default(), ReadKeyArgs::default());
+    let users = AuthPolicy::Enforce(None);
+    let access =
+        SourceOptions { store: &store, spool: None, keys: &keys, point: None, auth_policy: users };
     let source = Source::open_any(Path::new(&format!("{place}@{point}")), None, &access)?;
-    let Kind::Base(base) = source.kind else {
+    let SourceKind::Base(base) = source.kind else {
         return Err(Failure::new(Code::BadData, format!("{place} is not an archive")));
     };
     let facts = &base.entry.header.facts;
-    Ok(Point {
+    Ok(LedgerPoint {
         place: place.clone(),
         timeline: facts.timeline.to_string(),
         revision: base.revision().get(),
@@ -105,37 +108,40 @@ fn point_of(archive: &config::Archive, point: &str) -> Result<Point, Failure> {
 
 /// Saves this host's fenced data to the archive as a base backup, and returns its restore point.
 pub(super) fn publish(
-    here: &Here,
+    here: &LocalMember,
     id: &str,
-    disk: &Disk,
+    disk: &DiskSummary,
     etcd: Option<&Path>,
     archive: &config::Archive,
-) -> Result<Point, Failure> {
-    let (data, wal) = on_host::data_of(here, &Fence::new(&here.place, id)?)?;
+) -> Result<LedgerPoint, Failure> {
+    let (data, wal) = on_host::data_paths(here, &Fence::new(&here.paths, id)?)?;
     let beyond = local::facts(&data, wal.as_deref(), None)?.0.beyond;
-    let replayed = etcd
-        .filter(|_| beyond > 0)
-        .map(|etcd| replay(&data, wal.as_deref(), etcd, REPLAYED_WITHIN));
+    let replayed =
+        etcd.filter(|_| beyond > 0).map(|etcd| replay(&data, wal.as_deref(), etcd, REPLAY_TIMEOUT));
     let replayed = replayed.transpose()?;
     let own = ["member/snap/db", "snap/db"].map(|name| data.join(name));
     let own = own.into_iter().find(|path| path.exists()).unwrap_or_else(|| data.clone());
     let source = Source::open(replayed.as_ref().map_or(&own, |it| &it.database), None)?;
     let backend = source.backend()?;
-    let archive = with_signing_key(open_configured(archive)?, &WriteKeys::default())?;
+    let archive = with_signing_key(open_configured(archive)?, &WriteKeyArgs::default())?;
     let spool = Spool::new(None, &format!("{id}.db"))?;
-    let origin = Origin {
+    let origin = SnapshotOrigin {
         cluster: ClusterId(disk.cluster),
         member: MemberId(disk.member),
-        etcd: String::new(),
-        state: now(),
-        current: true,
+        etcd_version: String::new(),
+        state_at: now(),
+        is_linearizable: true,
     };
     let (walked, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let plain =
-        BaseRequest::new(&archive, &origin, &now, Progress { walked: &walked, stop: &stop });
-    let request = BaseRequest { tables: Some(spool.directory()), followed: false, ..plain };
+    let plain = BaseRequest::new(
+        &archive,
+        &origin,
+        &now,
+        WriteProgress { bytes_done: &walked, stop: &stop },
+    );
+    let request = BaseRequest { table_dir: Some(spool.directory()), is_continuous: false, ..plain };
     let written = prepare_base(&request, &backend)?.publish(now())?;
-    if let Comparison::Contradicted { contradiction, .. } = &written.comparison {
+    if let BaseComparison::Contradicted { contradiction, .. } = &written.comparison {
         let what = format!(
             "the history of the last intact member conflicts with the archive: {contradiction}"
         );
@@ -144,8 +150,8 @@ pub(super) fn publish(
              MEMBER, or with a restore point of the archive",
         ));
     }
-    Ok(Point {
-        place: archive.store().place().to_owned(),
+    Ok(LedgerPoint {
+        place: archive.store().location().to_owned(),
         timeline: written.facts.timeline.to_string(),
         revision: written.facts.last.get(),
         cluster: disk.cluster,

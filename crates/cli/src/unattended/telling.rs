@@ -4,32 +4,32 @@ use super::memory;
 use crate::configured;
 use crate::failure::{Code, Failure};
 use jiff::{SignedDuration, Timestamp};
-use rekindle_agent::unattended::{FILE, Phase, Standing};
-use rekindle_recovery::unattended::{Own, Question, Seen, Step};
+use rekindle_agent::unattended::{Phase, STATUS_FILE, Standing};
+use rekindle_recovery::unattended::{Escalation, LedgerView, OwnState, Step};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-const REPLACE: &str = "run `rekindle replace` on this host";
+const REPLACE_ADVICE: &str = "run `rekindle replace` on this host";
 
 /// Time within which hosts that start together are expected to have registered.
-const SETTLES_WITHIN: SignedDuration = SignedDuration::from_mins(5);
+const REGISTRATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 
-pub(super) struct Telling {
+pub(super) struct StatusPublisher {
     path: PathBuf,
     last: Option<Standing>,
 }
 
 /// The status that this host's automatic recovery process last published.
-pub(crate) fn told() -> Option<Standing> {
+pub(crate) fn read_status() -> Option<Standing> {
     configured::cluster()?.unattended.as_ref()?;
-    let text = std::fs::read_to_string(configured::state()?.join(FILE)).ok()?;
+    let text = std::fs::read_to_string(configured::state_dir()?.join(STATUS_FILE)).ok()?;
     Standing::parse(&text)
 }
 
-impl Telling {
+impl StatusPublisher {
     pub(super) fn new() -> Result<Self, Failure> {
-        Ok(Self { path: memory::directory()?.join(FILE), last: None })
+        Ok(Self { path: memory::state_dir()?.join(STATUS_FILE), last: None })
     }
 
     /// Whether the status is ready, or has been unchanged for so long that frequent polling is
@@ -37,57 +37,57 @@ impl Telling {
     pub(super) fn is_settled(&self) -> bool {
         self.last.as_ref().is_some_and(|last| {
             let age = Timestamp::now().duration_since(last.since);
-            last.phase == Phase::Ready || age > SETTLES_WITHIN
+            last.phase == Phase::Ready || age > REGISTRATION_TIMEOUT
         })
     }
 
     /// Whether the last published status was a recovery in progress.
-    pub(super) fn is_at_work(&self) -> bool {
+    pub(super) fn is_recovering(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.phase == Phase::AtWork)
     }
 
-    pub(super) fn say(&mut self, phase: Phase, what: &str, remedy: Option<&str>) {
-        let (what, remedy) = (what.to_owned(), remedy.map(str::to_owned));
+    pub(super) fn publish(&mut self, phase: Phase, message: &str, remedy: Option<&str>) {
+        let (message, remedy) = (message.to_owned(), remedy.map(str::to_owned));
         let is_same =
-            |last: &Standing| (last.phase, &last.what, &last.remedy) == (phase, &what, &remedy);
+            |last: &Standing| (last.phase, &last.what, &last.remedy) == (phase, &message, &remedy);
         if self.last.as_ref().is_some_and(is_same) {
             return;
         }
-        tracing::debug!(?phase, "{what}");
-        let standing = Standing { phase, what, remedy, since: Timestamp::now() };
-        let text = standing.print();
+        tracing::debug!(?phase, "{message}");
+        let standing = Standing { phase, what: message, remedy, since: Timestamp::now() };
+        let text = standing.to_json();
         // A closed pipe to the agent must not stop the recovery.
         let _ = writeln!(std::io::stdout(), "{text}");
-        if let Err(failure) = memory::write(&self.path, text.as_bytes()) {
-            eprintln!("warning: {}", failure.what);
+        if let Err(failure) = memory::write_durably(&self.path, text.as_bytes()) {
+            eprintln!("warning: {}", failure.message);
         }
         self.last = Some(standing);
     }
 
     /// Publishes a failure. The caller retries the step.
-    pub(super) fn failed(&mut self, failure: &Failure, is_idle: bool) {
+    pub(super) fn publish_failure(&mut self, failure: &Failure, is_idle: bool) {
         let phase = match (failure.code, is_idle) {
             (_, true) => Phase::NotReady,
             (Code::Refused | Code::BadData | Code::Usage, false) => Phase::Asks,
             _ => Phase::AtWork,
         };
-        self.say(
+        self.publish(
             phase,
-            &format!("the last step failed and will be retried: {}", failure.what),
+            &format!("the last step failed and will be retried: {}", failure.message),
             failure.remedy.as_deref(),
         );
     }
 
     /// Publishes the status that corresponds to the next step.
-    pub(super) fn of(
+    pub(super) fn publish_step(
         &mut self,
         step: &Step<String>,
-        own: &Own<String>,
-        seen: &Seen<String>,
-        hindrance: Option<&str>,
+        own: &OwnState<String>,
+        view: &LedgerView<String>,
+        blocker: Option<&str>,
     ) {
         match step {
-            Step::Ask(Question::WhyItDoesNotServe) => self.say(
+            Step::Escalate(Escalation::NoLeaderAfterRestart) => self.publish(
                 Phase::Asks,
                 "the cluster still has no leader, although a quorum of members has intact data \
                  and was restarted",
@@ -96,11 +96,17 @@ impl Telling {
                       each host",
                 ),
             ),
-            Step::Ask(Question::WhereAre(missing)) => self.ask_for(missing, own),
-            Step::Join if own.fenced.is_none() && own.is_stuck && !seen.unheard().is_empty() => {
-                self.ask_for(&seen.unheard(), own);
+            Step::Escalate(Escalation::MissingHosts(missing)) => {
+                self.alert_missing_hosts(missing, own)
             }
-            Step::Ask(Question::FromWhat) => self.say(
+            Step::Join
+                if own.next_fenced_step.is_none()
+                    && own.is_stuck
+                    && !view.unreported_hosts().is_empty() =>
+            {
+                self.alert_missing_hosts(&view.unreported_hosts(), own);
+            }
+            Step::Escalate(Escalation::NoUsableSource) => self.publish(
                 Phase::Asks,
                 "no usable data or backup was found, or the cluster has members that are not in \
                  autoRecovery.hosts",
@@ -109,39 +115,39 @@ impl Telling {
                       restore point of an archive",
                 ),
             ),
-            Step::Join => self.say(
+            Step::Join => self.publish(
                 Phase::Asks,
                 "the cluster was recovered without this host's member",
-                Some(REPLACE),
+                Some(REPLACE_ADVICE),
             ),
-            Step::Wait if own.fenced.is_none() && !own.is_stuck => match hindrance {
-                Some(why) => self.say(Phase::NotReady, why, None),
-                None => self.say(
+            Step::Wait if own.next_fenced_step.is_none() && !own.is_stuck => match blocker {
+                Some(why) => self.publish(Phase::NotReady, why, None),
+                None => self.publish(
                     Phase::Ready,
                     "the cluster has a leader, and all hosts are registered for automatic recovery",
                     None,
                 ),
             },
             _ => {
-                let open = seen.open();
-                let round = seen.rounds.get(usize::from(open.0));
-                let said = |count: Option<usize>| count.unwrap_or_default();
-                let what = format!(
+                let open = view.open_epoch();
+                let round = view.rounds.get(usize::from(open.0));
+                let count_or_zero = |count: Option<usize>| count.unwrap_or_default();
+                let message = format!(
                     "recovering the cluster (attempt {}). Hosts: {}, reporting no leader: {}, \
                      voted for recovery: {}",
                     open.0,
-                    seen.bound().len(),
-                    said(round.map(|round| round.suspects.len())),
-                    said(round.map(|round| round.votes.len())),
+                    view.required_hosts().len(),
+                    count_or_zero(round.map(|round| round.suspects.len())),
+                    count_or_zero(round.map(|round| round.votes.len())),
                 );
-                self.say(Phase::AtWork, &what, None);
+                self.publish(Phase::AtWork, &message, None);
             }
         }
     }
 
     /// Alerts an administrator about hosts that have not reported. They are either off, or serving
     /// without this host.
-    fn ask_for(&mut self, missing: &BTreeSet<String>, own: &Own<String>) {
+    fn alert_missing_hosts(&mut self, missing: &BTreeSet<String>, own: &OwnState<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
         let mut remedy = format!(
             "make sure that `rekindle agent` is running on those hosts. If they are permanently \
@@ -149,13 +155,14 @@ impl Telling {
             names.join(",")
         );
         if own.data.is_none() {
-            remedy +=
-                &format!(". If they are healthy and only this host cannot reach them, {REPLACE}");
+            remedy += &format!(
+                ". If they are healthy and only this host cannot reach them, {REPLACE_ADVICE}"
+            );
         }
-        let what = format!(
+        let message = format!(
             "the cluster has no leader, and these hosts have not reported their state: {}",
             names.join(", ")
         );
-        self.say(Phase::Asks, &what, Some(&remedy));
+        self.publish(Phase::Asks, &message, Some(&remedy));
     }
 }

@@ -9,7 +9,7 @@ use std::fs;
 /// During an outage, job runs are saved locally. When the archive returns, it receives them, and
 /// requested backups work again.
 #[test]
-fn what_was_done_while_an_archive_was_away_is_told_there_when_it_is_back() {
+fn job_records_are_uploaded_after_archive_outage() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let fields = "  archives: [{place: HERE/archive}]
@@ -45,7 +45,7 @@ fn what_was_done_while_an_archive_was_away_is_told_there_when_it_is_back() {
 
 /// Without coordination, two agents could defragment two members at once and make both unavailable.
 #[test]
-fn where_other_agents_cannot_be_asked_nothing_is_defragmented() {
+fn skips_defragmentation_if_agents_cannot_coordinate() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let fields = "  archives: [{place: HERE/archive}]

@@ -47,7 +47,7 @@ fn members(output: &Output) -> Vec<Value> {
 }
 
 #[test]
-fn what_is_mostly_empty_is_made_smaller_and_the_leader_is_last() {
+fn defragments_mostly_empty_members_leader_last() {
     let cluster = emptied();
     let planned = defragment(&cluster, &["--dry-run", "-w=json"]);
     assert!(planned.status.success(), "{}", told(&planned));
@@ -90,7 +90,7 @@ fn what_is_mostly_empty_is_made_smaller_and_the_leader_is_last() {
 }
 
 #[test]
-fn an_agent_defragments_where_it_is_worth_it() {
+fn agent_defragments_only_above_threshold() {
     let cluster = emptied();
     let place = Place::new();
     let fields = "  archives: [{place: HERE/archive}]
@@ -107,7 +107,7 @@ fn an_agent_defragments_where_it_is_worth_it() {
 /// Another agent is still running an earlier slot. Two concurrent runs could cost the cluster its
 /// quorum.
 #[test]
-fn what_is_under_way_for_an_earlier_slot_is_waited_for() {
+fn waits_for_running_job_of_earlier_slot() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let fields = "  archives: [{place: HERE/archive}]
@@ -118,8 +118,8 @@ fn what_is_under_way_for_an_earlier_slot_is_waited_for() {
     let (store, now) = (Store::directory(place.path("archive").as_ref()).unwrap(), records::now());
     let slot = now.checked_sub(SignedDuration::from_hours(3)).unwrap();
     let (name, job) = ("prod".to_owned(), "defragment".to_owned());
-    let run = records::Run { cluster: name, job, slot, attempt: 1 };
-    let other = records::Agent { id: "0".repeat(16), host: "other".to_owned() };
+    let run = records::JobRun { cluster: name, job, slot, attempt: 1 };
+    let other = records::AgentIdentity { id: "0".repeat(16), host: "other".to_owned() };
     assert!(run.claim(&store, &other, slot).unwrap());
     let mut agent = Guarding::start(&config);
     agent.wait_for("defragment: job postponed: agent 0000000000000000");

@@ -2,7 +2,7 @@
 
 use crate::harness::{Guarding, Place, done, rekindle, told};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::witness::Testimony;
+use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::program;
@@ -57,7 +57,7 @@ fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_is_drilled_is_what_the_archive_has() {
+fn drill_restores_archive_contents() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     archived(&place, &cluster);
@@ -98,7 +98,7 @@ fn an_archive_of_several_clusters_is_drilled() {
 
 /// Corruption of any object that a restore needs fails the next drill.
 #[test]
-fn damage_turns_a_drill_red() {
+fn corruption_fails_drill() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     archived(&place, &cluster);
@@ -140,7 +140,7 @@ fn drill_natively(place: &Place, more: &[&str]) -> Output {
 }
 
 #[test]
-fn without_an_etcd_what_was_restored_is_proven_natively() {
+fn drill_without_etcd_verifies_offline() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     archived(&place, &cluster);
@@ -177,23 +177,23 @@ fn witness(place: &Place, hash: u32) {
     let archive = Archive::open(store).unwrap();
     let listing = archive.list().unwrap();
     let facts = &listing.bases.last().unwrap().header.facts;
-    let at = Moment(facts.state.0 + archive.witnesses().unwrap().len() as i64);
+    let at = Moment(facts.state_at.0 + archive.witnesses().unwrap().len() as i64);
     let said = MemberHash {
         cluster: facts.cluster,
         member: facts.member,
         term: facts.term,
-        etcd: facts.etcd.clone(),
+        etcd_version: facts.etcd_version.clone(),
         revision: facts.last,
         compact: facts.compact,
         at,
-        said: Testimony { hash, took_ms: 1 },
+        response: WitnessBody { hash, duration_ms: 1 },
     };
     archive.add_witness(facts.timeline, &said, at).unwrap();
 }
 
 /// Both `agent --check` and the job run state whether a drill starts etcd.
 #[test]
-fn an_agent_without_an_etcd_says_so() {
+fn agent_reports_missing_etcd_binary() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     archived(&place, &cluster);
@@ -226,7 +226,7 @@ fn an_agent_without_an_etcd_says_so() {
 /// Each kind of corruption fails the next scheduled drill, and drills succeed again after the
 /// repair.
 #[test]
-fn an_agent_drills_and_alarms() {
+fn agent_runs_drills_and_raises_alerts() {
     std::thread::scope(|threads| {
         for damages in DAMAGES.chunks(DAMAGES.len() / 2) {
             threads.spawn(move || drill_and_alarm(damages));

@@ -37,7 +37,7 @@ impl Scene {
 }
 
 #[test]
-fn files_of_a_host_are_saved_when_they_change_and_come_back() {
+fn host_files_are_saved_on_change_and_restored() {
     let scene = Scene::new();
     let place = &scene.place;
     let authority = Ca::new("etcd-ca");
@@ -103,7 +103,7 @@ fn files_of_a_host_are_saved_when_they_change_and_come_back() {
 /// Host files cannot be listed without a private key, and are never saved to an unencrypted
 /// archive.
 #[test]
-fn files_of_a_host_are_for_owners_only() {
+fn host_files_require_encryption_and_identity() {
     let scene = Scene::new();
     let place = &scene.place;
     let (etc, sealed) = (place.path("etc"), place.path("sealed"));

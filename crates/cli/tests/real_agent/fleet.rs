@@ -100,7 +100,7 @@ fn wait_until_archived(address: &str, clusters: &[Cluster], healthy: &[usize]) {
 }
 
 #[test]
-fn what_is_wrong_with_one_is_not_felt_by_others() {
+fn failing_cluster_does_not_affect_others() {
     let place = Place::new();
     let measured = count();
     let count = measured.unwrap_or(4);

@@ -129,7 +129,7 @@ const HOSTS: [&str; 2] = ["one", "two"];
 type Event = (Duration, fn(&Scene));
 
 #[test]
-fn an_hour_in_the_life_of_two_agents() {
+fn two_agents_run_for_an_hour() {
     let seconds =
         std::env::var("REKINDLE_HOUR").ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let scene = Scene::new();

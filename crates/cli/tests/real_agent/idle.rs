@@ -14,7 +14,7 @@ const MEMORY_MAX: u64 = 64 << 20;
 const CORE_MAX: f64 = 0.005;
 
 #[test]
-fn an_idle_agent_costs_little() {
+fn idle_agent_uses_few_resources() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let fields = "  archives:

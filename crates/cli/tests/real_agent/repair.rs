@@ -58,7 +58,7 @@ fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
 }
 
 #[test]
-fn without_leave_it_is_only_said_what_to_do() {
+fn without_auto_repair_only_advice_is_given() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, false));
@@ -80,7 +80,7 @@ fn without_leave_it_is_only_said_what_to_do() {
 
 /// Agents coordinate replacements through an archive. If it is unreachable, no member is replaced.
 #[test]
-fn agents_that_cannot_agree_replace_nobody() {
+fn no_member_is_replaced_without_agent_agreement() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
@@ -95,7 +95,7 @@ fn agents_that_cannot_agree_replace_nobody() {
 /// A hanging member may still have intact data, so an administrator must decide whether to replace
 /// it.
 #[test]
-fn one_that_hangs_is_not_replaced_unasked() {
+fn hung_member_is_not_replaced_automatically() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
@@ -133,7 +133,7 @@ fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
 /// Runs through the agent itself, which checks that `rekindle unattended` accepts the flags that
 /// the agent passes.
 #[test]
-fn a_cluster_of_one_comes_back_unasked() {
+fn single_member_cluster_recovers_automatically() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let place = Place::new();
     let mut agent = guard_one(&place, &hosts);
@@ -147,7 +147,7 @@ fn a_cluster_of_one_comes_back_unasked() {
 /// The kubelet restarts etcd on the emptied directory, which gives an empty cluster that appears
 /// healthy.
 #[test]
-fn a_cluster_of_one_comes_back_whose_etcd_was_started_on_an_emptied_directory() {
+fn single_member_cluster_recovers_after_empty_restart() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let place = Place::new();
     let mut agent = guard_one(&place, &hosts);

@@ -8,7 +8,7 @@ use std::fs;
 /// Runs the runbook's restore commands as printed, only filling in the placeholders and adding
 /// `--yes`.
 #[test]
-fn what_is_on_paper_brings_the_cluster_back() {
+fn runbook_commands_recover_the_cluster() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let (one, other) = (place.path("one.txt"), place.path("other.txt"));
@@ -76,7 +76,7 @@ fn what_is_on_paper_brings_the_cluster_back() {
 
 /// A runbook may be printed during an outage, so unreachable details become blanks to fill in.
 #[test]
-fn what_is_away_is_left_to_be_filled_in() {
+fn runbook_has_placeholders_for_unreachable_sources() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("agent.yaml");
     let yaml = "clusters:

@@ -23,7 +23,7 @@ fn check_once(records: &[Value]) {
 }
 
 #[test]
-fn all_that_is_due_is_done_and_leaves_a_record() {
+fn due_jobs_run_and_are_recorded() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let config = place.configure(
@@ -93,7 +93,7 @@ fn all_that_is_due_is_done_and_leaves_a_record() {
 
 /// A pause stops scheduled jobs, but not requested backups.
 #[test]
-fn a_pause_holds_and_a_request_is_served() {
+fn pause_stops_schedule_but_not_requested_backup() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let config = place.configure(
@@ -150,16 +150,16 @@ fn a_pause_holds_and_a_request_is_served() {
 
 /// Stores a successful run of `job` for `slot` from another agent.
 fn put_done(store: &Store, job: &str, slot: Timestamp) {
-    let agent = records::Agent { id: "0".repeat(16), host: "earlier-host".to_owned() };
+    let agent = records::AgentIdentity { id: "0".repeat(16), host: "earlier-host".to_owned() };
     let (cluster, job) = ("prod".to_owned(), job.to_owned());
-    let run = records::Run { cluster, job, slot, attempt: 1 };
+    let run = records::JobRun { cluster, job, slot, attempt: 1 };
     let record = records::Record::new(&run, &agent, slot, slot, records::Outcome::Done);
     records::put(store, &record).unwrap();
 }
 
 /// Changing only the job history retention takes effect without restarting the cluster's tasks.
 #[test]
-fn records_are_kept_as_a_changed_configuration_says() {
+fn record_retention_follows_reloaded_config() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let fields = "  snapshots: [{name: one, schedule: '@every 8000h', to: [HERE/one.db]}]\n";
@@ -196,7 +196,7 @@ fn records_are_kept_as_a_changed_configuration_says() {
 /// After downtime, the agent runs each missed job once. Expired job runs are deleted locally and in
 /// the archive.
 #[test]
-fn what_was_missed_is_caught_up_and_what_is_old_goes() {
+fn missed_jobs_catch_up_and_old_data_is_pruned() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let (own, now) = (place.path("agent/clusters/prod"), records::now());
@@ -244,7 +244,7 @@ fn what_was_missed_is_caught_up_and_what_is_old_goes() {
 /// After repeated kills at different stages, no slot has run twice, no incomplete backup is
 /// visible, and the agent resumes.
 #[test]
-fn whoever_is_killed_goes_on() {
+fn killed_processes_resume() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let config = place.configure(
@@ -297,7 +297,7 @@ fn whoever_is_killed_goes_on() {
 
 /// A slot runs only once, even if its record cannot be saved.
 #[test]
-fn a_job_is_not_done_again_because_no_record_can_be_kept() {
+fn job_is_not_repeated_if_its_record_cannot_be_written() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let config = place.configure(

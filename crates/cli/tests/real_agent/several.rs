@@ -11,7 +11,7 @@ use std::time::Instant;
 /// Only one agent runs each shared job and the continuous backup. If it is killed, the other takes
 /// over.
 #[test]
-fn one_does_what_two_could() {
+fn only_one_of_two_agents_runs_each_job() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let fields = "  archives:

@@ -45,7 +45,7 @@ fn listener() -> (String, Receiver<(String, String)>) {
 }
 
 #[test]
-fn what_fails_is_told_until_it_is_over() {
+fn failure_alerts_fire_until_resolved() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let (address, told) = listener();
@@ -87,7 +87,7 @@ fn what_fails_is_told_until_it_is_over() {
 
 /// A valid changed configuration is applied, and an invalid one is reported.
 #[test]
-fn a_changed_configuration_is_taken_when_it_is_good() {
+fn reloads_only_valid_configuration() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let job = |name: &str| {
@@ -118,7 +118,7 @@ fn a_changed_configuration_is_taken_when_it_is_good() {
 /// If a cluster's state directory cannot be created, an alert fires until it can, and other
 /// clusters keep running.
 #[test]
-fn a_cluster_that_cannot_be_begun_harms_no_other() {
+fn cluster_startup_failure_does_not_affect_others() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let job = |name: &str| {
@@ -154,7 +154,7 @@ fn a_cluster_that_cannot_be_begun_harms_no_other() {
 /// `agent --check` reports everything that the configuration refers to and that is missing on this
 /// host.
 #[test]
-fn what_is_not_on_this_host_is_told_at_once() {
+fn missing_host_files_are_reported_at_once() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("agent.yaml");
     let yaml = "\
@@ -220,7 +220,7 @@ clusters:
 
 /// `agent --check` rejects jobs that need a private key if none is configured.
 #[test]
-fn an_encrypted_archive_wants_an_identity_for_what_reads_it() {
+fn jobs_that_read_encrypted_archive_require_identity() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let (sealed, keys) = (place.path("sealed"), place.path("keys"));

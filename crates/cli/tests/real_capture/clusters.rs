@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Of a member that is watched at and hears nothing any more, nothing else tells but that it is silent.
 #[test]
-fn a_member_that_falls_silent_is_left() {
+fn fails_over_from_silent_member() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -33,7 +33,7 @@ fn a_member_that_falls_silent_is_left() {
 
 /// The databases are full, are compacted and defragmented, and take writes again: nothing is missing.
 #[test]
-fn a_full_database_is_followed_on() {
+fn capture_continues_when_database_is_full() {
     let quota = "--quota-backend-bytes=16777216";
     let cluster = Cluster::with(Version::LATEST).members(Members(3)).flag(quota).start();
     let place = Place::new();
@@ -106,7 +106,7 @@ fn certificates_are_renewed() {
 /// What was compacted away while nobody followed is a gap, which is told, listed, and refused to a restore;
 /// what is behind it is whole.
 #[test]
-fn what_was_compacted_meanwhile_is_a_gap() {
+fn compaction_during_downtime_leaves_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -145,7 +145,7 @@ fn what_was_compacted_meanwhile_is_a_gap() {
 
 /// Before anything is done, a plan says which keys going back takes away, and which it brings back.
 #[test]
-fn a_plan_names_what_is_not_brought_back() {
+fn restore_plan_lists_unrestored_changes() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -185,7 +185,7 @@ fn a_plan_names_what_is_not_brought_back() {
 /// What is saved of a cluster that was restored while it was followed is of the new one. Under the id of the old one whoever
 /// looked for its newest point found none, and brought it back from where it had begun.
 #[test]
-fn a_cluster_that_is_restored_meanwhile_is_saved_as_what_it_is() {
+fn cluster_restored_during_capture_is_saved_as_new_cluster() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let (place, host) = (Place::new(), hosts.host(0));
     let mut capture =
@@ -216,7 +216,7 @@ fn a_cluster_that_is_restored_meanwhile_is_saved_as_what_it_is() {
 /// An archive was away when the cluster was lost and begun anew. What it had not got lay on the host, and went when the next
 /// history began, whether that has the ids of the one before or not.
 #[test]
-fn what_an_archive_lacks_outlives_the_cluster_that_is_followed() {
+fn pending_changes_survive_loss_of_cluster() {
     for (token, is_killed) in [("etcd-cluster", false), ("another", false), ("another", true)] {
         let hosts = Hosts::start(Version::LATEST, Members(1), true);
         let (place, host) = (Place::new(), hosts.host(0));
@@ -265,7 +265,7 @@ fn what_an_archive_lacks_outlives_the_cluster_that_is_followed() {
 
 /// What one archive lacked kept the others from going on after a new start: each needed another base first.
 #[test]
-fn an_archive_that_lacks_nothing_goes_on_beside_one_that_is_away() {
+fn up_to_date_archive_continues_while_another_is_unreachable() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let (place, host) = (Place::new(), hosts.host(0));
     let archives = [place.archive(), place.path().join("other")];
@@ -306,7 +306,7 @@ fn an_archive_that_lacks_nothing_goes_on_beside_one_that_is_away() {
 /// An endpoint of another cluster stood among the others: when its turn came, that cluster was followed, and the first one never
 /// again.
 #[test]
-fn endpoints_of_two_clusters_are_told_apart() {
+fn distinguishes_endpoints_of_two_clusters() {
     let (cluster, other) =
         (Cluster::start(Version::LATEST, Members(3)), Cluster::start(Version::LATEST, Members(1)));
     let place = Place::new();
@@ -365,7 +365,7 @@ fn flood(cluster: &Cluster, count: usize, bytes: usize) -> i64 {
 
 /// etcd reads everything again and again for a watch that lags: what it has not said comes from a snapshot, all of it.
 #[test]
-fn who_is_far_behind_catches_up_by_a_snapshot() {
+fn lagging_capture_catches_up_by_snapshot() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
@@ -401,7 +401,7 @@ fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
 /// With the token and the URLs that it had, its ids are the same, and with a raised revision nothing has gone back: it was taken
 /// for one history with a gap of a billion revisions.
 #[test]
-fn a_restore_under_the_same_ids_begins_a_history() {
+fn restore_with_same_ids_starts_timeline() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");

@@ -6,7 +6,7 @@
 use crate::harness::{KvHash, Place, done, hash, put};
 use crate::workload::{Done, Keyspace, Workload};
 use rekindle_bolt::Scan;
-use rekindle_browse::Wanted;
+use rekindle_browse::KeyFilter;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, HashRequest, Revision, TombstonesAtCompaction, read_record, schema};
 use rekindle_testkit::Version;
@@ -19,22 +19,22 @@ const REVISIONS: usize = 100;
 const BEFORE: usize = 5;
 
 #[test]
-fn every_revision_comes_back_from_etcd_3_4() {
+fn restores_every_revision_of_etcd_3_4() {
     check_every_revision(Version::V3_4);
 }
 
 #[test]
-fn every_revision_comes_back_from_etcd_3_5() {
+fn restores_every_revision_of_etcd_3_5() {
     check_every_revision(Version::V3_5);
 }
 
 #[test]
-fn every_revision_comes_back_from_etcd_3_6() {
+fn restores_every_revision_of_etcd_3_6() {
     check_every_revision(Version::V3_6);
 }
 
 #[test]
-fn every_revision_comes_back_from_etcd_3_7() {
+fn restores_every_revision_of_etcd_3_7() {
     check_every_revision(Version::V3_7);
 }
 
@@ -105,7 +105,7 @@ fn read(sites: &Sites, compact: i64, tombstones: TombstonesAtCompaction) -> (Key
     let backend = Backend::open(FileSource::open(&database).unwrap()).unwrap();
     let bucket = backend.bucket(schema::KEY).unwrap().unwrap();
     let mut scan = Scan::new(backend.db(), &bucket);
-    let mut keys = rekindle_browse::Keyspace::with_values(Wanted::prefix(b""));
+    let mut keys = rekindle_browse::Keyspace::with_values(KeyFilter::prefix(b""));
     while let Some(leaf) = scan.next_leaf().unwrap() {
         for pair in leaf.pairs() {
             let (key, kv) = read_record(pair).unwrap();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// The member that is watched dies: another one goes on, without a hole.
 #[test]
-fn a_member_that_dies_is_left() {
+fn fails_over_from_dead_member() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -54,7 +54,7 @@ fn a_second_capture_takes_over() {
 /// Of a log that it cannot read a second one knows that it is of the same cluster, for it was told the same at the same
 /// moments: it goes on in that very history, and leaves nothing out.
 #[test]
-fn who_takes_over_a_sealed_log_goes_on_in_it() {
+fn takeover_continues_encrypted_log() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let keys = tempfile::tempdir().unwrap();
     let key = |name: &str| keys.path().join(name).display().to_string();
@@ -128,7 +128,7 @@ fn an_archive_that_fails_catches_up() {
 /// One that is not there when capture begins keeps the cluster from none of the others; and one that is there later has
 /// what came meanwhile.
 #[test]
-fn an_archive_that_is_away_at_the_beginning_comes_later() {
+fn archive_unreachable_at_startup_is_opened_later() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let ([archive, other], capturing) = place.capture_into_two(&cluster);
@@ -156,7 +156,7 @@ fn an_archive_that_is_away_at_the_beginning_comes_later() {
 
 /// Only a base brought an archive on that was away, and with that it knew no times of what had been followed meanwhile.
 #[test]
-fn an_archive_that_was_away_knows_when_revisions_came() {
+fn revision_times_survive_archive_outage() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let ([archive, other], capturing) = place.capture_into_two(&cluster);
@@ -187,7 +187,7 @@ fn an_archive_that_was_away_knows_when_revisions_came() {
 
 /// What had been followed while an archive was away was passed over where the cluster had been compacted meanwhile.
 #[test]
-fn what_the_journal_has_comes_before_a_gap() {
+fn journal_is_written_before_a_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let (followed, away) = place.follow_while_away(&cluster);
@@ -205,7 +205,7 @@ fn what_the_journal_has_comes_before_a_gap() {
 
 /// What came while nobody followed was said to have come when somebody followed again.
 #[test]
-fn nobody_saw_what_came_while_capture_was_dead() {
+fn changes_during_downtime_have_no_observed_time() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -229,7 +229,7 @@ fn nobody_saw_what_came_while_capture_was_dead() {
 
 /// Where none is there, and none will be by itself, it says so and ends.
 #[test]
-fn without_any_archive_nothing_is_followed() {
+fn capture_fails_without_any_archive() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let mut command =
@@ -284,7 +284,7 @@ fn members_are_replaced() {
 
 /// One changed byte on a follower's disk once became the newest state of the archive.
 #[test]
-fn what_one_member_alone_says_becomes_no_base() {
+fn snapshot_of_diverged_member_is_not_a_base() {
     let cluster = Cluster::start(Version::V3_6, Members(3));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &["--hash-check-interval=0s"]);
@@ -348,7 +348,7 @@ fn what_one_member_alone_says_becomes_no_base() {
 
 /// Into a sealed archive, by a host that cannot read it.
 #[test]
-fn a_sealed_archive_is_written_without_its_identity() {
+fn writes_encrypted_archive_without_identity() {
     let keys = tempfile::tempdir().unwrap();
     let [one, other] = ["one.key", "other.key"].map(|name| keys.path().join(name));
     let [generate, elsewhere] =
@@ -379,7 +379,7 @@ fn a_sealed_archive_is_written_without_its_identity() {
 
 /// It ends while an archive has not everything: that is not called success, and the next run mends it.
 #[test]
-fn what_is_not_written_at_the_end_is_said() {
+fn reports_unwritten_changes_at_exit() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -414,7 +414,7 @@ fn follow_while_away(place: &Place, cluster: &Cluster, last: i64) {
 
 /// What came while the archive was away lay on the host, and nothing brought it there where the cluster was lost meanwhile.
 #[test]
-fn what_lies_in_the_journal_is_not_lost_with_the_cluster() {
+fn journal_survives_loss_of_cluster() {
     let (place, cluster, last) = (Place::new(), Cluster::start(Version::LATEST, Members(1)), 10);
     follow_while_away(&place, &cluster, last);
     let was = hash(&cluster, last);
@@ -443,7 +443,7 @@ fn cluster_id(cluster: &Cluster) -> u64 {
 
 /// The same where the next cluster is followed at once.
 #[test]
-fn what_lies_in_the_journal_of_a_lost_cluster_comes_beside_the_next_one() {
+fn journal_of_lost_cluster_is_written_alongside_successor() {
     let (place, cluster, last) = (Place::new(), Cluster::start(Version::LATEST, Members(1)), 10);
     follow_while_away(&place, &cluster, last);
     let (was, id) = (hash(&cluster, last), cluster_id(&cluster));
@@ -460,7 +460,7 @@ fn what_lies_in_the_journal_of_a_lost_cluster_comes_beside_the_next_one() {
 
 /// Where the spool is full, the oldest of the journal makes room, and following goes on.
 #[test]
-fn a_full_spool_ends_nothing() {
+fn full_spool_does_not_stop_capture() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let spool = place.path().join("small");
@@ -495,7 +495,7 @@ fn a_full_spool_ends_nothing() {
 
 /// Users were as they had been when capture ended, up to an hour long: whoever was removed meanwhile came back with a restore.
 #[test]
-fn users_that_changed_while_nobody_followed_are_in_a_base_at_once() {
+fn auth_change_during_downtime_triggers_base() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     cluster.etcdctl(["user", "add", "eve:secret"]);
@@ -515,7 +515,7 @@ fn users_that_changed_while_nobody_followed_are_in_a_base_at_once() {
 
 /// Others may fill the disk: capture ended then, though the archive could be written into.
 #[test]
-fn a_spool_without_any_room_ends_nothing() {
+fn spool_without_any_space_does_not_stop_capture() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let [spool, fill, filled] = ["small", "fill", "filled"].map(|name| place.path().join(name));
@@ -543,12 +543,12 @@ fn a_spool_without_any_room_ends_nothing() {
 /// A member's disk goes back to what it was, under the same ids, as a virtual machine's does: what it had until
 /// then and what it has now are two histories, and both come back. Whether it was followed meanwhile or not.
 #[test]
-fn a_cluster_that_goes_back_has_two_histories() {
+fn cluster_rollback_starts_timeline() {
     goes_back(true);
 }
 
 #[test]
-fn a_cluster_that_went_back_unseen_has_two_histories() {
+fn unobserved_cluster_rollback_starts_timeline() {
     goes_back(false);
 }
 
@@ -608,7 +608,7 @@ fn goes_back(is_followed: bool) {
 
 /// A member that takes calls and answers none once kept it from hearing that it was to end.
 #[test]
-fn interrupted_before_anything_came() {
+fn interrupted_before_first_change() {
     let place = Place::new();
     let member = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = rekindle(["capture", "--endpoints"]);
@@ -627,7 +627,7 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
 
 /// Part of the log was gone, or the newest base, and what was left was called the newest without a word.
 #[test]
-fn the_newest_that_is_left_is_not_taken_for_the_newest() {
+fn detects_missing_newest_restore_point() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");

@@ -27,7 +27,7 @@ pub fn work(cluster: &Cluster, round: i64, known: &mut BTreeMap<i64, KvHash>) {
 
 /// Killed again and again amid its work, it goes on where it was: no snapshot, no hole.
 #[test]
-fn a_capture_that_was_killed_goes_on() {
+fn killed_capture_resumes() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut known = BTreeMap::new();
@@ -61,7 +61,7 @@ fn a_capture_that_was_killed_goes_on() {
 /// What members say of their keyspaces is kept with what was followed of them, and agrees, on each etcd:
 /// before and behind a compaction.
 #[test]
-fn members_are_heard_as_witnesses() {
+fn member_hashes_are_recorded_as_witnesses() {
     // Most of the time each waits to say it again.
     std::thread::scope(|threads| {
         for version in Version::ALL {
@@ -95,7 +95,7 @@ fn hear_witnesses(version: Version) {
 /// etcd 3.4 drops the deletes of the revision that it is compacted at. A watch that began there said half a transaction, which
 /// went into the log, and the deleted key came back.
 #[test]
-fn half_a_transaction_does_not_come_into_the_log() {
+fn partial_transaction_is_not_logged() {
     let cluster = Cluster::start(Version::V3_4, Members(1));
     let place = Place::new();
     let mut capturing = place.capture(&cluster, "host", &[]);
@@ -120,7 +120,7 @@ fn half_a_transaction_does_not_come_into_the_log() {
 }
 
 #[test]
-fn a_terminal_shows_how_far_it_is() {
+fn terminal_shows_progress() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let [archive, spool] =

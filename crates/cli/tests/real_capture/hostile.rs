@@ -105,7 +105,7 @@ fn assert_tame(question: &[OsString], output: &Output) {
 }
 
 #[test]
-fn every_source_says_the_same_of_hostile_bytes() {
+fn all_sources_agree_on_hostile_bytes() {
     let cluster = Cluster::start(Version::V3_6, Members(1));
     let place = Place::new();
     let file = |name: &str| place.path().join(name).display().to_string();

@@ -2,9 +2,11 @@
 
 use crate::following::work;
 use crate::harness::{Place, archived_hash, done, hash, transaction};
-use rekindle_agent::capture::{Capture, Ended, Notice, Settings, Signals, Told};
+use rekindle_agent::capture::{
+    Capture, CaptureEvent, CaptureOutcome, CaptureSettings, CaptureSignals, Notice,
+};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Comparison, Store};
+use rekindle_archive::{Archive, BaseComparison, Store};
 use rekindle_client::{Client, Config};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -23,13 +25,13 @@ struct Scene {
     proxy: WatchProxy,
     cluster: Cluster,
     place: Place,
-    told: Receiver<Told>,
+    told: Receiver<CaptureEvent>,
     stop: Arc<AtomicBool>,
-    capture: JoinHandle<Ended>,
+    capture: JoinHandle<CaptureOutcome>,
 }
 
 impl Scene {
-    fn new(version: Version, settings: Settings) -> Self {
+    fn new(version: Version, settings: CaptureSettings) -> Self {
         let sites = Sites::new(Members(1));
         let site = sites.iter().next().unwrap();
         let proxy = WatchProxy::start(&site.client_url());
@@ -55,23 +57,23 @@ impl Scene {
         let capture = std::thread::spawn(move || {
             let tell = &mut |told| telling.send(told).unwrap_or_default();
             let base = AtomicBool::new(false);
-            capture.run(Signals { stop: &theirs, base: &base }, tell).unwrap()
+            capture.run(CaptureSignals { stop: &theirs, base: &base }, tell).unwrap()
         });
         let scene = Self { proxy, cluster, place, told, stop, capture };
-        scene.wait_for(|told| matches!(told, Told::Writing { .. }));
+        scene.wait_for(|told| matches!(told, CaptureEvent::BecameWriter { .. }));
         scene
     }
 
     /// Waits until this is told, and passes over what comes before.
-    fn wait_for(&self, is_it: impl Fn(&Told) -> bool) {
+    fn wait_for(&self, is_it: impl Fn(&CaptureEvent) -> bool) {
         while !is_it(&self.told.recv_timeout(DEADLINE).unwrap()) {}
     }
 
     /// Ends it; what it has told.
-    fn end(self) -> (Cluster, Place, Vec<Told>) {
+    fn end(self) -> (Cluster, Place, Vec<CaptureEvent>) {
         self.stop.store(true, Ordering::Relaxed);
         let ended = self.capture.join().unwrap();
-        assert!(ended.complete && ended.lacking.is_empty(), "{ended:?}");
+        assert!(ended.is_complete && ended.incomplete_archives.is_empty(), "{ended:?}");
         (self.cluster, self.place, self.told.iter().collect())
     }
 }
@@ -84,9 +86,12 @@ fn now() -> Moment {
 /// What does not come at all, or too early, is noticed by the revisions that are there, and asked for
 /// again; what comes twice or in pieces is taken once.
 #[test]
-fn what_a_watch_leaves_out_is_asked_for_again() {
+fn revisions_skipped_by_watch_are_requested_again() {
     for version in [Version::V3_4, Version::LATEST] {
-        let settings = Settings { flush_every: Duration::from_millis(200), ..Settings::default() };
+        let settings = CaptureSettings {
+            flush_interval: Duration::from_millis(200),
+            ..CaptureSettings::default()
+        };
         let scene = Scene::new(version, settings);
         let mut known = BTreeMap::new();
         for (round, lie) in (0..).zip(Lie::ALL).filter(|(_, lie)| *lie != Lie::DropEvent) {
@@ -96,9 +101,14 @@ fn what_a_watch_leaves_out_is_asked_for_again() {
             scene.place.wait_until_it_has(*known.last_key_value().unwrap().0);
         }
         let (_cluster, place, told) = scene.end();
-        let lost = |told: &&Told| matches!(told, Told::Notice(Notice::Lost { .. }));
+        let lost = |told: &&CaptureEvent| {
+            matches!(told, CaptureEvent::Notice(Notice::RevisionsSkipped { .. }))
+        };
         assert!(told.iter().filter(lost).count() >= 2, "{version}: {told:#?}");
-        assert!(!told.iter().any(|told| matches!(told, Told::Base { .. })), "{told:#?}");
+        assert!(
+            !told.iter().any(|told| matches!(told, CaptureEvent::BaseWritten { .. })),
+            "{told:#?}"
+        );
         for (revision, want) in known {
             assert_eq!(archived_hash(&place.at(revision)), want, "{version}: {revision}");
         }
@@ -108,12 +118,12 @@ fn what_a_watch_leaves_out_is_asked_for_again() {
 /// Of a revision with several changes nobody sees that one is missing, but the next base does: it says so,
 /// and begins a history that is whole.
 #[test]
-fn what_is_missing_within_a_revision_is_found_by_the_next_base() {
-    let settings = Settings {
-        flush_every: Duration::from_millis(200),
-        snapshots_every: Duration::from_secs(1),
-        bases_every: Duration::from_secs(2),
-        ..Settings::default()
+fn next_base_detects_incomplete_revision() {
+    let settings = CaptureSettings {
+        flush_interval: Duration::from_millis(200),
+        snapshot_interval: Duration::from_secs(1),
+        base_interval: Duration::from_secs(2),
+        ..CaptureSettings::default()
     };
     let scene = Scene::new(Version::LATEST, settings);
     scene.proxy.lie(Lie::DropEvent);
@@ -122,8 +132,8 @@ fn what_is_missing_within_a_revision_is_found_by_the_next_base() {
     scene.place.wait_until_it_has(2);
     let then = jiff::Timestamp::now();
     scene.wait_for(|told| match told {
-        Told::Base { written, .. } => match &written.comparison {
-            Comparison::Contradicted { .. } => true,
+        CaptureEvent::BaseWritten { written, .. } => match &written.comparison {
+            BaseComparison::Contradicted { .. } => true,
             other => {
                 let last = written.facts.last.get();
                 assert!(last == 1, "{last}: {other:?}");
@@ -132,7 +142,7 @@ fn what_is_missing_within_a_revision_is_found_by_the_next_base() {
         },
         _ => false,
     });
-    scene.wait_for(|told| matches!(told, Told::Notice(Notice::Timeline { .. })));
+    scene.wait_for(|told| matches!(told, CaptureEvent::Notice(Notice::NewTimeline { .. })));
     let (cluster, place, _) = scene.end();
     let latest = place.at("latest");
     let last = cluster.etcdctl_json(["get", "a"])["header"]["revision"].as_i64().unwrap();

@@ -223,7 +223,7 @@ fn decoded(key: &str) -> String {
 }
 
 #[test]
-fn all_sources_say_what_etcd_says() {
+fn all_sources_match_etcd() {
     for sealed in [false, true] {
         let followed = Followed::new(sealed);
         let endpoints = format!("--endpoints={}", followed.cluster.client_urls().join(","));
@@ -284,7 +284,7 @@ fn check_a_closed_pipe(snapshot: &str) {
 
 /// A user may look at what he may read, though he may not read everything.
 #[test]
-fn who_may_read_a_part_looks_into_that() {
+fn restricted_user_browses_permitted_keys() {
     let cluster = Cluster::start(Version::V3_6, Members(1));
     transaction(&cluster, "put /app/1 one\nput /app/2 two\nput /other/1 x\n");
     for words in [

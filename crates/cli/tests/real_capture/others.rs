@@ -25,7 +25,7 @@ fn wait_until_it_keeps(spool: &Path) {
 /// Somebody saved the cluster before capture wrote into the archive again that had been away: it went on from that base, and all
 /// that came before stayed in the journal.
 #[test]
-fn what_came_before_a_save_is_not_passed_over() {
+fn changes_before_a_save_are_not_skipped() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let (followed, away) = place.follow_while_away(&cluster);
@@ -47,7 +47,7 @@ fn what_came_before_a_save_is_not_passed_over() {
 /// The cluster was restored while two captures followed it. Whoever took over later took the new history for the one that had
 /// been left, and began another one.
 #[test]
-fn who_takes_over_after_a_restore_goes_on_in_its_history() {
+fn takeover_after_restore_continues_its_timeline() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let (place, host) = (Place::new(), hosts.host(0));
     let capture = |name: &str| {
@@ -89,7 +89,7 @@ fn who_takes_over_after_a_restore_goes_on_in_its_history() {
 /// The archive was away when the cluster was lost, and the host that wrote into it: what came meanwhile lay with the capture that
 /// stood by, and nothing brought it into the archive without a cluster.
 #[test]
-fn what_only_a_stand_by_has_outlives_cluster_and_writer() {
+fn standby_changes_survive_loss_of_cluster_and_writer() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut first = place.capture(&cluster, "one", &[]);
@@ -129,7 +129,7 @@ fn what_only_a_stand_by_has_outlives_cluster_and_writer() {
 /// A cluster was restored, and somebody saved it before capture began again: what only the journal had of the history before went
 /// with that.
 #[test]
-fn what_an_archive_lacks_outlives_a_save_of_the_restored_cluster() {
+fn pending_changes_survive_save_of_restored_cluster() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
     let (place, host) = (Place::new(), hosts.host(0));
     let run = |words: [&str; 2], spool: &str| {

@@ -82,7 +82,7 @@ fn decoded(text: &Value) -> String {
 }
 
 #[test]
-fn keys_and_objects_come_back_and_nothing_else_is_written() {
+fn restores_only_selected_keys_and_objects() {
     let scene = Scene::new(|cluster| {
         transaction(cluster, "put app/1 one\nput app/2 two\nput app/3 three\nput other x\n");
         put(cluster, "/registry/secrets/shop/s", SECRET);
@@ -123,7 +123,7 @@ fn keys_and_objects_come_back_and_nothing_else_is_written() {
 }
 
 #[test]
-fn what_somebody_changes_after_the_plan_is_left_alone() {
+fn skips_keys_changed_after_planning() {
     let scene = Scene::new(|cluster| transaction(cluster, "put a 1\nput b 1\nput c 1\nput d 1\n"));
     let cluster = &scene.cluster;
     transaction(cluster, "put a 2\nput b 2\ndel c\ndel d\n");
@@ -155,7 +155,7 @@ fn begin(scene: &Scene) -> (Child, BufReader<ChildStdout>) {
 }
 
 #[test]
-fn whoever_is_interrupted_runs_it_again() {
+fn interrupted_run_can_be_repeated() {
     let name = |number: usize| format!("many/{number:04}{}", "-".repeat(200));
     let scene = Scene::new(|cluster| {
         for hundred in 0..MANY / 100 {
@@ -191,7 +191,7 @@ fn whoever_is_interrupted_runs_it_again() {
 
 /// What kubectl takes: without what one cluster has said of them, and without secrets unless these are asked for.
 #[test]
-fn manifests_for_whoever_keeps_them_elsewhere() {
+fn prints_objects_as_manifests() {
     let scene = Scene::new(|cluster| {
         put(cluster, "/registry/secrets/shop/s", SECRET);
         put(cluster, "/registry/configmaps/shop/m", MAP);
@@ -208,7 +208,7 @@ fn manifests_for_whoever_keeps_them_elsewhere() {
 }
 
 #[test]
-fn objects_come_back_through_the_api() {
+fn restores_objects_through_the_api() {
     let object = |kind: &str, name: &str, more: &str| {
         let metadata =
             format!(r#"{{"name":"{name}","namespace":"shop","uid":"old-{name}"{more}}}"#);
@@ -269,7 +269,7 @@ fn objects_come_back_through_the_api() {
 
 /// An old backup has objects in versions that no API server has any more: each is named, and none is waited for.
 #[test]
-fn what_is_served_no_more_is_named() {
+fn reports_resources_no_longer_served() {
     let scene = Scene::new(|cluster| {
         for number in 0..50 {
             let budget = format!(
@@ -295,7 +295,7 @@ fn what_is_served_no_more_is_named() {
 
 /// Whoever gets a namespace back without its secrets is told so.
 #[test]
-fn what_cannot_be_read_is_no_success() {
+fn unreadable_object_fails_the_command() {
     let scene = Scene::new(|cluster| {
         put(cluster, "/registry/secrets/shop/sealed", "k8s:enc:aescbc:v1:key1:????");
         put(cluster, "/registry/configmaps/shop/m", MAP);

@@ -20,7 +20,7 @@ fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
 
 /// What was written was followed on, nobody saved users and passwords, and all came back open to everybody without a word.
 #[test]
-fn a_cluster_that_has_shut_capture_out_is_not_opened_unasked() {
+fn restore_needs_auth_choice_after_capture_is_locked_out() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
@@ -35,7 +35,7 @@ fn a_cluster_that_has_shut_capture_out_is_not_opened_unasked() {
 }
 
 #[test]
-fn a_password_that_no_base_has_is_told_of() {
+fn reports_password_change_missing_from_bases() {
     let (place, cluster) = (Place::new(), Cluster::with(Version::LATEST).auth().start());
     cluster.etcdctl(["user", "add", "backup:secret"]);
     cluster.etcdctl(["user", "grant-role", "backup", "root"]);
@@ -51,7 +51,7 @@ fn a_password_that_no_base_has_is_told_of() {
 
 /// It has the ids of the one before, and nobody in it: those passed for the newest users, and `latest` opened the cluster.
 #[test]
-fn an_emptied_etcd_does_not_say_whose_rights_are_whose() {
+fn emptied_etcd_is_ignored_in_auth_comparison() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
     let (endpoint, archive) = (cluster.client_urls().join(","), place.archive());
     let save = || {

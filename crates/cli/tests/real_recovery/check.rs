@@ -47,7 +47,7 @@ fn until(endpoints: &str, code: i32) -> Value {
 
 /// One endpoint is enough to find all members, which then fail one after another.
 #[test]
-fn members_that_go_and_come() {
+fn reports_members_failing_and_returning() {
     for version in [Version::V3_4, Version::LATEST] {
         let cluster = Cluster::start(version, Members(3));
         let first = cluster.member(0).client_url();
@@ -90,7 +90,7 @@ fn members_that_go_and_come() {
 /// Members restored from different backups form an available cluster that gives inconsistent
 /// answers.
 #[test]
-fn members_that_were_restored_from_different_backups_are_told_of() {
+fn reports_members_restored_from_different_backups() {
     let source = Cluster::start(Version::LATEST, Members(1));
     let directory = tempfile::tempdir().unwrap();
     let [older, newer] = ["older.db", "newer.db"].map(|name| {
@@ -121,7 +121,7 @@ fn members_that_were_restored_from_different_backups_are_told_of() {
 
 /// The timeouts of hanging members run in parallel.
 #[test]
-fn members_that_hang_are_waited_for_together() {
+fn hanging_members_time_out_in_parallel() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let endpoints = cluster.client_urls().join(",");
     cluster.members().iter().for_each(rekindle_testkit::etcd::Member::freeze);
@@ -141,7 +141,7 @@ fn members_that_hang_are_waited_for_together() {
 
 /// A learner does not count as a voter, and a member that never started is reported.
 #[test]
-fn learners_and_members_that_never_came() {
+fn reports_learners_and_unstarted_members() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let first = cluster.member(0).client_url();
     cluster.etcdctl(["member", "add", "new", "--learner", "--peer-urls=http://127.0.0.1:1"]);
@@ -152,7 +152,7 @@ fn learners_and_members_that_never_came() {
 
 /// With `--state`, a failure and a recovery each count only after their threshold.
 #[test]
-fn a_state_file_counts_what_goes_on() {
+fn state_file_applies_thresholds() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let first = cluster.member(0).client_url();
     until(first, 0);
@@ -174,7 +174,7 @@ fn a_state_file_counts_what_goes_on() {
 /// With TLS and authentication, the certificate's expiry is reported, and a user without
 /// permissions still gets the health status.
 #[test]
-fn certificates_and_users() {
+fn works_with_tls_and_authentication() {
     let ca = Ca::new("etcd-ca");
     let server = ca.issue("server", &Leaf::server());
     let client = ca.issue("client", &Leaf::client("nobody"));
@@ -191,7 +191,7 @@ fn certificates_and_users() {
 
 /// A database that has reached its quota is reported.
 #[test]
-fn a_full_database() {
+fn reports_full_database() {
     let quota = "--quota-backend-bytes=2097152";
     let cluster = Cluster::with(Version::LATEST).flag(quota).start();
     let first = cluster.member(0).client_url();

@@ -2,7 +2,7 @@
 //! findings.
 
 use crate::harness::{done, rekindle, told};
-use rekindle_archive::format::witness::Testimony;
+use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_etcd::MemberId;
 use rekindle_testkit::Version;
@@ -50,7 +50,7 @@ fn lay(files: &CertFiles, other: &CertFiles) {
 }
 
 #[test]
-fn each_thing_that_is_wrong_with_certificates_is_named() {
+fn reports_each_certificate_problem() {
     let (ca, other) = (Ca::new("etcd-ca"), Ca::new("other-ca"));
     let server = ca.issue("server", &Leaf::server());
     fs::set_permissions(&server.key, fs::Permissions::from_mode(0o600)).unwrap();
@@ -80,7 +80,7 @@ fn each_thing_that_is_wrong_with_certificates_is_named() {
 }
 
 #[test]
-fn each_thing_that_is_wrong_on_a_host_is_named() {
+fn reports_each_host_problem() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     hosts.etcdctl(&["put", "/a", "1"]);
     let host = hosts.host(1);
@@ -130,7 +130,7 @@ fn each_thing_that_is_wrong_on_a_host_is_named() {
 }
 
 #[test]
-fn what_is_wrong_with_backups_is_named() {
+fn reports_backup_problems() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
@@ -161,7 +161,7 @@ fn what_is_wrong_with_backups_is_named() {
 }
 
 /// A static pod manifest with the flags of the host's etcd.
-fn manifest(host: &Host, image: &str) -> String {
+fn load_manifest(host: &Host, image: &str) -> String {
     let flags = [
         format!("--name={}", host.name),
         format!("--data-dir={}", host.data_dir.display()),
@@ -177,7 +177,7 @@ fn manifest(host: &Host, image: &str) -> String {
 }
 
 #[test]
-fn each_thing_that_is_wrong_with_a_static_pod_is_named() {
+fn reports_each_static_pod_problem() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     hosts.etcdctl(&["put", "/a", "1"]);
     let host = hosts.host(0);
@@ -187,7 +187,7 @@ fn each_thing_that_is_wrong_with_a_static_pod_is_named() {
     fs::create_dir(&manifests).unwrap();
     fs::create_dir(&held).unwrap();
     let path = manifests.join("etcd.yaml");
-    fs::write(&path, manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
+    fs::write(&path, load_manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
     let own = [format!("--from-manifest={}", path.display())];
     assert_eq!(doctor(&own), (0, Vec::new()), "all is well");
     let reader = held.join("kube-apiserver.yaml");
@@ -196,9 +196,9 @@ fn each_thing_that_is_wrong_with_a_static_pod_is_named() {
     fs::remove_file(reader).unwrap();
     host.end();
     // The image was downgraded to an older release.
-    fs::write(&path, manifest(host, "registry.k8s.io/etcd:3.5.9-0")).unwrap();
+    fs::write(&path, load_manifest(host, "registry.k8s.io/etcd:3.5.9-0")).unwrap();
     finds(&own, "NewerData");
-    fs::write(&path, manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
+    fs::write(&path, load_manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
     host.begin();
     hosts.wait_until_they_serve();
     fs::remove_dir_all(host.data_dir.join("member")).unwrap();
@@ -206,7 +206,7 @@ fn each_thing_that_is_wrong_with_a_static_pod_is_named() {
 }
 
 #[test]
-fn space_that_is_of_no_use_to_others_is_named() {
+fn reports_fragmented_database() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     let own = [format!("--endpoints={}", hosts.endpoints())];
     let value = "v".repeat(1_000_000);
@@ -219,7 +219,7 @@ fn space_that_is_of_no_use_to_others_is_named() {
 }
 
 #[test]
-fn members_that_have_said_different_hashes_are_named() {
+fn reports_mismatched_recorded_hashes() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
@@ -244,13 +244,13 @@ fn members_that_have_said_different_hashes_are_named() {
             cluster: facts.cluster,
             member: MemberId(member),
             term: facts.term,
-            etcd: "3.7.3".to_owned(),
+            etcd_version: "3.7.3".to_owned(),
             revision: facts.last,
             compact: None,
-            at: facts.state,
-            said: Testimony { hash, took_ms: 1 },
+            at: facts.state_at,
+            response: WitnessBody { hash, duration_ms: 1 },
         };
-        opened.add_witness(facts.timeline, &said, facts.state).unwrap();
+        opened.add_witness(facts.timeline, &said, facts.state_at).unwrap();
     }
     finds(&own, "WitnessesDiffer");
     // Without a private key, the archive is reported as encrypted, not as inaccessible.
@@ -271,13 +271,13 @@ fn members_that_have_said_different_hashes_are_named() {
         cluster: facts.cluster,
         member: MemberId(id),
         term: facts.term,
-        etcd: "3.7.3".to_owned(),
+        etcd_version: "3.7.3".to_owned(),
         revision: facts.last,
         compact: None,
-        at: facts.state,
-        said: Testimony { hash, took_ms: 1 },
+        at: facts.state_at,
+        response: WitnessBody { hash, duration_ms: 1 },
     };
-    opened.add_witness(facts.timeline, &said(5), facts.state).unwrap();
+    opened.add_witness(facts.timeline, &said(5), facts.state_at).unwrap();
     let witness = check(&["--show-recorded-hashes"]);
     assert_eq!((&witness["revision"], &witness["equal"]), (&2.into(), &false.into()), "{witness}");
 }
@@ -285,7 +285,7 @@ fn members_that_have_said_different_hashes_are_named() {
 /// One member runs a newer etcd, another has corrupt data, and one endpoint belongs to another
 /// cluster.
 #[test]
-fn members_that_are_not_alike_are_named() {
+fn reports_version_data_and_cluster_mismatches() {
     let (hosts, other) = (
         Hosts::start(Version::V3_6, Members(3), false),
         Hosts::start(Version::V3_6, Members(1), false),
@@ -326,7 +326,7 @@ fn members_that_are_not_alike_are_named() {
 
 /// Every finding must be produced by a test here, or be listed with the reason why it cannot be.
 #[test]
-fn no_finding_is_forgotten() {
+fn every_finding_has_a_test() {
     // A slow disk or a day-old backup cannot be produced here, so unit tests cover them.
     // `KnowsMore` has a unit test, and `reconfigure.rs` has such a cluster.
     const ELSEWHERE: [&str; 4] = ["SlowDisk", "Stale", "Owner", "KnowsMore"];
@@ -358,7 +358,7 @@ fn no_finding_is_forgotten() {
 
 /// On a host without etcd or data, `doctor` reports findings and does not panic.
 #[test]
-fn where_nothing_is_nothing_is_broken() {
+fn reports_findings_on_host_without_etcd() {
     let site = rekindle_testkit::etcd::Sites::new(Members(1));
     let site: &Site = site.iter().next().unwrap();
     let nowhere = words(&site.client_url(), "m0", site.data_dir(), &site.peer_url());

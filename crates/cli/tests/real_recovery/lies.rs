@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 #[test]
-fn hosts_that_have_not_restored_the_same_are_found_out() {
+fn detects_hosts_that_restored_different_data() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -35,7 +35,7 @@ fn hosts_that_have_not_restored_the_same_are_found_out() {
 
 /// A healthy cluster with authentication is not stopped by a user without the password.
 #[test]
-fn a_cluster_that_wants_a_password_is_left_alone() {
+fn does_not_stop_cluster_that_requires_a_password() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -51,7 +51,7 @@ fn a_cluster_that_wants_a_password_is_left_alone() {
 
 /// A database above the quota would reject all writes.
 #[test]
-fn what_does_not_fit_the_quota_is_not_put_in_place() {
+fn refuses_database_above_quota() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -74,7 +74,7 @@ fn what_does_not_fit_the_quota_is_not_put_in_place() {
 /// If etcd's own settings name another data directory or member, it would not start on the restored
 /// data.
 #[test]
-fn one_that_is_told_to_be_another_is_left_alone() {
+fn refuses_etcd_configured_as_another_member() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -96,7 +96,7 @@ fn one_that_is_told_to_be_another_is_left_alone() {
 
 /// A member whose hash cannot be compared is reported. Here it appears to have been compacted.
 #[test]
-fn who_cannot_prove_it_is_named() {
+fn reports_member_whose_hash_cannot_be_verified() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -111,7 +111,7 @@ fn who_cannot_prove_it_is_named() {
 
 /// A supervisor restarts etcd after each of the first two stop commands.
 #[test]
-fn one_that_is_started_again_is_stopped_again() {
+fn stops_etcd_again_after_supervisor_restart() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -132,7 +132,7 @@ fn one_that_is_started_again_is_stopped_again() {
 
 /// The last disk has newer data than the backup, but that data is corrupt.
 #[test]
-fn damaged_data_are_not_what_a_cluster_comes_back_from() {
+fn never_recovers_from_corrupt_data() {
     let scene = Scene::new(3);
     scene.fill(0, 50);
     scene.save();

@@ -116,7 +116,7 @@ fn until(mut is_so: impl FnMut() -> bool) {
 
 /// etcd never forms a new, empty cluster if the archive holds an earlier one.
 #[test]
-fn stop_all_start_all_brings_the_cluster_back() {
+fn restarting_all_hosts_restores_the_cluster() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     for number in 0..5 {
@@ -156,7 +156,7 @@ fn stop_all_start_all_brings_the_cluster_back() {
 }
 
 #[test]
-fn what_is_new_begins_or_joins_and_nothing_else_does() {
+fn only_new_members_bootstrap_or_join() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     let host = hosts.host(2);
@@ -214,7 +214,7 @@ fn the_last_good_copy_does_not_join_an_emptied_cluster() {
 
 /// The other members are available, so waiting for them would never end.
 #[test]
-fn others_that_have_users_want_a_password() {
+fn asks_for_credentials_if_cluster_has_auth() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     hosts.enable_users();
@@ -228,7 +228,7 @@ fn others_that_have_users_want_a_password() {
 /// A host reported its data as lost, but then found it. The others must not rely on the earlier
 /// note.
 #[test]
-fn a_disk_that_is_mounted_late_is_not_gone() {
+fn late_mounted_disk_does_not_count_as_lost() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     hosts.etcdctl(&["put", "/a", "value"]);
@@ -248,7 +248,7 @@ fn a_disk_that_is_mounted_late_is_not_gone() {
 
 /// A failed restore is retried at the next start.
 #[test]
-fn a_restore_that_has_failed_is_tried_again() {
+fn retries_failed_restore() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     hosts.etcdctl(&["put", "/a", "value"]);
@@ -272,7 +272,7 @@ fn a_restore_that_has_failed_is_tried_again() {
 /// An unreadable or unreachable source never counts as empty, because etcd would then form a new
 /// cluster.
 #[test]
-fn nothing_is_begun_where_somebody_may_know_a_cluster() {
+fn never_bootstraps_if_a_source_is_unreadable() {
     let ca = Ca::new("etcd-ca");
     let own = ca.issue("member", &Leaf::server());
     let scene = Scene::with(Some(Certificates { ca: ca.path(), own: own.clone() }));

@@ -19,7 +19,7 @@ fn began_rollback(output: &Output) -> bool {
 }
 
 #[test]
-fn all_disks_are_gone_and_the_archive_brings_the_cluster_back() {
+fn restores_from_archive_after_losing_all_disks() {
     let scene = Scene::grown(Version::LATEST);
     scene.fill(0, 10);
     scene.save();
@@ -61,7 +61,7 @@ fn on_paper(scene: &Scene, name: &str, words: [&str; 2]) -> Vec<String> {
 
 /// After a power cut on all hosts, nothing is restored and nothing is lost.
 #[test]
-fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
+fn restarts_intact_quorum_without_data_loss() {
     let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
@@ -82,7 +82,7 @@ fn a_quorum_of_good_disks_is_started_and_nothing_is_lost() {
 
 /// The one remaining member has newer data than the backup, so it is the source.
 #[test]
-fn what_one_disk_has_left_beats_an_older_backup() {
+fn prefers_surviving_disk_to_older_backup() {
     let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
@@ -111,7 +111,7 @@ fn what_one_disk_has_left_beats_an_older_backup() {
 /// Two of three members serve after an interrupted run. A later run that fails early must not roll
 /// back their writes.
 #[test]
-fn a_later_run_that_fails_takes_nothing_back_that_serves() {
+fn failed_resume_does_not_roll_back_serving_cluster() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -141,7 +141,7 @@ fn a_later_run_that_fails_takes_nothing_back_that_serves() {
 
 /// A host that cannot read the archive must fail before any etcd is stopped.
 #[test]
-fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
+fn unreadable_archive_fails_before_etcd_is_stopped() {
     let scene = Scene::new(1);
     let (sealed, identity) = (scene.path("sealed"), scene.path("identity"));
     done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
@@ -164,7 +164,7 @@ fn who_cannot_read_the_archive_says_so_before_anything_is_stopped() {
 /// The member is killed right after a write. Its WAL has entries that the database lacks, and the
 /// last one is not marked as committed.
 #[test]
-fn what_only_a_log_has_is_applied_to_a_copy() {
+fn replays_unapplied_wal_on_a_copy() {
     let scene = Scene::new(3);
     scene.hosts.host(0).lose();
     scene.hosts.wait_until_serving(&["m1", "m2"]);
@@ -201,7 +201,7 @@ fn cut_off_the_last_write(log: &Path) {
 
 /// etcd restarted on empty disks is healthy but has no data, and must not become the source.
 #[test]
-fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
+fn never_recovers_from_cluster_started_empty() {
     let scene = Scene::new(3);
     let archive = scene.path("archive");
     scene.fill(0, 10);
@@ -235,7 +235,7 @@ fn a_cluster_that_was_started_empty_is_not_what_comes_back() {
 
 /// The disks are intact, but hold unwanted changes.
 #[test]
-fn a_point_that_is_named_is_gone_back_to() {
+fn restores_explicit_point() {
     let scene = Scene::new(1);
     let archive = scene.path("archive");
     scene.fill(0, 5);
@@ -253,7 +253,7 @@ fn a_point_that_is_named_is_gone_back_to() {
 
 /// The restored data is in place, but etcd fails to start, for example because of a wrong flag.
 #[test]
-fn what_does_not_come_up_is_taken_back() {
+fn rolls_back_if_etcd_fails_to_start() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -282,7 +282,7 @@ fn what_does_not_come_up_is_taken_back() {
 
 /// If one host fails, no host is changed.
 #[test]
-fn what_fails_before_anything_is_in_place_is_taken_back() {
+fn rolls_back_if_a_host_fails_before_activation() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -319,7 +319,7 @@ fn what_fails_before_anything_is_in_place_is_taken_back() {
 
 /// Two of five members remain, and the cluster requires client certificates.
 #[test]
-fn what_is_left_of_five_with_certificates_becomes_five() {
+fn recovers_five_tls_members_from_two() {
     let ca = Ca::new("etcd-ca");
     let own = ca.issue("member", &Leaf::server());
     let scene = Scene::with(5, Some(Certificates { ca: ca.path(), own }));
@@ -350,7 +350,7 @@ fn what_is_left_of_five_with_certificates_becomes_five() {
 /// Only one of three hosts is given and the others may be running, so nothing is stopped or
 /// restored.
 #[test]
-fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
+fn refuses_if_omitted_members_could_form_a_quorum() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -384,7 +384,7 @@ fn whoever_may_write_on_elsewhere_is_named_and_nothing_is_done() {
 
 /// The command is killed after a number of output lines, and resumes with the same ID.
 #[test]
-fn whoever_is_killed_while_it_recovers_goes_on() {
+fn killed_recovery_resumes() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -413,7 +413,7 @@ fn whoever_is_killed_while_it_recovers_goes_on() {
 /// Follows the instructions of `recover --members`, with separate WAL directories, and gets one
 /// cluster.
 #[test]
-fn directories_are_carried_to_hosts_by_hand() {
+fn manually_copied_member_directories_form_one_cluster() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -451,7 +451,7 @@ fn directories_are_carried_to_hosts_by_hand() {
 
 /// A single host, described by flags instead of a configuration.
 #[test]
-fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
+fn restores_single_member_from_snapshot_file() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     let snapshot = scene.path("snapshot.db");
@@ -481,7 +481,7 @@ fn a_cluster_of_one_comes_back_from_a_snapshot_file() {
 /// Two members that restarted empty keep their IDs, but must not count as a quorum with intact
 /// data.
 #[test]
-fn who_began_anew_is_no_quorum_with_who_did_not() {
+fn emptied_members_form_no_quorum_with_intact_ones() {
     let scene = Scene::new(3);
     scene.fill(0, 10);
     let all: Vec<_> = scene.hosts.iter().map(Host::initial).collect();
@@ -518,7 +518,7 @@ fn who_began_anew_is_no_quorum_with_who_did_not() {
 
 /// The endpoints are unreachable from here, but the hosts see the cluster serve.
 #[test]
-fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
+fn detects_serving_cluster_unreachable_from_this_host() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -544,7 +544,7 @@ fn a_cluster_that_is_not_reached_from_here_serves_all_the_same() {
 
 /// Declining the plan restarts only the members that were running.
 #[test]
-fn a_no_starts_nothing_that_did_not_run() {
+fn declining_restarts_only_members_that_were_running() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     let [stopped, lost, running] = [0, 1, 2].map(|number| scene.hosts.host(number));
@@ -568,7 +568,7 @@ fn a_no_starts_nothing_that_did_not_run() {
 }
 
 #[test]
-fn taking_back_is_planned_and_only_what_was_begun_is() {
+fn rollback_shows_a_plan_and_needs_a_started_recovery() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -605,7 +605,7 @@ fn taking_back_is_planned_and_only_what_was_begun_is() {
 /// A rollback also removes the restored data from a host that had no data directory. Otherwise it
 /// would serve next to the old cluster.
 #[test]
-fn what_came_where_nothing_was_is_taken_back() {
+fn rollback_removes_restored_data_from_empty_host() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
@@ -635,7 +635,7 @@ fn what_came_where_nothing_was_is_taken_back() {
 
 /// The restored files keep the old owner, so that an etcd that does not run as root can read them.
 #[test]
-fn what_comes_belongs_to_whom_it_belonged() {
+fn restored_files_keep_their_owner() {
     use std::os::unix::fs::{MetadataExt, chown};
     let own = rustix::process::geteuid();
     let owner = if own.is_root() { 1234 } else { own.as_raw() };

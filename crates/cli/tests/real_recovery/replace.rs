@@ -91,7 +91,7 @@ fn a_manifest_is_changed_as_the_plan_says(hosts: &Hosts, host: &Host) {
 /// The old data is moved aside, not deleted. Nothing is changed unless the other members have a
 /// quorum.
 #[test]
-fn one_that_is_frozen_is_stopped_first_and_the_quorum_is_kept() {
+fn stops_frozen_member_first_and_keeps_quorum() {
     let hosts = Hosts::start(Version::LATEST, Members(3), true);
     fill(&hosts, 0, 5);
     let (host, other) = (hosts.host(2), hosts.host(0));
@@ -113,7 +113,7 @@ fn one_that_is_frozen_is_stopped_first_and_the_quorum_is_kept() {
 
 /// The command is killed at each step in turn, and resumes when run again.
 #[test]
-fn whoever_is_killed_while_it_replaces_goes_on() {
+fn killed_replacement_resumes() {
     let hosts = Hosts::start(Version::LATEST, Members(3), true);
     fill(&hosts, 0, 5);
     let host = hosts.host(1);

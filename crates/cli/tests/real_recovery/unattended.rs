@@ -148,7 +148,7 @@ impl<'a> Guards<'a> {
 }
 
 #[test]
-fn all_disks_are_gone_and_nobody_is_awake() {
+fn recovers_automatically_after_losing_all_disks() {
     let scene = Scene::new(3);
     scene.fill(0, 10);
     scene.save();
@@ -167,7 +167,7 @@ fn all_disks_are_gone_and_nobody_is_awake() {
 
 /// After a power cut, the members restart with their data. One host has changed its signing key.
 #[test]
-fn a_quorum_of_good_disks_loses_nothing_unasked() {
+fn restarts_intact_quorum_without_data_loss() {
     let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
@@ -189,7 +189,7 @@ fn a_quorum_of_good_disks_loses_nothing_unasked() {
 
 /// One of three disks remains, and has newer data than the archive.
 #[test]
-fn the_last_good_disk_is_what_all_are_restored_from() {
+fn restores_all_members_from_last_intact_disk() {
     let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     scene.save();
@@ -207,7 +207,7 @@ fn the_last_good_disk_is_what_all_are_restored_from() {
 /// An unrestorable backup lifts the fences, so that an administrator can choose another source.
 /// Recovery succeeds once the backup is repaired.
 #[test]
-fn a_backup_that_cannot_be_restored_keeps_nobody_fenced() {
+fn unrestorable_backup_lifts_the_fences() {
     let scene = Scene::new(3);
     scene.fill(0, 10);
     scene.save();
@@ -233,7 +233,7 @@ fn a_backup_that_cannot_be_restored_keeps_nobody_fenced() {
 /// Recovery waits for a silent host, which may still be serving, until an administrator declares it
 /// dead.
 #[test]
-fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
+fn offline_host_raises_an_alert_and_returns_fenced() {
     let scene = Scene::new(3);
     scene.fill(0, 10);
     scene.save();
@@ -267,12 +267,12 @@ fn a_host_that_is_off_is_asked_for_and_comes_back_fenced() {
 
 /// One host's process is killed after each step, and resumes.
 #[test]
-fn killed_after_each_of_the_first_steps_it_goes_on() {
+fn resumes_after_kill_at_each_early_step() {
     killed_after(1..4);
 }
 
 #[test]
-fn killed_after_each_of_the_last_steps_it_goes_on() {
+fn resumes_after_kill_at_each_late_step() {
     killed_after(4..8);
 }
 

@@ -63,7 +63,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
 
 /// A base backup reports the same status and hashes as its snapshot, except for file-only fields.
 #[test]
-fn a_base_is_told_of_like_its_snapshot() {
+fn status_of_base_matches_its_snapshot() {
     for version in Version::ALL {
         let (source, directory) = (Source::of(version), tempfile::tempdir().unwrap());
         let snapshot = source.write(directory.path());
@@ -94,7 +94,7 @@ fn a_base_is_told_of_like_its_snapshot() {
 
 /// A failed export leaves no file behind, and names the corrupt object.
 #[test]
-fn a_damaged_base_is_not_exported() {
+fn corrupt_base_is_not_exported() {
     let (source, directory) = (Source::of(Version::LATEST), tempfile::tempdir().unwrap());
     let archive = source.write_archive(directory.path());
     damage_packs(&archive);
@@ -112,7 +112,7 @@ fn a_damaged_base_is_not_exported() {
 
 /// A restored cluster has no erased keys, and has all other keys at their original revisions.
 #[test]
-fn a_cluster_without_what_was_forgotten() {
+fn restored_cluster_lacks_erased_keys() {
     for version in Version::ALL {
         let sites = Sites::new(Members(1));
         let source = Source::kubernetes();
@@ -168,7 +168,7 @@ fn a_cluster_without_what_was_forgotten() {
 /// The objects that a restore needs are deleted while it prints its plan. The restore then uses the
 /// base backup that replaced the original one.
 #[test]
-fn a_restore_point_that_is_replaced_meanwhile_is_planned_anew() {
+fn replans_if_restore_point_is_replaced() {
     let sites = Sites::new(Members(1));
     let source = Source::kubernetes();
     let archive = source.write_archive(sites.dir());
@@ -209,7 +209,7 @@ fn packs(archive: &Path) -> Vec<PathBuf> {
 
 /// Verification detects corruption in an archive, and a repair from a copy fixes it.
 #[test]
-fn a_damaged_archive_is_found_out_and_repaired() {
+fn corrupt_archive_is_detected_and_repaired() {
     let (source, directory) = (Source::of(Version::LATEST), tempfile::tempdir().unwrap());
     let archive = source.write_archive(directory.path());
     let copied = directory.path().join("copy");
@@ -264,7 +264,7 @@ fn damage_packs(archive: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn kubernetes_keys_raise_the_revision_of_a_base_too() {
+fn kubernetes_base_gets_revision_bump() {
     let source = Source::kubernetes();
     let sites = Sites::new(Members(1));
     let archive = source.write_archive(sites.dir());
@@ -326,7 +326,7 @@ fn points_of_an_archive_are_found_or_refused() {
 
 /// A restore fails and creates no data directory if packs or segments are corrupt or missing.
 #[test]
-fn a_damaged_archive_is_refused_and_leaves_nothing() {
+fn corrupt_archive_is_refused_without_leftovers() {
     let source = Source::of(Version::LATEST);
     let sites = Sites::new(Members(1));
     let archive = source.write_archive(sites.dir());

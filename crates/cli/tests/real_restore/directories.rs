@@ -80,14 +80,14 @@ fn check_there_and_back(cluster: &Cluster, directories: &[&Path], flags: &[&str]
 }
 
 #[test]
-fn an_existing_directory_is_set_aside_and_comes_back() {
+fn existing_directory_is_moved_aside_and_rolled_back() {
     let cluster = stopped(&[]);
     let data_dir = cluster.member(0).data_dir().to_owned();
     check_there_and_back(&cluster, &[&data_dir], &[]);
 }
 
 #[test]
-fn each_members_directory_is_set_aside() {
+fn each_member_directory_is_moved_aside() {
     let sites = Sites::new(Members(3));
     let (_kept, snapshot) = snapshot();
     let (members, cluster) = (sites.dir().display(), sites.initial_cluster());
@@ -109,7 +109,7 @@ fn each_members_directory_is_set_aside() {
 }
 
 #[test]
-fn a_log_in_its_own_directory_goes_and_comes_with_it() {
+fn separate_wal_directory_is_moved_aside_and_rolled_back() {
     let logs = tempfile::tempdir().unwrap();
     let wal_dir = logs.path().join("wal");
     let flag = format!("--wal-dir={}", wal_dir.display());
@@ -147,7 +147,7 @@ fn a_running_etcd_is_left_alone() {
 }
 
 #[test]
-fn a_dry_run_says_the_same_and_touches_nothing() {
+fn dry_run_prints_same_plan_and_changes_nothing() {
     let cluster = stopped(&[]);
     let (_kept, snapshot) = snapshot();
     let before = listing(cluster.sites().dir());
@@ -184,7 +184,7 @@ fn owner_and_mode_of_the_old_directory_are_kept() {
 
 /// etcd often runs as its own user, and must be able to open a directory that root restored.
 #[test]
-fn a_new_directory_is_of_who_has_the_one_above() {
+fn new_directory_inherits_owner_of_parent() {
     let (sites, (_kept, snapshot)) = (Sites::new(Members(1)), snapshot());
     let _ = chown(sites.dir(), Some(12_345), Some(23_456));
     let owner = listing(sites.dir())[0].owner;
@@ -195,7 +195,7 @@ fn a_new_directory_is_of_who_has_the_one_above() {
 
 /// The plan warns before an intact member is replaced with an older backup.
 #[test]
-fn a_data_directory_that_has_more_than_the_backup_is_named() {
+fn warns_if_data_directory_is_newer_than_backup() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let kept = tempfile::tempdir().unwrap();
     let path = kept.path().join("backup.db");
@@ -270,7 +270,7 @@ spec:
 }
 
 #[test]
-fn a_manifest_says_who_and_where() {
+fn manifest_supplies_member_and_directories() {
     let sites = Sites::new(Members(1));
     let (kept, snapshot) = snapshot();
     let snapshot = snapshot.to_str().unwrap();
@@ -294,7 +294,7 @@ fn a_manifest_says_who_and_where() {
 }
 
 #[test]
-fn what_is_no_data_directory_is_not_moved_away() {
+fn unrelated_directory_is_not_moved_aside() {
     let (_kept, snapshot) = snapshot();
     let sites = Sites::new(Members(1));
     let home = only(&sites).data_dir();
@@ -311,7 +311,7 @@ fn what_is_no_data_directory_is_not_moved_away() {
 
 /// A rollback must also replace the separate WAL directory, or etcd panics at startup.
 #[test]
-fn directory_and_log_come_and_go_together() {
+fn data_and_wal_directories_move_together() {
     let logs = tempfile::tempdir().unwrap();
     let flag = format!("--wal-dir={}", logs.path().join("wal").display());
     let cluster = stopped(std::slice::from_ref(&flag));
@@ -328,7 +328,7 @@ fn directory_and_log_come_and_go_together() {
 }
 
 #[test]
-fn a_rollback_says_first_what_it_brings_back() {
+fn rollback_prints_plan_first() {
     let cluster = stopped(&[]);
     let data_dir = format!("--data-dir={}", cluster.member(0).data_dir().display());
     for more in [&["--dry-run"][..], &[]] {

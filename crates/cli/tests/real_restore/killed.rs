@@ -149,7 +149,7 @@ impl Scene {
 const LIMITS: [u32; 3] = [0, 8, 60_000];
 
 #[test]
-fn a_restore_that_dies_while_it_builds_can_be_repeated() {
+fn restore_killed_while_building_can_be_repeated() {
     let scene = Scene::new();
     let data_dir = format!("--data-dir={}", scene.data_dir().display());
     for blocks in LIMITS {
@@ -190,7 +190,7 @@ const MOMENTS: [fn(&Scene) -> bool; 8] = [
 ];
 
 #[test]
-fn a_restore_killed_at_any_moment_can_be_finished_or_taken_back() {
+fn killed_restore_can_be_resumed_or_rolled_back() {
     let scene = Scene::new();
     // The scheduler decides which steps are hit. Tests on a simulated disk cover every step
     // deterministically.

@@ -62,7 +62,7 @@ fn etcd_3_7_with_1_3_and_5_members() {
 }
 
 #[test]
-fn three_members_with_an_alarm_become_one_without() {
+fn restoring_three_members_as_one_clears_alarm() {
     let source = Cluster::start(Version::V3_6, Members(3));
     source.etcdctl(["put", "a", "1"]);
     let status = ask_json(&source, &["endpoint", "status"]);

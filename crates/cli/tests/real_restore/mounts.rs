@@ -23,7 +23,7 @@ fn check_done(output: &Output) {
 }
 
 #[test]
-fn what_is_in_a_mount_point_is_exchanged_and_comes_back() {
+fn mount_point_contents_are_replaced_and_rolled_back() {
     let logs = tempfile::tempdir().unwrap();
     let wal_dir = logs.path().join("wal");
     let wal_flag = format!("--wal-dir={}", wal_dir.display());

@@ -140,7 +140,7 @@ fn hash_of(args: &[&str]) -> KvHash {
 }
 
 #[test]
-fn a_backup_of_etcdbrctl_is_restored_as_it_is() {
+fn restores_etcdbrctl_backup_directly() {
     for version in [Version::V3_4, Version::V3_5] {
         let druid = Druid::of(version);
         for to in [None, druid.hashes.keys().nth(2).copied()] {
@@ -161,7 +161,7 @@ fn a_backup_of_etcdbrctl_is_restored_as_it_is() {
 }
 
 #[test]
-fn a_backup_of_etcdbrctl_becomes_history_of_an_archive() {
+fn imports_etcdbrctl_backup_as_timeline() {
     let druid = Druid::of(Version::V3_5);
     let archive = druid.path().join("archive");
     let (from, archive) = (druid.path().to_str().unwrap(), archive.to_str().unwrap());
@@ -194,7 +194,7 @@ fn a_backup_of_etcdbrctl_becomes_history_of_an_archive() {
 
 /// Errors name the missing or corrupt snapshot, and the data before it stays restorable.
 #[test]
-fn a_backup_of_etcdbrctl_that_is_not_whole() {
+fn detects_incomplete_etcdbrctl_backup() {
     let druid = Druid::of(Version::V3_5);
     let from = druid.path().to_str().unwrap();
     let second = druid.object(1);
@@ -231,7 +231,7 @@ fn a_backup_of_etcdbrctl_that_is_not_whole() {
 
 /// k3s zips its snapshots, others compress them.
 #[test]
-fn packed_snapshots_are_restored_as_they_are() {
+fn restores_packed_snapshots_directly() {
     let source = crate::sources::Source::of(Version::LATEST);
     let directory = tempfile::tempdir().unwrap();
     let plain = source.write(directory.path());
@@ -289,7 +289,7 @@ fn snapshots_of_a_cron_job_become_restore_points() {
 
 /// An OpenShift backup has two files: the snapshot, and a tar file with the static pod resources.
 #[test]
-fn both_files_of_openshift_come_into_an_archive() {
+fn imports_openshift_snapshot_and_resources() {
     let source = crate::sources::Source::of(Version::LATEST);
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
@@ -321,7 +321,7 @@ fn both_files_of_openshift_come_into_an_archive() {
 
 /// talos-backup compresses snapshots and encrypts them with age.
 #[test]
-fn snapshots_that_age_has_sealed_are_opened() {
+fn decrypts_age_encrypted_snapshots() {
     let source = crate::sources::Source::of(Version::LATEST);
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();

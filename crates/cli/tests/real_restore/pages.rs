@@ -3,7 +3,7 @@
 use crate::command::{self, only};
 use crate::others::Druid;
 use crate::sources::Source;
-use rekindle_archive::{Place, Store, StoreOptions};
+use rekindle_archive::{Location, Store, StoreOptions};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, Minio};
 use rekindle_testkit::{Version, poll_again};
@@ -145,7 +145,7 @@ fn upload(directory: &Path, bucket: &Bucket, prefix: &str) {
         variables: bucket.variables.iter().cloned().collect(),
         ..StoreOptions::default()
     };
-    let store = Store::open(&Place::parse(&bucket.url(prefix)).unwrap(), &options).unwrap();
+    let store = Store::open(&Location::parse(&bucket.url(prefix)).unwrap(), &options).unwrap();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         store
@@ -157,7 +157,7 @@ fn upload(directory: &Path, bucket: &Bucket, prefix: &str) {
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/samples");
 
 #[test]
-fn the_page_for_users_of_etcdbrctl() {
+fn etcdbrctl_guide_works() {
     let druid = Druid::of(Version::V3_5);
     let minio = Minio::start();
     let bucket = minio.bucket("backups");
@@ -183,7 +183,7 @@ fn the_page_for_users_of_etcdbrctl() {
 }
 
 #[test]
-fn the_pages_for_users_of_k3s_and_cron() {
+fn k3s_and_cron_guides_work() {
     let directory = tempfile::tempdir().unwrap();
     let snapshot = Source::kubernetes().write(directory.path());
     let mut archive = zip::ZipWriter::new(Cursor::new(Vec::new()));
@@ -205,7 +205,7 @@ fn the_pages_for_users_of_k3s_and_cron() {
 }
 
 #[test]
-fn the_pages_for_users_of_openshift_alauda_and_talos() {
+fn openshift_alauda_and_talos_guides_work() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     let snapshot = Source::kubernetes().write(directory.path());
@@ -251,7 +251,7 @@ const INIT: &str =
     "rekindle init --yes --write-config=config.yaml --state-dir=state --listen=127.0.0.1:0";
 
 #[test]
-fn the_page_to_start_with() {
+fn getting_started_guide_works() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", KEY, "first"]);
     let directory = tempfile::tempdir().unwrap();

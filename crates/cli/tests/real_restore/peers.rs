@@ -88,7 +88,7 @@ fn a_member_that_never_started_is_restored_later() {
 /// If `latest` selects different revisions on two hosts, their members must not join one cluster,
 /// even with the same token.
 #[test]
-fn other_points_of_an_archive_make_other_clusters() {
+fn different_restore_points_get_different_cluster_ids() {
     let place = tempfile::tempdir().unwrap();
     let (archive, spool) = (place.path().join("archive"), place.path().join("spool"));
     done(["archive", "init", archive.to_str().unwrap(), "--unencrypted"]);
@@ -111,7 +111,7 @@ fn other_points_of_an_archive_make_other_clusters() {
 /// The first two members back up to the archive before the third is restored, which makes their
 /// cluster the newest one there.
 #[test]
-fn a_host_that_is_restored_later_is_told_from_which_cluster() {
+fn late_host_is_told_which_cluster_to_restore() {
     let place = tempfile::tempdir().unwrap();
     let (archive, spool) = (place.path().join("archive"), place.path().join("spool"));
     done(["archive", "init", archive.to_str().unwrap(), "--unencrypted"]);

@@ -85,7 +85,7 @@ fn hash_of(path: &str) -> KvHash {
 }
 
 #[test]
-fn each_revision_has_the_hash_that_the_member_gave() {
+fn each_revision_matches_member_hash() {
     for version in Version::ALL {
         let between = Between::of(version);
         assert!(between.hashes.len() >= 32);
@@ -101,7 +101,7 @@ fn each_revision_has_the_hash_that_the_member_gave() {
 }
 
 #[test]
-fn a_cluster_as_it_was_between_two_bases() {
+fn restores_point_between_two_bases() {
     for version in Version::ALL {
         let between = Between::of(version);
         // Pick a revision that follows a transaction with several deletes and puts.
@@ -138,7 +138,7 @@ fn a_cluster_as_it_was_between_two_bases() {
 
 /// A corrupt base backup must not block revisions that another base backup also provides.
 #[test]
-fn a_damaged_base_is_passed_over_where_another_has_the_revision() {
+fn falls_back_from_corrupt_base_to_another() {
     let between = Between::of(Version::LATEST);
     let list = done(["archive", "list", "-w=json", between.archive().to_str().unwrap()]);
     let list: Value = serde_json::from_str(&list).unwrap();
@@ -157,7 +157,7 @@ fn a_damaged_base_is_passed_over_where_another_has_the_revision() {
 
 /// Selects restore points by time, and rejects invalid or contradictory flags.
 #[test]
-fn points_are_named_by_flags() {
+fn flags_select_restore_points() {
     let between = Between::of(Version::LATEST);
     let archive = between.archive();
     let sites = Sites::new(Members(1));
@@ -233,7 +233,7 @@ fn points_are_named_by_flags() {
 
 /// A local time that occurred twice is ambiguous, but is accepted with an explicit offset.
 #[test]
-fn a_time_with_its_offset_came_once() {
+fn time_with_offset_is_unambiguous() {
     let directory = tempfile::tempdir().unwrap();
     let place = directory.path().to_str().unwrap();
     done(["archive", "init", "--unencrypted", place]);
@@ -250,7 +250,7 @@ fn a_time_with_its_offset_came_once() {
 /// If two base backups have the same revision, the next host must be directed to the same one, or
 /// it would form another cluster.
 #[test]
-fn other_hosts_are_told_of_the_very_same_base() {
+fn command_for_other_hosts_selects_same_base() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let directory = tempfile::tempdir().unwrap();
     let archive = directory.path().join("archive");
@@ -281,7 +281,7 @@ fn other_hosts_are_told_of_the_very_same_base() {
 /// A compaction between two saves leaves a gap in the change log. The later base backup still
 /// provides the revisions after the compaction.
 #[test]
-fn revisions_that_only_a_later_base_has() {
+fn restores_revisions_found_only_in_later_base() {
     for version in Version::ALL {
         let cluster = Cluster::with(version).start();
         let directory = tempfile::tempdir().unwrap();

@@ -43,7 +43,7 @@ fn check_raised(cluster: &Cluster, amount: i64) {
 }
 
 #[test]
-fn a_raised_revision_on_every_version() {
+fn bumps_revision_on_every_version() {
     for version in Version::ALL {
         let (sites, plan) = restored(&["--bump-revision=1000", "--mark-compacted"]);
         let from = Source::kubernetes().revision;
@@ -54,7 +54,7 @@ fn a_raised_revision_on_every_version() {
 }
 
 #[test]
-fn kubernetes_gets_a_raised_revision_unasked() {
+fn bumps_kubernetes_revision_by_default() {
     let sites = Sites::new(Members(3));
     let snapshot = Source::kubernetes().write(sites.dir());
     let plan = done([
@@ -85,7 +85,7 @@ fn kubernetes_keeps_its_revision_on_request() {
 }
 
 #[test]
-fn raising_and_compacting_go_together() {
+fn bump_requires_mark_compacted() {
     let sites = Sites::new(Members(1));
     let snapshot = Source::kubernetes().write(sites.dir());
     for (flag, want) in [
@@ -100,7 +100,7 @@ fn raising_and_compacting_go_together() {
 /// After a rollback, the next bump must exceed the revisions that clients saw from the rolled-back
 /// restore.
 #[test]
-fn what_a_restore_that_was_taken_back_had_reached_counts() {
+fn bump_exceeds_revision_of_rolled_back_restore() {
     let (sites, _) = restored(&[]);
     let snapshot = Source::kubernetes().write(sites.dir());
     done(restore_alone(&snapshot, &sites, &["--yes"]));

@@ -111,7 +111,7 @@ fn given_cluster() -> Cluster {
 }
 
 #[test]
-fn what_is_sealed_and_signed_comes_back_with_an_identity() {
+fn restores_encrypted_signed_archive_with_identity() {
     let (cluster, sealed) = (given_cluster(), Sealed::init());
     for said in ["fingerprint", "Copy at least one private key", "signed by", "age1"] {
         assert!(sealed.told.contains(said), "{}", sealed.told);
@@ -134,7 +134,7 @@ fn what_is_sealed_and_signed_comes_back_with_an_identity() {
 }
 
 #[test]
-fn who_may_not_read_is_told_why() {
+fn decryption_errors_give_the_reason() {
     let (cluster, sealed) = (given_cluster(), Sealed::init());
     let other = Sealed::init();
     sealed.saved(&cluster);
@@ -175,7 +175,7 @@ fn who_may_not_read_is_told_why() {
 }
 
 #[test]
-fn saving_wants_the_keys_that_it_knows() {
+fn save_requires_pinned_keys() {
     let (cluster, sealed, other) = (given_cluster(), Sealed::init(), Sealed::init());
     let refused = |code: i32, more: &[String], want: &str| {
         let output = sealed.save(&cluster, more);
@@ -204,7 +204,7 @@ fn saving_wants_the_keys_that_it_knows() {
 }
 
 #[test]
-fn a_removed_owner_reads_what_was_and_no_more() {
+fn removed_recipient_reads_only_older_backups() {
     let (cluster, sealed) = (given_cluster(), Sealed::init());
     sealed.saved(&cluster);
     let removed = format!("--remove={}", sealed.public("other"));

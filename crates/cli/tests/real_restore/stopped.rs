@@ -33,7 +33,7 @@ fn a_data_directory_is_a_source() {
 }
 
 #[test]
-fn entries_that_the_database_lacks_are_announced() {
+fn warns_of_unapplied_wal_entries() {
     let setup = Cluster::with(Version::LATEST).flag("--backend-batch-interval=1h");
     let source = setup.start();
     for value in ["1", "2", "3"] {
@@ -68,7 +68,7 @@ fn a_bare_database_is_a_source_with_a_warning() {
 }
 
 #[test]
-fn a_log_that_is_elsewhere_is_missed() {
+fn reports_missing_external_wal() {
     let logs = tempfile::tempdir().unwrap();
     let wal_dir = logs.path().join("wal");
     let source = Cluster::with(Version::LATEST)

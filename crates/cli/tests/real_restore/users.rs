@@ -49,7 +49,7 @@ fn archived(place: &Path) -> (PathBuf, [i64; 3]) {
 /// A restore creates a new cluster ID. If that successor enabled authentication, restoring its
 /// predecessor must not silently disable it.
 #[test]
-fn a_cluster_that_another_one_with_passwords_came_after_is_not_opened_unasked() {
+fn restore_needs_auth_choice_if_successor_enabled_auth() {
     let place = tempfile::tempdir().unwrap();
     let (archive, spool) = (place.path().join("archive"), place.path().join("spool"));
     let archive = archive.to_str().unwrap();
@@ -91,7 +91,7 @@ fn a_cluster_that_another_one_with_passwords_came_after_is_not_opened_unasked() 
 }
 
 #[test]
-fn a_restore_gives_nobody_rights_that_were_taken() {
+fn restore_does_not_regrant_revoked_access() {
     let place = tempfile::tempdir().unwrap();
     let (archive, [open, closed, revoked]) = archived(place.path());
     let restore = |sites: &Sites, revision: i64, more: &[&str]| {
@@ -152,7 +152,7 @@ fn a_restore_gives_nobody_rights_that_were_taken() {
 /// A revision that only the newest base backup provides is also checked against that backup's
 /// users.
 #[test]
-fn users_of_the_base_that_a_point_is_taken_of_count_as_later_ones() {
+fn users_of_later_source_base_count_as_newer() {
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(Version::LATEST, Members(1));
     let (archive, spool) = (place.path().join("archive"), place.path().join("spool"));
@@ -196,7 +196,7 @@ fn users_of_the_base_that_a_point_is_taken_of_count_as_later_ones() {
 /// If the newest base backup is unreadable, `--accept-auth-from latest` fails instead of using the
 /// restore point's users.
 #[test]
-fn users_of_the_latest_base_are_not_replaced_where_that_cannot_be_read() {
+fn unreadable_latest_base_has_no_auth_fallback() {
     let place = tempfile::tempdir().unwrap();
     let (archive, [_, closed, _]) = archived(place.path());
     let bases =
@@ -218,7 +218,7 @@ fn users_of_the_latest_base_are_not_replaced_where_that_cannot_be_read() {
 }
 
 #[test]
-fn a_plain_snapshot_has_users_of_one_time() {
+fn plain_snapshot_offers_no_auth_choice() {
     let place = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let snapshot = place.path().join("snapshot.db");

@@ -30,7 +30,7 @@ fn listed(place: &Path) -> Vec<Value> {
 }
 
 #[test]
-fn bases_are_listed_with_what_they_hold() {
+fn bases_are_listed_with_their_contents() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let (place, spool) = (target.dir().join("archive"), target.dir().join("spool"));
@@ -88,7 +88,7 @@ fn bases_are_listed_with_what_they_hold() {
 }
 
 #[test]
-fn what_is_no_archive_is_refused_with_both_remedies() {
+fn non_archive_is_refused_with_both_remedies() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let told = failed(2, &mut save(&cluster, target.dir(), target.dir()));
@@ -122,7 +122,7 @@ fn what_is_no_archive_is_refused_with_both_remedies() {
 /// A damaged archive once made every member send its snapshot, one after the other; and a damaged
 /// restore point once kept everybody from making new ones.
 #[test]
-fn a_damaged_archive_is_no_fault_of_the_members() {
+fn corrupt_archive_is_not_blamed_on_members() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let target = Target::new();
     let place = target.dir().join("archive");
@@ -145,7 +145,7 @@ fn a_damaged_archive_is_no_fault_of_the_members() {
 
 /// A part that a killed run has left counted as used, for ever.
 #[test]
-fn a_leftover_in_the_spool_makes_way() {
+fn leftover_spool_file_is_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
@@ -182,7 +182,7 @@ fn an_unreadable_base_is_named_and_the_others_are_listed() {
 
 /// Where a restore point cannot be brought back, its user is told of one that can.
 #[test]
-fn damage_names_a_restore_point_that_it_spares() {
+fn corruption_error_names_intact_restore_point() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
@@ -226,7 +226,7 @@ fn damage_names_a_restore_point_that_it_spares() {
 }
 
 #[test]
-fn old_restore_points_go_when_somebody_has_agreed() {
+fn prune_deletes_old_points_after_confirmation() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let (place, spool) = (target.dir().join("archive"), target.dir().join("spool"));

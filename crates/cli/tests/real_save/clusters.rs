@@ -35,7 +35,7 @@ fn etcds_status(path: &Path) -> Value {
 }
 
 #[test]
-fn etcds_own_tools_read_what_is_saved_from_every_version() {
+fn etcd_tools_read_snapshots_of_every_version() {
     for version in Version::ALL {
         let cluster = Cluster::start(version, Members(1));
         write_some_keys(&cluster);
@@ -84,7 +84,7 @@ fn with_client_certificates_and_a_password() {
 }
 
 #[test]
-fn a_follower_is_asked_before_the_leader_and_a_dead_member_never() {
+fn prefers_followers_and_skips_dead_members() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     write_some_keys(&cluster);
     let target = Target::new();
@@ -111,7 +111,7 @@ fn a_follower_is_asked_before_the_leader_and_a_dead_member_never() {
 }
 
 #[test]
-fn a_bit_turned_in_a_value_is_found_by_the_digest_and_no_more_is_claimed() {
+fn bit_flip_in_value_is_detected_only_by_digest() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", "a", "a-value-that-is-easily-found"]);
     let target = Target::new();
@@ -148,7 +148,7 @@ fn call<T>(
 }
 
 #[test]
-fn a_corrupt_follower_is_never_asked() {
+fn skips_corrupt_follower() {
     for version in Version::ALL {
         let cluster = Cluster::start(version, Members(3));
         write_some_keys(&cluster);
@@ -193,7 +193,7 @@ fn nothing_is_written_to_the_cluster() {
 }
 
 #[test]
-fn without_a_quorum_only_when_told_so() {
+fn save_without_quorum_requires_flag() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     write_some_keys(&cluster);
     cluster.member(1).kill();
@@ -211,7 +211,7 @@ fn without_a_quorum_only_when_told_so() {
 }
 
 #[test]
-fn the_name_gets_a_date_and_missing_directories_are_made() {
+fn expands_date_pattern_and_creates_directories() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let daily = target.dir().join("etcd/daily");

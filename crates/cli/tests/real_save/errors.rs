@@ -34,7 +34,7 @@ fn flag(name: &str, path: impl AsRef<Path>) -> String {
 }
 
 #[test]
-fn nobody_there() {
+fn reports_unreachable_endpoint() {
     let sites = Sites::new(Members(1));
     let silent = sites.iter().next().unwrap().client_url();
     let target = Target::new();
@@ -43,7 +43,7 @@ fn nobody_there() {
 }
 
 #[test]
-fn certificates() {
+fn reports_certificate_errors() {
     let (ca, client, cluster) = mutual();
     let target = Target::new();
     let url = endpoints(&cluster);
@@ -74,7 +74,7 @@ fn certificates() {
 }
 
 #[test]
-fn a_server_certificate_of_another_name_or_out_of_its_time() {
+fn rejects_mismatched_or_expired_server_certificate() {
     let ca = Ca::new("etcd-ca");
     let leaf = Leaf::server;
     for (name, leaf, wants) in [
@@ -90,7 +90,7 @@ fn a_server_certificate_of_another_name_or_out_of_its_time() {
 }
 
 #[test]
-fn users() {
+fn reports_authentication_errors() {
     let cluster = Cluster::with(Version::LATEST).auth().start();
     cluster.etcdctl(["user", "add", "reader:pw"]);
     cluster.etcdctl(["role", "add", "reader"]);
@@ -109,7 +109,7 @@ fn users() {
 }
 
 #[test]
-fn names_that_cannot_be_a_file() {
+fn rejects_invalid_file_names() {
     let target = Target::new();
     let sites = Sites::new(Members(1));
     let nobody = sites.iter().next().unwrap().client_url();
@@ -128,7 +128,7 @@ fn names_that_cannot_be_a_file() {
 }
 
 #[test]
-fn what_is_no_file_or_is_at_work_is_not_replaced() {
+fn does_not_replace_special_or_locked_file() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let refused = |path: &Path, reason: &str, remedy: &str| {

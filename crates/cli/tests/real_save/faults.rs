@@ -40,7 +40,7 @@ fn cluster_of(value: impl Fn(usize) -> Vec<u8>) -> Cluster {
 }
 
 #[test]
-fn a_stream_that_stalls_ends_or_is_changed_leaves_what_was_there() {
+fn broken_stream_keeps_existing_file() {
     let cluster = full_cluster();
     let target = Target::new();
     done(&mut target.save(&endpoints(&Cluster::start(Version::LATEST, Members(1)))));
@@ -93,7 +93,7 @@ fn signal(child: &Child, name: &str) {
 }
 
 #[test]
-fn interrupted_it_ends_at_once_and_cleans_up() {
+fn interrupted_save_exits_promptly_and_cleans_up() {
     let cluster = full_cluster();
     let proxy = Proxy::start(cluster.member(0).client_url(), Fault::StallAfter(MIDST));
     for name in ["-INT", "-TERM", "-HUP"] {
@@ -110,7 +110,7 @@ fn interrupted_it_ends_at_once_and_cleans_up() {
 }
 
 #[test]
-fn killed_it_leaves_a_part_that_the_next_run_replaces() {
+fn next_run_replaces_partial_file_of_killed_save() {
     let cluster = full_cluster();
     let proxy = Proxy::start(cluster.member(0).client_url(), Fault::StallAfter(MIDST));
     let target = Target::new();
@@ -140,7 +140,7 @@ fn save_on(mount_options: &str, target: &Target, cluster: &Cluster) -> Command {
 }
 
 #[test]
-fn a_full_or_read_only_file_system_is_named_and_nothing_stays() {
+fn full_or_read_only_disk_fails_without_leftovers() {
     let cluster = full_cluster();
     for (options, want, remedy) in [
         ("size=8m", "No space left on device", "free up"),
@@ -157,7 +157,7 @@ fn a_full_or_read_only_file_system_is_named_and_nothing_stays() {
 
 /// The base is not there, nor are the packs that were written for it.
 #[test]
-fn an_archive_on_a_full_file_system_holds_nothing_of_the_base() {
+fn full_disk_leaves_no_partial_base() {
     let cluster = noisy_cluster();
     let target = Target::new();
     let spool = tempfile::tempdir().unwrap();
@@ -183,7 +183,7 @@ fn an_archive_on_a_full_file_system_holds_nothing_of_the_base() {
 
 /// A copy once said that the data were bad where the disk was full.
 #[test]
-fn a_copy_onto_a_full_file_system_ends_with_that() {
+fn copy_to_full_disk_reports_no_space() {
     let cluster = noisy_cluster();
     let (target, whole) = (Target::new(), Target::new());
     let [from, to] = [&whole, &target].map(|it| it.dir().join("archive").display().to_string());
@@ -213,7 +213,7 @@ fn damage(cluster: &Cluster) {
 }
 
 #[test]
-fn a_member_whose_database_is_damaged_gives_no_backup() {
+fn corrupt_member_database_is_not_saved() {
     let cluster = full_cluster();
     // Everything is on disk then, and every leaf is in use.
     cluster.etcdctl(["defrag"]);

@@ -69,14 +69,14 @@ fn check(bucket: &Bucket) {
 }
 
 #[test]
-fn in_minio() {
+fn archive_works_in_minio() {
     let minio = Minio::start();
     check(&minio.bucket("bucket"));
     assert_eq!(minio.unfinished_uploads(), 0);
 }
 
 #[test]
-fn in_google_cloud_storage() {
+fn archive_works_in_google_cloud_storage() {
     let server = FakeGcs::start();
     let bucket = server.bucket("bucket");
     check(&bucket);
@@ -84,7 +84,7 @@ fn in_google_cloud_storage() {
 }
 
 #[test]
-fn in_azurite() {
+fn archive_works_in_azurite() {
     let server = Azurite::start();
     let container = server.container("container");
     check(&container);
@@ -92,7 +92,7 @@ fn in_azurite() {
 }
 
 #[test]
-fn a_probe_says_what_it_found() {
+fn probe_reports_its_findings() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let url = bucket.url("x");
@@ -108,7 +108,7 @@ fn a_probe_says_what_it_found() {
 
 /// From one server to another, each with an address and credentials of its own, and back.
 #[test]
-fn a_copy_goes_to_another_server_and_comes_back() {
+fn copies_archive_to_another_server_and_back() {
     let servers = (Minio::start(), Minio::start());
     let (here, there) = (servers.0.bucket("here"), servers.1.bucket("there"));
     let cluster = Cluster::start(Version::LATEST, Members(1));

@@ -23,7 +23,7 @@ fn list(bucket: &Bucket) -> Command {
 }
 
 #[test]
-fn of_s3() {
+fn reports_s3_errors() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     check(6, &mut list(&bucket), &["no archive found at s3://bucket/x", "archive init"]);
@@ -47,7 +47,7 @@ fn of_s3() {
 }
 
 #[test]
-fn of_tls() {
+fn reports_tls_errors() {
     let ca = Ca::new("store-ca");
     let minio = Minio::start_tls(&ca.issue("minio", &Leaf::server()));
     let bucket = minio.bucket("bucket");
@@ -74,7 +74,7 @@ fn of_tls() {
 }
 
 #[test]
-fn of_azure() {
+fn reports_azure_errors() {
     let azurite = Azurite::start();
     let container = azurite.container("container");
     check(6, &mut list(&container), &["no archive found at az://container/x"]);
@@ -89,7 +89,7 @@ fn of_azure() {
 }
 
 #[test]
-fn of_places() {
+fn reports_location_errors() {
     let list = |place: &str| {
         let mut command = bare();
         command.args(["archive", "list", place]);

@@ -144,11 +144,11 @@ fn check_recovery_to_a_second(prefix: &str) {
 }
 
 #[test]
-fn a_kubernetes_cluster_is_recovered_to_a_second() {
+fn point_in_time_recovery_of_kubernetes_cluster() {
     check_recovery_to_a_second("/registry/configmaps/default/");
 }
 
 #[test]
-fn another_cluster_is_recovered_to_a_second() {
+fn point_in_time_recovery_of_plain_cluster() {
     check_recovery_to_a_second("/service/");
 }

@@ -72,7 +72,7 @@ fn proxy_before(server: String) -> (String, Receiver<String>) {
 /// The bucket is part of the host's name, which only the proxy can make anything of. It sees, too, that the store is told a
 /// digest of each object.
 #[test]
-fn by_a_host_for_each_bucket() {
+fn connects_with_virtual_hosted_addressing() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let at = bucket.endpoint_url.strip_prefix("http://").unwrap().to_owned();
@@ -96,7 +96,7 @@ fn by_a_host_for_each_bucket() {
 }
 
 #[test]
-fn by_a_proxy() {
+fn connects_through_proxy() {
     let ca = Ca::new("store-ca");
     let minio = Minio::start_tls(&ca.issue("minio", &Leaf::server()));
     let bucket = minio.bucket("bucket");
@@ -170,7 +170,7 @@ fn cloud() -> String {
 }
 
 #[test]
-fn with_a_web_identity() {
+fn authenticates_with_web_identity() {
     let (cloud, directory) = (cloud(), tempfile::tempdir().unwrap());
     let token = directory.path().join("token");
     let list = || {
@@ -189,7 +189,7 @@ fn with_a_web_identity() {
 }
 
 #[test]
-fn with_the_role_of_a_machine() {
+fn authenticates_with_instance_role() {
     let cloud = cloud();
     let mut list = bare();
     list.args(["archive", "list", "s3://bucket/x", "--endpoint-url", &cloud]);

@@ -17,7 +17,7 @@ fn policy() -> String {
 }
 
 #[test]
-fn a_host_that_saves_can_neither_read_nor_remove() {
+fn saving_host_can_neither_read_nor_delete() {
     let minio = Minio::start();
     let owner = minio.bucket("bucket");
     let host = minio.limited(&owner, &policy());

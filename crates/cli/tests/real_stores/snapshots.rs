@@ -69,7 +69,7 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
 
 /// What came damaged is never seen, and an older snapshot of that name stays.
 #[test]
-fn what_is_not_whole_is_not_there() {
+fn incomplete_upload_leaves_no_object() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
@@ -100,7 +100,7 @@ fn a_folder_without_an_archive_is_refused_with_both_remedies() {
 
 /// etcdbrctl's flags and variables for the same place.
 #[test]
-fn etcdbrctls_flags() {
+fn accepts_etcdbrctl_flags() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");

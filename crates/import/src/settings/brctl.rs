@@ -1,14 +1,14 @@
 //! Reads etcdbrctl's settings from its flags or from an etcd-druid `Etcd` resource.
 
 use super::{
-    Bucket, Cluster, ConvertFault, Job, Note, S3_SECRETS, Settings, at, line, names, not_carried,
-    text,
+    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, as_text, line,
+    mapping_keys, unconverted_note, value_at,
 };
 use serde_json::Value;
 
 /// The settings that the flags and the resource have in common.
 #[derive(Default)]
-struct Told {
+struct BrctlSettings {
     schedule: Option<String>,
     delta_period: Option<String>,
     provider: Option<String>,
@@ -17,16 +17,16 @@ struct Told {
     endpoint: Option<String>,
     region: Option<String>,
     policy: Option<String>,
-    most: Option<String>,
+    max_backups: Option<String>,
 }
 
 /// Default of etcdbrctl's `--delta-snapshot-period`.
-const DELTA_PERIOD: &str = "20s";
+const DEFAULT_DELTA_PERIOD: &str = "20s";
 /// Default of etcdbrctl's `--schedule` for full snapshots.
-const SCHEDULE: &str = "0 */1 * * *";
+const DEFAULT_SCHEDULE: &str = "0 */1 * * *";
 
 /// Flags that are converted or need no equivalent.
-const CARRIED: [&str; 15] = [
+const CONVERTED_FLAGS: [&str; 15] = [
     "--schedule",
     "--delta-snapshot-period",
     "--storage-provider",
@@ -43,31 +43,31 @@ const CARRIED: [&str; 15] = [
     "--compression-policy",
     "--defragmentation-schedule",
 ];
-const DEFRAGMENTS: &str = "The defragmentation schedule was not converted. Set `defragment` on the cluster to \
+const DEFRAGMENT_NOTE: &str = "The defragmentation schedule was not converted. Set `defragment` on the cluster to \
      defragment members when they need it.";
 
 /// Reads an etcd-druid `Etcd` resource (API group `druid.gardener.cloud`).
-pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
+pub(super) fn from_druid(document: &Value) -> Result<Settings, ConvertError> {
     let tool = "an etcd-druid Etcd resource";
-    let backup = at(document, "/spec/backup");
-    let store = at(backup, "/store");
+    let backup = value_at(document, "/spec/backup");
+    let store = value_at(backup, "/store");
     if !store.is_object() {
-        return Err(ConvertFault::Empty { tool, what: "spec.backup.store is missing" });
+        return Err(ConvertError::Empty { tool, what: "spec.backup.store is missing" });
     }
-    let told = Told {
-        schedule: text(at(backup, "/fullSnapshotSchedule")),
-        delta_period: text(at(backup, "/deltaSnapshotPeriod")),
-        provider: text(at(store, "/provider")),
-        container: text(at(store, "/container")),
-        prefix: text(at(store, "/prefix")),
+    let parsed = BrctlSettings {
+        schedule: as_text(value_at(backup, "/fullSnapshotSchedule")),
+        delta_period: as_text(value_at(backup, "/deltaSnapshotPeriod")),
+        provider: as_text(value_at(store, "/provider")),
+        container: as_text(value_at(store, "/container")),
+        prefix: as_text(value_at(store, "/prefix")),
         endpoint: None,
-        region: text(at(store, "/region")),
-        policy: text(at(backup, "/garbageCollectionPolicy")),
-        most: text(at(backup, "/maxBackupsLimitBasedGC")),
+        region: as_text(value_at(store, "/region")),
+        policy: as_text(value_at(backup, "/garbageCollectionPolicy")),
+        max_backups: as_text(value_at(backup, "/maxBackupsLimitBasedGC")),
     };
-    let name = text(at(document, "/metadata/name")).unwrap_or_else(|| "etcd".to_owned());
+    let name = as_text(value_at(document, "/metadata/name")).unwrap_or_else(|| "etcd".to_owned());
     let namespace =
-        text(at(document, "/metadata/namespace")).unwrap_or_else(|| "default".to_owned());
+        as_text(value_at(document, "/metadata/namespace")).unwrap_or_else(|| "default".to_owned());
     let endpoint = format!("https://{name}-client.{namespace}.svc:2379");
     let cluster = Cluster { endpoints: vec![endpoint], ..Cluster::default() };
     let mut notes = vec![
@@ -75,7 +75,7 @@ pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
          spec.etcd.clientUrlTls."
             .into(),
     ];
-    if !at(store, "/secretRef").is_null() {
+    if !value_at(store, "/secretRef").is_null() {
         notes.push(
             "Add the storage credentials. They are in the Secret given in \
              spec.backup.store.secretRef."
@@ -90,18 +90,18 @@ pub(super) fn of_druid(document: &Value) -> Result<Settings, ConvertFault> {
         "maxBackupsLimitBasedGC",
         "compression",
     ];
-    notes.extend(not_carried(names(backup), &carried));
-    if !at(document, "/spec/etcd/defragmentationSchedule").is_null() {
-        notes.push(Note::Agent(DEFRAGMENTS.to_owned()));
+    notes.extend(unconverted_note(mapping_keys(backup), &carried));
+    if !value_at(document, "/spec/etcd/defragmentationSchedule").is_null() {
+        notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
     }
-    Ok(settings(tool, told, cluster, notes))
+    Ok(to_settings(tool, parsed, cluster, notes))
 }
 
 /// Reads an etcdbrctl command line, or only its flags, on one or several lines.
-pub(super) fn of_flags(text: &str) -> Option<Settings> {
-    let words = line::words(text);
-    let flag = |name: &str| line::flag(&words, name);
-    let told = Told {
+pub(super) fn from_flags(text: &str) -> Option<Settings> {
+    let words = line::split_words(text);
+    let flag = |name: &str| line::flag_value(&words, name);
+    let parsed = BrctlSettings {
         schedule: flag("schedule"),
         delta_period: flag("delta-snapshot-period"),
         provider: flag("storage-provider"),
@@ -110,22 +110,28 @@ pub(super) fn of_flags(text: &str) -> Option<Settings> {
         endpoint: flag("store-endpoint-override"),
         region: None,
         policy: flag("garbage-collection-policy"),
-        most: flag("max-backups"),
+        max_backups: flag("max-backups"),
     };
-    told.provider.as_ref()?;
-    let mut notes: Vec<_> = not_carried(line::flags(&words), &CARRIED).into_iter().collect();
+    parsed.provider.as_ref()?;
+    let mut notes: Vec<_> =
+        unconverted_note(line::flag_names(&words), &CONVERTED_FLAGS).into_iter().collect();
     if flag("defragmentation-schedule").is_some() {
-        notes.push(Note::Agent(DEFRAGMENTS.to_owned()));
+        notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
     }
-    Some(settings("etcdbrctl flags", told, line::cluster(&words, ""), notes))
+    Some(to_settings("etcdbrctl flags", parsed, line::parse_connection(&words, ""), notes))
 }
 
-fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Note>) -> Settings {
-    let provider = told.provider.as_deref().unwrap_or_default().to_lowercase();
-    let container = told.container.as_deref().unwrap_or("BUCKET").trim_matches('/');
-    let prefix = told.prefix.as_deref().unwrap_or_default().trim_matches('/');
+fn to_settings(
+    tool: &'static str,
+    parsed: BrctlSettings,
+    cluster: Cluster,
+    mut notes: Vec<Note>,
+) -> Settings {
+    let provider = parsed.provider.as_deref().unwrap_or_default().to_lowercase();
+    let container = parsed.container.as_deref().unwrap_or("BUCKET").trim_matches('/');
+    let prefix = parsed.prefix.as_deref().unwrap_or_default().trim_matches('/');
     let (scheme, secrets) = match provider.as_str() {
-        "s3" | "aws" | "ecs" | "ocs" => ("s3://", S3_SECRETS),
+        "s3" | "aws" | "ecs" | "ocs" => ("s3://", S3_CREDENTIAL_VARS),
         "gcs" | "gcp" => ("gs://", &["GOOGLE_SERVICE_ACCOUNT"][..]),
         "abs" | "azure" => {
             ("az://", &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"][..])
@@ -137,10 +143,10 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
                  endpoint."
             );
             notes.push(what.into());
-            ("s3://", S3_SECRETS)
+            ("s3://", S3_CREDENTIAL_VARS)
         }
     };
-    if matches!(provider.as_str(), "ecs" | "ocs") && told.endpoint.is_none() {
+    if matches!(provider.as_str(), "ecs" | "ocs") && parsed.endpoint.is_none() {
         notes.push("Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.".into());
     }
     // Use a separate prefix, so that the old tool's backups stay restorable.
@@ -155,29 +161,33 @@ fn settings(tool: &'static str, told: Told, cluster: Cluster, mut notes: Vec<Not
         "To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE"
             .into(),
     );
-    let keep = match told.policy.as_deref() {
-        Some("LimitBased") => vec![("last", told.most.unwrap_or_else(|| "7".to_owned()))],
+    let keep = match parsed.policy.as_deref() {
+        Some("LimitBased") => vec![("last", parsed.max_backups.unwrap_or_else(|| "7".to_owned()))],
         // etcdbrctl's exponential policy keeps the last hour, then one backup per hour, day and
         // week.
         _ => [("within", "1h"), ("hourly", "24"), ("daily", "7"), ("weekly", "4")]
             .map(|(rule, value)| (rule, value.to_owned()))
             .to_vec(),
     };
-    let follows = told.delta_period.unwrap_or_else(|| DELTA_PERIOD.to_owned());
+    let follows = parsed.delta_period.unwrap_or_else(|| DEFAULT_DELTA_PERIOD.to_owned());
     if follows.starts_with('0') {
         notes.push(
             "Delta snapshots were disabled. This configuration backs up changes every 5s.".into(),
         );
     }
-    let store =
-        Bucket { endpoint_url: told.endpoint, region: told.region, secrets, ..Bucket::default() };
+    let store = Bucket {
+        endpoint_url: parsed.endpoint,
+        region: parsed.region,
+        credential_vars: secrets,
+        ..Bucket::default()
+    };
     let job = Job {
-        schedule: told.schedule.unwrap_or_else(|| SCHEDULE.to_owned()),
+        schedule: parsed.schedule.unwrap_or_else(|| DEFAULT_SCHEDULE.to_owned()),
         time_zone: None,
-        to: vec![place],
+        destinations: vec![place],
         store,
-        keep,
-        follows: Some(if follows.starts_with('0') { "5s".to_owned() } else { follows }),
+        retention: keep,
+        flush_interval: Some(if follows.starts_with('0') { "5s".to_owned() } else { follows }),
     };
     Settings { tool, cluster, paused: None, job, notes }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// The output format of a conversion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum OutputForm {
     /// The configuration of `rekindle agent`.
     #[default]
     Agent,
@@ -26,7 +26,7 @@ pub enum Form {
 /// The reason why the input could not be converted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ConvertFault {
+pub enum ConvertError {
     /// The input matches no supported tool.
     #[error(
         "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags, a k3s or \
@@ -67,10 +67,10 @@ enum Note {
 
 impl Note {
     /// Returns the note's text if it applies to `form`.
-    fn of(&self, form: Form) -> Option<&str> {
+    fn text_for(&self, form: OutputForm) -> Option<&str> {
         match self {
             Self::Any(text) => Some(text),
-            Self::Agent(text) => (form == Form::Agent).then_some(text),
+            Self::Agent(text) => (form == OutputForm::Agent).then_some(text),
         }
     }
 }
@@ -88,14 +88,14 @@ impl From<String> for Note {
 }
 
 /// Returns a note that lists the settings in `said` that are not in `carried`, if there are any.
-fn not_carried(said: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
-    let others: BTreeSet<_> = said.filter(|name| !carried.contains(&name.as_str())).collect();
+fn unconverted_note(present: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
+    let others: BTreeSet<_> = present.filter(|name| !carried.contains(&name.as_str())).collect();
     let others = others.into_iter().collect::<Vec<_>>().join(", ");
     (!others.is_empty()).then(|| format!("Settings that were not converted: {others}").into())
 }
 
 /// Returns the keys of a mapping.
-fn names(mapping: &Value) -> impl Iterator<Item = String> {
+fn mapping_keys(mapping: &Value) -> impl Iterator<Item = String> {
     mapping.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
 }
 
@@ -116,12 +116,12 @@ struct Job {
     schedule: String,
     time_zone: Option<String>,
     /// Paths or URLs of the snapshot files, or of the archive.
-    to: Vec<String>,
+    destinations: Vec<String>,
     store: Bucket,
     /// Retention rules as name and value. `ttl` is in seconds.
-    keep: Vec<(&'static str, String)>,
+    retention: Vec<(&'static str, String)>,
     /// Flush interval for continuous backup, or `None` for plain snapshots.
-    follows: Option<String>,
+    flush_interval: Option<String>,
 }
 
 /// Connection settings of the object storage.
@@ -131,7 +131,7 @@ struct Bucket {
     region: Option<String>,
     ca: Option<String>,
     /// Names of the credential variables that the user must supply.
-    secrets: &'static [&'static str],
+    credential_vars: &'static [&'static str],
     /// Names of the Kubernetes Secrets with the credentials and with the CA certificate.
     secret: Option<String>,
     ca_secret: Option<String>,
@@ -140,23 +140,24 @@ struct Bucket {
 }
 
 /// Note for settings that disable TLS certificate verification.
-const UNVERIFIED: &str = "The storage server's TLS certificate is not verified. Prefer a CA certificate in \
+const UNVERIFIED_TLS_NOTE: &str = "The storage server's TLS certificate is not verified. Prefer a CA certificate in \
      storage.cacert (operator: caSecretRef).";
 
-const S3_SECRETS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const S3_CREDENTIAL_VARS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
 /// Converts another tool's settings to YAML. `path` is the input's file name, which distinguishes
 /// k3s from rke2.
 ///
 /// # Errors
-/// Returns a [`ConvertFault`] if the input is not recognised or configures no backup.
-pub fn convert(text: &str, path: &str, form: Form) -> Result<String, ConvertFault> {
-    let mut known: Vec<_> = documents(text).iter().filter_map(|it| of_document(it, path)).collect();
+/// Returns a [`ConvertError`] if the input is not recognised or configures no backup.
+pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, ConvertError> {
+    let mut known: Vec<_> =
+        parse_documents(text).iter().filter_map(|it| from_document(it, path)).collect();
     if known.is_empty() {
-        known = line::of_crontab(text);
+        known = line::from_crontab(text);
     }
     if known.is_empty() {
-        known.push(brctl::of_flags(text).ok_or(ConvertFault::Unknown));
+        known.push(brctl::from_flags(text).ok_or(ConvertError::Unknown));
     }
     let (mut settings, mut faults) = (Vec::new(), Vec::new());
     for one in known {
@@ -166,17 +167,17 @@ pub fn convert(text: &str, path: &str, form: Form) -> Result<String, ConvertFaul
         }
     }
     let Some(first) = settings.first_mut() else {
-        return Err(faults.into_iter().next().unwrap_or(ConvertFault::Unknown));
+        return Err(faults.into_iter().next().unwrap_or(ConvertError::Unknown));
     };
     first.notes.extend(faults.iter().map(|fault| Note::from(format!("Skipped: {fault}"))));
     Ok(match form {
-        Form::Agent => written::yaml(&settings),
-        Form::Resource => resource::yaml(&settings),
+        OutputForm::Agent => written::to_yaml(&settings),
+        OutputForm::Resource => resource::to_yaml(&settings),
     })
 }
 
 /// Returns a unique name for item `index`: `name`, `name-2`, and so on.
-fn nth(name: &str, index: usize) -> String {
+fn indexed_name(name: &str, index: usize) -> String {
     match index {
         0 => name.to_owned(),
         _ => format!("{name}-{}", index + 1),
@@ -184,40 +185,41 @@ fn nth(name: &str, index: usize) -> String {
 }
 
 /// Returns the mappings in a YAML stream, or nothing if `text` is not YAML.
-fn documents(text: &str) -> Vec<Value> {
+fn parse_documents(text: &str) -> Vec<Value> {
     let found: Vec<Value> = serde_saphyr::from_multiple(text).unwrap_or_default();
     // A kubectl `List` contains several documents.
-    let items = |it: Value| match at(&it, "/items").as_array() {
+    let items = |it: Value| match value_at(&it, "/items").as_array() {
         Some(items) => items.clone(),
         None => vec![it],
     };
     found.into_iter().flat_map(items).filter(Value::is_object).collect()
 }
 
-fn of_document(document: &Value, path: &str) -> Option<Result<Settings, ConvertFault>> {
-    match at(document, "/kind").as_str() {
-        Some("Etcd") => Some(brctl::of_druid(document)),
+fn from_document(document: &Value, path: &str) -> Option<Result<Settings, ConvertError>> {
+    match value_at(document, "/kind").as_str() {
+        Some("Etcd") => Some(brctl::from_druid(document)),
         // Velero also has a kind named Backup.
         Some("Backup")
-            if !text(at(document, "/apiVersion")).is_some_and(|it| it.contains("velero")) =>
+            if !as_text(value_at(document, "/apiVersion"))
+                .is_some_and(|it| it.contains("velero")) =>
         {
-            Some(resources::of_openshift(document))
+            Some(resources::from_openshift(document))
         }
-        Some("EtcdBackupConfiguration") => Some(resources::of_alauda(document)),
-        Some("CronJob") => Some(line::of_cron_job(document)),
+        Some("EtcdBackupConfiguration") => Some(resources::from_alauda(document)),
+        Some("CronJob") => Some(line::from_cron_job(document)),
         Some(_) => None,
-        None => rancher::is_one(document).then(|| rancher::of(document, path)),
+        None => rancher::is_rancher_config(document).then(|| rancher::from_config(document, path)),
     }
 }
 
 /// Returns the value at a JSON pointer, or null if there is none.
-fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
+fn value_at<'a>(value: &'a Value, path: &str) -> &'a Value {
     value.pointer(path).unwrap_or(&Value::Null)
 }
 
 /// Returns a string, number or boolean as text. Returns `None` for an empty string or any other
 /// value.
-fn text(value: &Value) -> Option<String> {
+fn as_text(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Number(_) | Value::Bool(_) => value.to_string(),

@@ -1,13 +1,13 @@
 //! Reads the snapshot settings of the embedded etcd in k3s and rke2.
 
 use super::{
-    Bucket, Cluster, ConvertFault, Job, Note, S3_SECRETS, Settings, UNVERIFIED, names, not_carried,
-    text,
+    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNVERIFIED_TLS_NOTE,
+    as_text, mapping_keys, unconverted_note,
 };
 use serde_json::Value;
 
 /// Settings that are converted. The bucket's keys are not copied, and the user must supply them.
-const CARRIED: [&str; 14] = [
+const CONVERTED_SETTINGS: [&str; 14] = [
     "etcd-snapshot-dir",
     "etcd-snapshot-name",
     "etcd-snapshot-schedule-cron",
@@ -25,26 +25,26 @@ const CARRIED: [&str; 14] = [
 ];
 
 /// Whether `document` is a k3s or rke2 configuration with etcd settings.
-pub(super) fn is_one(document: &Value) -> bool {
+pub(super) fn is_rancher_config(document: &Value) -> bool {
     let keys = document.as_object().into_iter().flat_map(|fields| fields.keys());
     keys.into_iter().any(|key| key.starts_with("etcd-") || key == "cluster-init")
 }
 
-pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault> {
+pub(super) fn from_config(document: &Value, path: &str) -> Result<Settings, ConvertError> {
     let (tool, kind) = match path.contains("rke2") {
         true => ("an rke2 configuration", "rke2"),
         false => ("a k3s configuration", "k3s"),
     };
-    let said = |name: &str| text(document.get(name).unwrap_or(&Value::Null));
-    if said("etcd-disable-snapshots").as_deref() == Some("true") {
-        return Err(ConvertFault::Empty {
+    let setting = |name: &str| as_text(document.get(name).unwrap_or(&Value::Null));
+    if setting("etcd-disable-snapshots").as_deref() == Some("true") {
+        return Err(ConvertError::Empty {
             tool,
             what: "snapshots are disabled by etcd-disable-snapshots",
         });
     }
-    let data = said("data-dir").unwrap_or_else(|| format!("/var/lib/rancher/{kind}"));
-    let own = said("etcd-snapshot-dir").unwrap_or_else(|| format!("{data}/server/db/snapshots"));
-    let name = said("etcd-snapshot-name").unwrap_or_else(|| "etcd-snapshot".to_owned());
+    let data = setting("data-dir").unwrap_or_else(|| format!("/var/lib/rancher/{kind}"));
+    let own = setting("etcd-snapshot-dir").unwrap_or_else(|| format!("{data}/server/db/snapshots"));
+    let name = setting("etcd-snapshot-name").unwrap_or_else(|| "etcd-snapshot".to_owned());
     let file = format!("{name}-%Y%m%dT%H%M%SZ.db");
     let mut to = vec![format!("{own}/rekindle/{file}")];
     let mut notes = Vec::new();
@@ -54,23 +54,23 @@ pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault>
         ));
     }
     let mut store = Bucket::default();
-    if said("etcd-s3").as_deref() == Some("true") {
-        let bucket = said("etcd-s3-bucket").unwrap_or_else(|| "BUCKET".to_owned());
-        let parts = [Some(bucket), said("etcd-s3-folder"), Some(file)];
+    if setting("etcd-s3").as_deref() == Some("true") {
+        let bucket = setting("etcd-s3-bucket").unwrap_or_else(|| "BUCKET".to_owned());
+        let parts = [Some(bucket), setting("etcd-s3-folder"), Some(file)];
         to.push(format!("s3://{}", parts.into_iter().flatten().collect::<Vec<_>>().join("/")));
         let scheme =
-            if said("etcd-s3-insecure").as_deref() == Some("true") { "http" } else { "https" };
-        let endpoint = said("etcd-s3-endpoint").filter(|it| !it.ends_with("amazonaws.com"));
+            if setting("etcd-s3-insecure").as_deref() == Some("true") { "http" } else { "https" };
+        let endpoint = setting("etcd-s3-endpoint").filter(|it| !it.ends_with("amazonaws.com"));
         store = Bucket {
             endpoint_url: endpoint.map(|it| format!("{scheme}://{it}")),
-            region: said("etcd-s3-region"),
-            ca: said("etcd-s3-endpoint-ca"),
-            secrets: S3_SECRETS,
-            skip_tls_verify: said("etcd-s3-skip-ssl-verify").as_deref() == Some("true"),
+            region: setting("etcd-s3-region"),
+            ca: setting("etcd-s3-endpoint-ca"),
+            credential_vars: S3_CREDENTIAL_VARS,
+            skip_tls_verify: setting("etcd-s3-skip-ssl-verify").as_deref() == Some("true"),
             ..Bucket::default()
         };
         if store.skip_tls_verify {
-            notes.push(UNVERIFIED.into());
+            notes.push(UNVERIFIED_TLS_NOTE.into());
         }
     }
     let tls = |file: &str| Some(format!("{data}/server/tls/etcd/{file}"));
@@ -82,15 +82,19 @@ pub(super) fn of(document: &Value, path: &str) -> Result<Settings, ConvertFault>
         manifest: None,
     };
     let job = Job {
-        schedule: said("etcd-snapshot-schedule-cron").unwrap_or_else(|| "0 */12 * * *".to_owned()),
+        schedule: setting("etcd-snapshot-schedule-cron")
+            .unwrap_or_else(|| "0 */12 * * *".to_owned()),
         time_zone: None,
-        to,
+        destinations: to,
         store,
-        keep: vec![("last", said("etcd-snapshot-retention").unwrap_or_else(|| "5".to_owned()))],
-        follows: None,
+        retention: vec![(
+            "last",
+            setting("etcd-snapshot-retention").unwrap_or_else(|| "5".to_owned()),
+        )],
+        flush_interval: None,
     };
-    let own = names(document).filter(|it| it.starts_with("etcd-s"));
-    notes.extend(not_carried(own, &CARRIED));
+    let own = mapping_keys(document).filter(|it| it.starts_with("etcd-s"));
+    notes.extend(unconverted_note(own, &CONVERTED_SETTINGS));
     notes.push(
         "Set etcd-disable-snapshots: true in the original configuration, or both tools will take \
          snapshots."

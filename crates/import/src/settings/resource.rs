@@ -1,67 +1,67 @@
 //! Writes converted settings as resources for the operator.
 
-use super::written::{field, head, line, list, quoted};
-use super::{Bucket, Cluster, Form, Job, Settings, nth};
+use super::written::{header, write_field, write_line, write_list, yaml_quote};
+use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
 
 /// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.
-pub(super) fn yaml(settings: &[Settings]) -> String {
-    let mut text = head(settings, Form::Resource, "kubectl apply --dry-run=server -f FILE");
+pub(super) fn to_yaml(settings: &[Settings]) -> String {
+    let mut text = header(settings, OutputForm::Resource, "kubectl apply --dry-run=server -f FILE");
     for (index, one) in settings.iter().enumerate() {
         if index > 0 {
-            line(&mut text, 0, "---");
+            write_line(&mut text, 0, "---");
         }
-        text += &resource(one, &nth("main", index));
+        text += &format_resource(one, &indexed_name("main", index));
     }
     text
 }
 
-fn resource(settings: &Settings, name: &str) -> String {
+fn format_resource(settings: &Settings, name: &str) -> String {
     let Settings { cluster, paused, job, .. } = settings;
     let mut text = String::new();
-    line(&mut text, 0, "apiVersion: rekindle.dev/v1alpha1");
-    line(&mut text, 0, "kind: EtcdBackupConfiguration");
-    line(&mut text, 0, "metadata:");
-    line(&mut text, 2, &format!("name: {name}"));
-    line(&mut text, 0, "spec:");
-    let is_own = of_cluster(&mut text, cluster);
+    write_line(&mut text, 0, "apiVersion: rekindle.dev/v1alpha1");
+    write_line(&mut text, 0, "kind: EtcdBackupConfiguration");
+    write_line(&mut text, 0, "metadata:");
+    write_line(&mut text, 2, &format!("name: {name}"));
+    write_line(&mut text, 0, "spec:");
+    let is_own = write_etcd(&mut text, cluster);
     if let Some(why) = paused {
-        line(&mut text, 2, &format!("paused: true # {why}"));
+        write_line(&mut text, 2, &format!("paused: true # {why}"));
     }
-    if let Some(flush) = &job.follows {
-        line(&mut text, 2, "capture:");
-        field(&mut text, 4, "flushInterval", Some(flush));
-        field(&mut text, 4, "bases", Some(&job.schedule));
-        line(&mut text, 2, "encryption:");
-        line(
+    if let Some(flush) = &job.flush_interval {
+        write_line(&mut text, 2, "capture:");
+        write_field(&mut text, 4, "flushInterval", Some(flush));
+        write_field(&mut text, 4, "bases", Some(&job.schedule));
+        write_line(&mut text, 2, "encryption:");
+        write_line(
             &mut text,
             4,
             "# Public keys (age1...) used to encrypt the archive. Create at least two with \
              age-keygen.",
         );
-        line(&mut text, 4, "recipients: []");
+        write_line(&mut text, 4, "recipients: []");
     } else {
-        field(&mut text, 2, "schedule", Some(&job.schedule));
+        write_field(&mut text, 2, "schedule", Some(&job.schedule));
     }
-    field(&mut text, 2, "timeZone", job.time_zone.as_deref());
-    storage(&mut text, job, is_own);
-    let has_local = is_own && job.to.iter().any(|to| !to.contains("://"));
-    retention(&mut text, job, has_local);
+    write_field(&mut text, 2, "timeZone", job.time_zone.as_deref());
+    write_storage(&mut text, job, is_own);
+    let has_local = is_own && job.destinations.iter().any(|to| !to.contains("://"));
+    write_retention(&mut text, job, has_local);
     text
 }
 
 /// Writes the `etcd` section. Returns whether the endpoints refer to the Kubernetes cluster's own
 /// etcd, which needs none.
-fn of_cluster(text: &mut String, cluster: &Cluster) -> bool {
+fn write_etcd(text: &mut String, cluster: &Cluster) -> bool {
     let is_here =
         |url: &String| ["localhost", "127.0.0.1", "[::1]"].iter().any(|it| url.contains(it));
     if cluster.endpoints.iter().all(is_here) {
-        line(
+        write_line(
             text,
             2,
             "# The operator discovers this cluster's etcd from the static pods on the \
              control-plane nodes.",
         );
-        line(
+        write_line(
             text,
             2,
             "# k3s has no static pod for etcd: on k3s, set etcd.endpoints and etcd.tlsSecretRef, \
@@ -69,115 +69,115 @@ fn of_cluster(text: &mut String, cluster: &Cluster) -> bool {
         );
         return true;
     }
-    line(text, 2, "etcd:");
-    list(text, 4, "endpoints", &cluster.endpoints);
+    write_line(text, 2, "etcd:");
+    write_list(text, 4, "endpoints", &cluster.endpoints);
     let files =
         [("ca.crt", &cluster.cacert), ("tls.crt", &cluster.cert), ("tls.key", &cluster.key)];
     let files = files.iter().filter_map(|(name, path)| {
-        Some(format!(" --from-file={name}={}", quoted(path.as_deref()?)))
+        Some(format!(" --from-file={name}={}", yaml_quote(path.as_deref()?)))
     });
     let files: String = files.collect();
     if !files.is_empty() {
-        line(text, 4, &format!("# kubectl create secret generic etcd-tls{files}"));
+        write_line(text, 4, &format!("# kubectl create secret generic etcd-tls{files}"));
     }
     if cluster.endpoints.iter().any(|url| url.starts_with("https://")) {
-        line(text, 4, "tlsSecretRef: {name: etcd-tls}");
+        write_line(text, 4, "tlsSecretRef: {name: etcd-tls}");
     }
     false
 }
 
-fn storage(text: &mut String, job: &Job, is_own: bool) {
-    for to in &job.to {
+fn write_storage(text: &mut String, job: &Job, is_own: bool) {
+    for to in &job.destinations {
         let Some((scheme, path)) = to.split_once("://") else {
             // The operator chooses the file names, so keep only the directory.
-            let directory = match job.follows {
+            let directory = match job.flush_interval {
                 Some(_) => to,
                 None => {
                     to.rsplit_once('/').map_or("/", |it| if it.0.is_empty() { "/" } else { it.0 })
                 }
             };
             if is_own {
-                line(text, 2, "localStorage:");
-                field(text, 4, "path", Some(directory));
-                let ttl = job.keep.iter().find(|(rule, _)| *rule == "ttl");
+                write_line(text, 2, "localStorage:");
+                write_field(text, 4, "path", Some(directory));
+                let ttl = job.retention.iter().find(|(rule, _)| *rule == "ttl");
                 if let Some((_, seconds)) = ttl {
-                    line(text, 4, &format!("ttl: {seconds}"));
+                    write_line(text, 4, &format!("ttl: {seconds}"));
                 }
             } else {
-                line(
+                write_line(
                     text,
                     2,
                     &format!(
                         "# The local directory {} cannot be used for an external etcd cluster. \
                          Set a bucket in remoteStorage.",
-                        quoted(directory)
+                        yaml_quote(directory)
                     ),
                 );
             }
             continue;
         };
         let (bucket, name) = path.split_once('/').unwrap_or((path, ""));
-        let directory = match job.follows {
+        let directory = match job.flush_interval {
             Some(_) => name,
             None => name.rsplit_once('/').map_or("", |(directory, _)| directory),
         };
-        remote(text, scheme, bucket, directory, &job.store);
+        write_remote(text, scheme, bucket, directory, &job.store);
     }
 }
 
-fn remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, store: &Bucket) {
+fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, store: &Bucket) {
     let (kind, name, values) = match scheme {
         "gs" => ("gcs", "bucket", "--from-file=key.json=FILE"),
         "az" => ("azure", "container", "--from-literal=ACCOUNT=... --from-literal=ACCOUNT_KEY=..."),
         _ => ("s3", "bucket", "--from-literal=ACCESS_KEY=... --from-literal=SECRET_KEY=..."),
     };
-    line(text, 2, "remoteStorage:");
-    line(text, 4, &format!("{kind}:"));
-    field(text, 6, name, Some(bucket));
-    field(text, 6, "dir", Some(directory).filter(|it| !it.is_empty()));
+    write_line(text, 2, "remoteStorage:");
+    write_line(text, 4, &format!("{kind}:"));
+    write_field(text, 6, name, Some(bucket));
+    write_field(text, 6, "dir", Some(directory).filter(|it| !it.is_empty()));
     if kind == "s3" {
-        field(text, 6, "endpoint", store.endpoint_url.as_deref());
-        field(text, 6, "region", store.region.as_deref());
+        write_field(text, 6, "endpoint", store.endpoint_url.as_deref());
+        write_field(text, 6, "region", store.region.as_deref());
         if let Some(ca) = &store.ca {
-            line(
+            write_line(
                 text,
                 6,
                 &format!(
                     "# kubectl create secret generic store-ca --from-file=ca.crt={}",
-                    quoted(ca)
+                    yaml_quote(ca)
                 ),
             );
         }
         let ca = store.ca_secret.as_deref().or(store.ca.as_ref().map(|_| "store-ca"));
         if let Some(ca) = ca {
-            line(text, 6, "caSecretRef:");
-            field(text, 8, "name", Some(ca));
+            write_line(text, 6, "caSecretRef:");
+            write_field(text, 8, "name", Some(ca));
         }
     }
     if store.skip_tls_verify {
-        line(text, 6, "skipTLSVerify: true");
+        write_line(text, 6, "skipTLSVerify: true");
     }
     if store.secret.is_none() {
-        line(text, 6, &format!("# kubectl create secret generic etcd-backups {values}"));
+        write_line(text, 6, &format!("# kubectl create secret generic etcd-backups {values}"));
     }
-    line(text, 6, "secretRef:");
-    field(text, 8, "name", Some(store.secret.as_deref().unwrap_or("etcd-backups")));
+    write_line(text, 6, "secretRef:");
+    write_field(text, 8, "name", Some(store.secret.as_deref().unwrap_or("etcd-backups")));
 }
 
 /// Writes the `retention` section. `ttl` is a field of `localStorage`; without local storage, it
 /// becomes `within`.
-fn retention(text: &mut String, job: &Job, has_local: bool) {
+fn write_retention(text: &mut String, job: &Job, has_local: bool) {
     let rule = |(rule, value): &(&str, String)| match *rule {
         "ttl" if has_local => None,
         "ttl" => Some(format!("within: {value}s")),
         rule => Some(format!("{rule}: {value}")),
     };
-    let rules: Vec<_> = job.keep.iter().filter_map(rule).collect();
+    let rules: Vec<_> = job.retention.iter().filter_map(rule).collect();
     if rules.is_empty() {
         return;
     }
-    line(text, 2, "retention:");
+    write_line(text, 2, "retention:");
     for rule in rules {
-        line(text, 4, &rule);
+        write_line(text, 4, &rule);
     }
 }

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn samples_become_what_was_agreed() {
+fn samples_match_expected_output() {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("samples");
     let mut count = 0;
     for entry in fs::read_dir(&samples).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        let forms = [(Form::Agent, "agent.yaml"), (Form::Resource, "resource.yaml")];
+        let forms = [(OutputForm::Agent, "agent.yaml"), (OutputForm::Resource, "resource.yaml")];
         if forms.iter().any(|(_, end)| name.ends_with(end)) {
             continue;
         }
@@ -31,8 +31,8 @@ fn samples_become_what_was_agreed() {
 }
 
 #[test]
-fn what_is_something_else_is_refused() {
-    let refused = |text: &str| convert(text, "file", Form::Agent).unwrap_err().to_string();
+fn rejects_unrecognized_input() {
+    let refused = |text: &str| convert(text, "file", OutputForm::Agent).unwrap_err().to_string();
     for other in ["", "text", "{", "kind: Pod", "a: b", "[1, 2]", "etcdctl get a", "\0"] {
         assert!(refused(other).contains("unrecognized input"), "{other}");
     }
@@ -50,8 +50,8 @@ fn what_is_something_else_is_refused() {
 }
 
 #[test]
-fn dates_of_a_shell_become_those_of_names() {
-    let check = |command: &str, want: &str| assert_eq!(line::with_dates(command), want);
+fn converts_shell_dates_to_name_patterns() {
+    let check = |command: &str, want: &str| assert_eq!(line::replace_date_calls(command), want);
     check("/a/$(date +%F).db", "/a/%F.db");
     check("/a/`date -u \"+%Y %m\"`.db", "/a/%Y %m.db");
     check("/a/$(hostname -s)-$(date +'%F').db", "/a/$(hostname_-s)-%F.db");
@@ -60,28 +60,28 @@ fn dates_of_a_shell_become_those_of_names() {
 
 /// Only `localStorage` has a `ttl` field, so a resource without it needs a retention rule.
 #[test]
-fn a_ttl_holds_for_buckets_alone_too() {
+fn ttl_becomes_retention_without_local_storage() {
     let text = include_str!("../../samples/alauda.yaml");
     let local = "  localStorage:\n    path: /cpaas\n    ttl: 7776000\n";
     assert!(text.contains(local));
     let remote = text.replace(local, "  localStorage: {ttl: 7776000}\n");
-    let made = convert(&remote, "alauda.yaml", Form::Resource).unwrap();
+    let made = convert(&remote, "alauda.yaml", OutputForm::Resource).unwrap();
     assert!(made.contains("retention:\n    within: 7776000s\n"), "{made}");
     assert!(!made.contains("localStorage:"), "{made}");
 }
 
 /// A listing of all CronJobs in a cluster also contains unrelated ones.
 #[test]
-fn what_is_something_else_among_others_is_left_out() {
+fn skips_unrelated_cron_jobs() {
     let job = include_str!("../../samples/cronjob.yaml");
     let text = format!("kind: CronJob\nspec: {{schedule: '@daily'}}\n---\n{job}---\nkind: Pod\n");
-    let made = convert(&text, "jobs.yaml", Form::Agent).unwrap();
+    let made = convert(&text, "jobs.yaml", OutputForm::Agent).unwrap();
     assert!(made.contains("# - Skipped: found a CronJob, but"), "{made}");
     assert_eq!(made.matches("schedule:").count(), 1, "{made}");
 }
 
 #[test]
-fn a_command_of_several_lines_is_one() {
+fn joins_continued_lines() {
     let job = r"
 kind: CronJob
 spec:
@@ -98,7 +98,7 @@ spec:
                 --endpoints=https://a:2379 \
                 snapshot save /b/x.db
 ";
-    let made = convert(job, "job.yaml", Form::Agent).unwrap();
+    let made = convert(job, "job.yaml", OutputForm::Agent).unwrap();
     for wanted in
         ["https://a:2379", "destinations:\n          - \"/b/x.db\"", "cacert: \"/certs/ca.crt\""]
     {
@@ -107,9 +107,9 @@ spec:
 }
 
 #[test]
-fn variables_say_what_flags_do() {
+fn reads_etcdctl_variables_like_flags() {
     let text = "ETCDCTL_ENDPOINTS=https://a:2379\n@daily root ETCDCTL_KEY=/k sh -c 'etcdctl snapshot save /b/x.db'\n";
-    let made = convert(text, "crontab", Form::Agent).unwrap();
+    let made = convert(text, "crontab", OutputForm::Agent).unwrap();
     for wanted in ["https://a:2379", "- \"/b/x.db\"", "key: \"/k\""] {
         assert!(made.contains(wanted), "{made}");
     }

@@ -14,14 +14,14 @@ mod wishes;
 pub use dashboard::Dashboard;
 pub use lease::Lease;
 
-use crate::desired::{Desired, Settings, World, desired};
+use crate::desired::{CurrentState, DesiredState, Settings, desired};
 use crate::fleet::Fleet;
-use crate::heard::Heard;
+use crate::heard::AgentStatuses;
 use crate::report;
 use crate::resources::{Condition, ConfigurationStatus, EtcdBackupConfiguration};
 use crate::workloads::MANAGER;
 use agents::Agents;
-use applied::Applied;
+use applied::Applier;
 use futures_util::{StreamExt, stream};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
@@ -33,32 +33,37 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use watched::Watched;
-use wishes::Wishes;
+use watched::WatchCache;
+use wishes::OnDemandRequests;
 
 /// Debounce delay, so that a burst of changes causes one reconciliation.
-const GATHERS: Duration = Duration::from_millis(300);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
 /// Interval of the periodic reconciliation, which covers missed events.
-const LOOKS_EVERY: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits on status updates: concurrent requests, and total per reconciliation. New changes wait
 /// until the current reconciliation ends.
-const TOLD_AT_ONCE: usize = 16;
-const TOLD_IN_A_LOOK: usize = 32;
+const STATUS_CONCURRENCY: usize = 16;
+const STATUS_UPDATES_MAX: usize = 32;
 /// Initial and maximum backoff after a failed reconciliation.
-const AGAIN_FIRST: Duration = Duration::from_secs(1);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Runs the controller forever. The caller drops the future when this operator loses the Lease.
-pub async fn work(client: Client, settings: Settings, dashboard: Option<&Dashboard>, log: Log) {
+pub async fn run_controller(
+    client: Client,
+    settings: Settings,
+    dashboard: Option<&Dashboard>,
+    log: Log,
+) {
     let changed = Arc::new(Notify::new());
-    let watched = Watched::begin(&client, &settings.namespace, &changed, &log);
-    watched.ready().await;
+    let watched = WatchCache::start(&client, &settings.namespace, &changed, &log);
+    watched.wait_until_synced().await;
     let mut controller = Controller {
-        applied: Applied::new(client.clone(), &settings.namespace),
-        wishes: Wishes::new(client.clone(), &settings.namespace),
+        applier: Applier::new(client.clone(), &settings.namespace),
+        requests: OnDemandRequests::new(client.clone(), &settings.namespace),
         agents: Agents::new(Arc::clone(&changed)),
         recorder: Recorder::new(client.clone(), MANAGER.into()),
-        told: BTreeMap::new(),
+        last_written: BTreeMap::new(),
         changed: Arc::clone(&changed),
         client,
         settings,
@@ -66,31 +71,31 @@ pub async fn work(client: Client, settings: Settings, dashboard: Option<&Dashboa
         dashboard,
         log,
     };
-    let mut again = AGAIN_FIRST;
+    let mut again = BACKOFF_INITIAL;
     loop {
-        let wait = match controller.look().await {
+        let wait = match controller.reconcile().await {
             Ok(()) => {
-                again = AGAIN_FIRST;
-                LOOKS_EVERY
+                again = BACKOFF_INITIAL;
+                RESYNC_INTERVAL
             }
             Err(error) => {
-                controller.say(
+                controller.log_line(
                     Level::Warning,
                     None,
                     format!("reconciliation failed: {error}; retrying in {again:?}"),
                 );
-                let later = (again * 2).min(AGAIN_MAX);
+                let later = (again * 2).min(BACKOFF_MAX);
                 std::mem::replace(&mut again, later)
             }
         };
         // Reconcile after either a change or the timeout.
         let _ = tokio::time::timeout(wait, changed.notified()).await;
-        tokio::time::sleep(GATHERS).await;
+        tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
 }
 
 /// The status last written for a configuration, and the time of that write.
-struct Told {
+struct WrittenStatus {
     status: ConfigurationStatus,
     at: Timestamp,
 }
@@ -98,12 +103,12 @@ struct Told {
 struct Controller<'a> {
     client: Client,
     settings: Settings,
-    watched: Watched,
-    applied: Applied,
-    wishes: Wishes,
+    watched: WatchCache,
+    applier: Applier,
+    requests: OnDemandRequests,
     agents: Agents,
     recorder: Recorder,
-    told: BTreeMap<String, Told>,
+    last_written: BTreeMap<String, WrittenStatus>,
     changed: Arc<Notify>,
     dashboard: Option<&'a Dashboard>,
     log: Log,
@@ -112,63 +117,68 @@ struct Controller<'a> {
 impl Controller<'_> {
     /// Reconciles everything once. A failed step does not skip the later ones, and the first error
     /// is returned.
-    async fn look(&mut self) -> Result<(), kube::Error> {
+    async fn reconcile(&mut self) -> Result<(), kube::Error> {
         let secrets = self.watched.secrets();
-        if self.settings.begins && self.applied.is_new(&secrets) {
-            self.applied.begin(&self.watched.configurations()).await?;
+        if self.settings.creates_default && self.applier.is_first_start(&secrets) {
+            self.applier.create_default(&self.watched.configurations()).await?;
         }
-        let access = self.applied.access(&secrets).await?;
-        let world = World { configurations: self.watched.configurations(), secrets, access };
+        let access = self.applier.ensure_access(&secrets).await?;
+        let world = CurrentState { configurations: self.watched.configurations(), secrets, access };
         let wanted = desired(&world, &self.settings);
-        let applied = self.applied.bring_about(&wanted.objects, &self.watched).await;
+        let applied = self.applier.apply(&wanted.objects, &self.watched).await;
         let pods = self.watched.pods();
-        self.agents.follow(&pods, &world.access);
-        let heard = self.agents.heard();
+        self.agents.sync_pollers(&pods, &world.access);
+        let statuses = self.agents.statuses();
         if let Some(dashboard) = self.dashboard {
-            let fleet = Fleet::new(&world.configurations, &wanted, &heard, Timestamp::now());
-            dashboard.show(fleet, self.agents.doors(), &world.access);
+            let fleet = Fleet::new(&world.configurations, &wanted, &statuses, Timestamp::now());
+            dashboard.update(fleet, self.agents.clients(), &world.access);
         }
-        let told = self.tell(&world.configurations, &wanted, &heard).await;
-        let wishes = self.wishes.look(&self.watched, &wanted, &heard, &self.agents).await;
+        let told = self.update_statuses(&world.configurations, &wanted, &statuses).await;
+        let wishes = self.requests.reconcile(&self.watched, &wanted, &statuses, &self.agents).await;
         applied.and(told).and(wishes)
     }
 
     /// Writes the status of each configuration whose status has changed.
-    async fn tell(
+    async fn update_statuses(
         &mut self,
         configurations: &[Arc<EtcdBackupConfiguration>],
-        wanted: &Desired,
-        heard: &Heard,
+        wanted: &DesiredState,
+        statuses: &AgentStatuses,
     ) -> Result<(), kube::Error> {
         let now = Timestamp::now();
-        self.told.retain(|name, _| wanted.verdicts.contains_key(name));
+        self.last_written.retain(|name, _| wanted.verdicts.contains_key(name));
         let news = configurations.iter().filter_map(|configuration| {
             let name = configuration.name_any();
             let verdict = wanted.verdicts.get(&name)?;
-            let (before, at) = match self.told.get(&name) {
+            let (before, at) = match self.last_written.get(&name) {
                 Some(told) => (told.status.clone(), Some(told.at)),
                 None => (configuration.status.clone().unwrap_or_default(), None),
             };
-            let status = report::status(configuration, before.clone(), verdict, heard, now);
-            report::differs(&before, &status, at, now).then_some((configuration, before, status))
+            let status =
+                report::compute_status(configuration, before.clone(), verdict, statuses, now);
+            report::needs_update(&before, &status, at, now).then_some((
+                configuration,
+                before,
+                status,
+            ))
         });
         let mut news: Vec<_> = news.collect();
-        let has_more = news.len() > TOLD_IN_A_LOOK;
-        news.truncate(TOLD_IN_A_LOOK);
+        let has_more = news.len() > STATUS_UPDATES_MAX;
+        news.truncate(STATUS_UPDATES_MAX);
         let this = &*self;
         let written = stream::iter(news).map(|news| async move {
             let (configuration, before, status) = news;
-            let written = this.write(configuration, &status).await;
+            let written = this.write_status(configuration, &status).await;
             if written.is_ok() {
-                this.announce(configuration, &before.conditions, &status.conditions).await;
+                this.emit_events(configuration, &before.conditions, &status.conditions).await;
             }
             (configuration.name_any(), status, written)
         });
-        let written: Vec<_> = written.buffer_unordered(TOLD_AT_ONCE).collect().await;
+        let written: Vec<_> = written.buffer_unordered(STATUS_CONCURRENCY).collect().await;
         let mut result = Ok(());
         for (name, status, written) in written {
             match written {
-                Ok(()) => _ = self.told.insert(name, Told { status, at: now }),
+                Ok(()) => _ = self.last_written.insert(name, WrittenStatus { status, at: now }),
                 // The configuration was deleted in the meantime.
                 Err(kube::Error::Api(answer)) if answer.code == 404 => {}
                 Err(error) => result = result.and(Err(error)),
@@ -181,7 +191,7 @@ impl Controller<'_> {
         result
     }
 
-    async fn write(
+    async fn write_status(
         &self,
         configuration: &EtcdBackupConfiguration,
         status: &ConfigurationStatus,
@@ -198,7 +208,7 @@ impl Controller<'_> {
     }
 
     /// Reports changed conditions in the log and as Kubernetes events.
-    async fn announce(
+    async fn emit_events(
         &self,
         configuration: &EtcdBackupConfiguration,
         old: &[Condition],
@@ -216,7 +226,7 @@ impl Controller<'_> {
                 _ => (Level::Warning, EventType::Warning),
             };
             let name = configuration.name_any();
-            self.say(level, Some(name), format!("Condition {type_} is {status}: {message}"));
+            self.log_line(level, Some(name), format!("Condition {type_} is {status}: {message}"));
             let event = Event {
                 type_: kind,
                 reason: reason.clone(),
@@ -229,7 +239,7 @@ impl Controller<'_> {
         }
     }
 
-    fn say(&self, level: Level, cluster: Option<String>, text: String) {
+    fn log_line(&self, level: Level, cluster: Option<String>, text: String) {
         (self.log)(LogLine { level, cluster, job: None, text });
     }
 }

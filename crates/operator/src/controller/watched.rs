@@ -1,7 +1,7 @@
 //! Cached objects of the namespace. While the API server is unreachable, the last known state stays
 //! in use.
 
-use crate::desired::{CONTROL_PLANE, FLEET};
+use crate::desired::{CONTROL_PLANE, FLEET_PREFIX};
 use crate::orders::Secrets;
 use crate::resources::{EtcdBackup, EtcdBackupConfiguration, EtcdDrill};
 use crate::workloads::MANAGER;
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// Caches of the watched objects. Dropping this value stops the watches.
-pub(super) struct Watched {
+pub(super) struct WatchCache {
     configurations: Store<EtcdBackupConfiguration>,
     secrets: Store<Secret>,
     pods: Store<Pod>,
@@ -33,8 +33,8 @@ pub(super) struct Watched {
     _watchers: JoinSet<()>,
 }
 
-impl Watched {
-    pub(super) fn begin(
+impl WatchCache {
+    pub(super) fn start(
         client: &Client,
         namespace: &str,
         changed: &Arc<Notify>,
@@ -49,20 +49,20 @@ impl Watched {
         };
         let own = format!("app.kubernetes.io/managed-by={MANAGER}");
         Self {
-            configurations: watchers.follow(None),
-            secrets: watchers.follow(None),
-            pods: watchers.follow(Some(&own)),
-            daemon_sets: watchers.follow(Some(&own)),
-            deployments: watchers.follow(Some(&own)),
-            backups: watchers.follow(None),
-            drills: watchers.follow(None),
+            configurations: watchers.watch(None),
+            secrets: watchers.watch(None),
+            pods: watchers.watch(Some(&own)),
+            daemon_sets: watchers.watch(Some(&own)),
+            deployments: watchers.watch(Some(&own)),
+            backups: watchers.watch(None),
+            drills: watchers.watch(None),
             _watchers: watchers.tasks,
         }
     }
 
     /// Waits for the initial list of every kind. After that, an object that is not cached does not
     /// exist.
-    pub(super) async fn ready(&self) {
+    pub(super) async fn wait_until_synced(&self) {
         let (a, b, c, d, e, f, g) = tokio::join!(
             self.configurations.wait_until_ready(),
             self.secrets.wait_until_ready(),
@@ -104,8 +104,8 @@ impl Watched {
     }
 
     /// Returns the kind and name of each object that the operator created for agents.
-    pub(super) fn own(&self) -> Vec<(&'static str, String)> {
-        let is_own = |name: &String| name == CONTROL_PLANE || name.starts_with(FLEET);
+    pub(super) fn managed_objects(&self) -> Vec<(&'static str, String)> {
+        let is_own = |name: &String| name == CONTROL_PLANE || name.starts_with(FLEET_PREFIX);
         let daemon_sets =
             self.daemon_sets.state().into_iter().map(|it| ("DaemonSet", it.name_any()));
         let deployments =
@@ -131,7 +131,7 @@ struct Watchers {
 
 impl Watchers {
     /// Watches all objects of kind `K` that match `labels`. A failed watch restarts with backoff.
-    fn follow<K>(&mut self, labels: Option<&str>) -> Store<K>
+    fn watch<K>(&mut self, labels: Option<&str>) -> Store<K>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,
         K: Clone + Debug + DeserializeOwned + Send + Sync + 'static,

@@ -1,10 +1,10 @@
 //! On-demand requests: `EtcdBackup`, `EtcdDrill`, and the annotation that creates an `EtcdBackup`.
 
 use super::agents::Agents;
-use super::watched::Watched;
-use crate::desired::Desired;
-use crate::heard::Heard;
-use crate::progress::{Ask, Wanted, progress};
+use super::watched::WatchCache;
+use crate::desired::DesiredState;
+use crate::heard::AgentStatuses;
+use crate::progress::{JobTrigger, RunRequest, progress};
 use crate::resources::{EtcdBackup, EtcdBackupConfiguration, EtcdBackupSpec, EtcdDrill, RunStatus};
 use crate::workloads::MANAGER;
 use k8s_openapi::NamespaceResourceScope;
@@ -22,52 +22,52 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Annotation on a configuration that requests a backup. Any value triggers one.
-pub const ANNOTATION: &str = "rekindle.dev/backup";
+pub const BACKUP_ANNOTATION: &str = "rekindle.dev/backup";
 /// Delay before a job is requested again from an agent that has no record of running it.
-const ASKS_AGAIN: Duration = Duration::from_secs(120);
+const RETRIGGER_DELAY: Duration = Duration::from_secs(120);
 /// Seconds for which an `EtcdBackup` created from the annotation is kept after it finishes.
-const ANNOTATED_FOR: i64 = 86_400;
+const ANNOTATION_BACKUP_TTL_SECS: i64 = 86_400;
 
-pub(super) struct Wishes {
+pub(super) struct OnDemandRequests {
     client: Client,
     namespace: String,
-    asked: BTreeMap<(String, Ask), Instant>,
+    triggered: BTreeMap<(String, JobTrigger), Instant>,
 }
 
-impl Wishes {
+impl OnDemandRequests {
     pub(super) fn new(client: Client, namespace: &str) -> Self {
-        Self { client, namespace: namespace.to_owned(), asked: BTreeMap::new() }
+        Self { client, namespace: namespace.to_owned(), triggered: BTreeMap::new() }
     }
 
-    pub(super) async fn look(
+    pub(super) async fn reconcile(
         &mut self,
-        watched: &Watched,
-        desired: &Desired,
-        heard: &Heard,
+        watched: &WatchCache,
+        desired: &DesiredState,
+        statuses: &AgentStatuses,
         agents: &Agents,
     ) -> Result<(), kube::Error> {
-        self.asked.retain(|_, at| at.elapsed() < ASKS_AGAIN);
+        self.triggered.retain(|_, at| at.elapsed() < RETRIGGER_DELAY);
         let mut result = Ok(());
         for configuration in watched.configurations() {
-            result = result.and(self.annotated(&configuration, watched).await);
+            result = result.and(self.handle_annotation(&configuration, watched).await);
         }
-        let look = Look { desired, heard, agents };
+        let context = RequestContext { desired, statuses, agents };
         for backup in watched.backups.state() {
             let of = (&*backup.spec.configuration, &["base", "snapshot-"][..]);
             let ttl = backup.spec.ttl_seconds_after_finished;
             let status = backup.status.as_ref();
-            result = result.and(match is_over(status, ttl) {
-                true => self.remove(&*backup).await,
-                false => self.go_on(&*backup, status, of, &look).await,
+            result = result.and(match is_expired(status, ttl) {
+                true => self.delete(&*backup).await,
+                false => self.advance(&*backup, status, of, &context).await,
             });
         }
         for drill in watched.drills.state() {
             let drill: &EtcdDrill = &drill;
             let of = (&*drill.spec.configuration, &["drill-"][..]);
             let status = drill.status.as_ref();
-            result = result.and(match is_over(status, drill.spec.ttl_seconds_after_finished) {
-                true => self.remove(drill).await,
-                false => self.go_on(drill, status, of, &look).await,
+            result = result.and(match is_expired(status, drill.spec.ttl_seconds_after_finished) {
+                true => self.delete(drill).await,
+                false => self.advance(drill, status, of, &context).await,
             });
         }
         result
@@ -76,16 +76,16 @@ impl Wishes {
     /// Creates an `EtcdBackup` for the annotation, then removes the annotation. This order and a
     /// name derived from the annotation ensure exactly one `EtcdBackup`, even if the operator stops
     /// in between.
-    async fn annotated(
+    async fn handle_annotation(
         &self,
         configuration: &EtcdBackupConfiguration,
-        watched: &Watched,
+        watched: &WatchCache,
     ) -> Result<(), kube::Error> {
-        let Some(value) = configuration.annotations().get(ANNOTATION) else { return Ok(()) };
+        let Some(value) = configuration.annotations().get(BACKUP_ANNOTATION) else { return Ok(()) };
         let mut hasher = DefaultHasher::new();
         (value, configuration.uid()).hash(&mut hasher);
         let name = configuration.name_any();
-        let ttl_seconds_after_finished = Some(ANNOTATED_FOR);
+        let ttl_seconds_after_finished = Some(ANNOTATION_BACKUP_TTL_SECS);
         let spec = EtcdBackupSpec { configuration: name.clone(), ttl_seconds_after_finished };
         let mut own = format!("{name}-{:016x}", hasher.finish());
         let before = watched.backups.state();
@@ -108,7 +108,7 @@ impl Wishes {
             Api::namespaced(self.client.clone(), &self.namespace);
         // The resource version protects a newer value, which is a new request.
         let patch = json!({"metadata": {
-            "resourceVersion": configuration.resource_version(), "annotations": {ANNOTATION: null},
+            "resourceVersion": configuration.resource_version(), "annotations": {BACKUP_ANNOTATION: null},
         }});
         match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Ok(_) => Ok(()),
@@ -118,7 +118,7 @@ impl Wishes {
     }
 
     /// Deletes only the Kubernetes resource, never a backup.
-    async fn remove<K>(&self, object: &K) -> Result<(), kube::Error>
+    async fn delete<K>(&self, object: &K) -> Result<(), kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
         K: Clone + Debug + DeserializeOwned,
@@ -135,12 +135,12 @@ impl Wishes {
     }
 
     /// Computes a request's progress, triggers the jobs that have not run, and updates its status.
-    async fn go_on<K>(
+    async fn advance<K>(
         &mut self,
         object: &K,
         before: Option<&RunStatus>,
         (configuration, jobs): (&str, &[&str]),
-        look: &Look<'_>,
+        context: &RequestContext<'_>,
     ) -> Result<(), kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -149,25 +149,26 @@ impl Wishes {
         if before.is_some_and(|status| status.phase.is_final()) {
             return Ok(());
         }
-        let verdict = look.desired.verdicts.get(configuration);
-        let jobs = verdict.map(|verdict| names(&verdict.cluster, jobs)).unwrap_or_default();
+        let verdict = context.desired.verdicts.get(configuration);
+        let jobs = verdict.map(|verdict| job_names(&verdict.cluster, jobs)).unwrap_or_default();
         let created = object.meta().creation_timestamp.as_ref();
-        let wanted = Wanted {
+        let wanted = RunRequest {
             cluster: configuration,
-            agents: verdict.and_then(|verdict| verdict.agents.as_deref()),
+            workload: verdict.and_then(|verdict| verdict.workload.as_deref()),
             jobs: &jobs,
-            since: created.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
+            first_run_since: created.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
         };
-        let (mut status, asks) = progress(wanted, look.heard);
+        let (mut status, asks) = progress(wanted, context.statuses);
         let uid = object.uid().unwrap_or_default();
         for ask in asks {
             let key = (uid.clone(), ask);
-            let is_silent = look.heard.get(&key.1.agent).is_some_and(|it| it.silent.is_some());
-            if is_silent || self.asked.contains_key(&key) {
+            let is_silent =
+                context.statuses.get(&key.1.agent).is_some_and(|it| it.poll_error.is_some());
+            if is_silent || self.triggered.contains_key(&key) {
                 continue;
             }
-            match look.agents.ask(&key.1).await {
-                Ok(()) => drop(self.asked.insert(key, Instant::now())),
+            match context.agents.trigger_job(&key.1).await {
+                Ok(()) => drop(self.triggered.insert(key, Instant::now())),
                 Err(why) => status.message = format!("{}: {why}", key.1.agent),
             }
         }
@@ -188,22 +189,22 @@ impl Wishes {
 }
 
 /// Whether a request has finished and its TTL, in seconds, has expired.
-fn is_over(status: Option<&RunStatus>, ttl: Option<i64>) -> bool {
+fn is_expired(status: Option<&RunStatus>, ttl: Option<i64>) -> bool {
     let ended = status.filter(|it| it.phase.is_final()).and_then(|it| it.completion_time);
     let stays = ttl.map(SignedDuration::from_secs);
     ended.zip(stays).is_some_and(|(ended, stays)| Timestamp::now().duration_since(ended) >= stays)
 }
 
-struct Look<'a> {
-    desired: &'a Desired,
-    heard: &'a Heard,
+struct RequestContext<'a> {
+    desired: &'a DesiredState,
+    statuses: &'a AgentStatuses,
     agents: &'a Agents,
 }
 
 /// Returns the names of the cluster's jobs that start with one of the prefixes in `begin`.
-fn names(cluster: &Value, begin: &[&str]) -> Vec<String> {
+fn job_names(cluster: &Value, prefixes: &[&str]) -> Vec<String> {
     let cluster: Result<Cluster, _> = serde_json::from_value(cluster.clone());
     let jobs = cluster.ok().and_then(|cluster| jobs_of(&cluster).ok()).unwrap_or_default();
     let names = jobs.into_iter().map(|job| job.name);
-    names.filter(|name| begin.iter().any(|begin| name.starts_with(begin))).collect()
+    names.filter(|name| prefixes.iter().any(|prefixes| name.starts_with(prefixes))).collect()
 }

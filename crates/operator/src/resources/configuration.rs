@@ -404,7 +404,7 @@ pub struct Drill {
 /// Returns the default configuration for `--first-configuration`: a snapshot every six hours on
 /// each control-plane node, kept for a week.
 #[must_use]
-pub fn first() -> EtcdBackupConfiguration {
+pub fn default_configuration() -> EtcdBackupConfiguration {
     let path = "/var/backups/etcd".to_owned();
     let spec = ConfigurationSpec {
         schedule: Some("0 */6 * * *".to_owned()),

@@ -12,7 +12,7 @@ mod status;
 pub use configuration::{
     Azure, Capture, ConfigurationSpec, Drill, EncryptedSnapshots, Encryption, Etcd,
     EtcdBackupConfiguration, FurtherStorage, Gcs, HostFiles, LocalStorage, NamedSecret,
-    RemoteStorage, Retention, S3, Verify, first,
+    RemoteStorage, Retention, S3, Verify, default_configuration,
 };
 pub use runs::{EtcdBackup, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus};
 pub use status::{Condition, ConfigurationStatus, RestorePoints, Run};

@@ -4,64 +4,70 @@ use super::*;
 use std::collections::BTreeSet;
 
 const TABLE: &str = include_str!("table.txt");
-const POLICY: Policy = Policy { automatic: true, times: 3, restarts_max: 3 };
+const POLICY: RepairPolicy =
+    RepairPolicy { is_automatic: true, failure_threshold: 3, restarts_max: 3 };
 
-fn member(number: usize, letter: char, times: u32) -> Member {
+fn member(number: usize, letter: char, times: u32) -> MemberFacts {
     let state = match letter {
-        's' | 'l' => State::Serves,
-        'w' => State::Slow,
-        'q' | 'm' => State::Silent,
-        'u' => State::Unseen,
-        'c' => State::Crashed { here: None },
-        'C' => State::Crashed { here: Some(0) },
-        'R' => State::Crashed { here: Some(POLICY.restarts_max) },
-        'x' => State::Lost,
-        'k' => State::Corrupt,
-        'n' => State::NeverStarted,
+        's' | 'l' => MemberState::Serving,
+        'w' => MemberState::Slow,
+        'q' | 'm' => MemberState::Unresponsive,
+        'u' => MemberState::UnreachableFromHere,
+        'c' => MemberState::Crashed { here: None },
+        'C' => MemberState::Crashed { here: Some(0) },
+        'R' => MemberState::Crashed { here: Some(POLICY.restarts_max) },
+        'x' => MemberState::DataLost,
+        'k' => MemberState::Corrupt,
+        'n' => MemberState::NeverStarted,
         other => panic!("{other}"),
     };
-    Member { name: number.to_string(), votes: !matches!(letter, 'l' | 'm'), state, times }
+    MemberFacts {
+        name: number.to_string(),
+        is_voter: !matches!(letter, 'l' | 'm'),
+        state,
+        consecutive_checks: times,
+    }
 }
 
-fn members(text: &str) -> Vec<Member> {
-    let mut found: Vec<Member> = Vec::new();
+fn members(text: &str) -> Vec<MemberFacts> {
+    let mut found: Vec<MemberFacts> = Vec::new();
     for letter in text.chars() {
         match (letter.to_digit(10), found.last_mut()) {
-            (Some(times), Some(last)) => last.times = times,
-            _ => found.push(member(found.len() + 1, letter, POLICY.times)),
+            (Some(times), Some(last)) => last.consecutive_checks = times,
+            _ => found.push(member(found.len() + 1, letter, POLICY.failure_threshold)),
         }
     }
     found
 }
 
-fn parse(text: &str) -> (Situation, Policy) {
+fn parse(text: &str) -> (RepairInputs, RepairPolicy) {
     let (mut words, mut policy) = (text.split_whitespace(), POLICY);
     let members = members(words.next().unwrap());
-    let mut situation = Situation { members, ..Situation::default() };
+    let mut situation = RepairInputs { members, ..RepairInputs::default() };
     for word in words {
         match word {
-            "paused" => situation.paused = true,
-            "busy" => situation.busy = true,
-            "upgrade" => situation.upgrading = true,
-            "clocks" => situation.clocks_differ = true,
-            "elections" => situation.elections = true,
+            "paused" => situation.is_paused = true,
+            "busy" => situation.is_busy = true,
+            "upgrade" => situation.is_upgrading = true,
+            "clocks" => situation.has_clock_skew = true,
+            "elections" => situation.has_unstable_leader = true,
             "failed" => situation.replacement_failed = true,
-            "stale" => situation.backup = Backup::Stale,
-            "unproven" => situation.backup = Backup::Unproven,
-            "none" => situation.backup = Backup::Missing,
-            "manual" => policy.automatic = false,
+            "stale" => situation.backup = BackupState::Stale,
+            "unproven" => situation.backup = BackupState::Unverified,
+            "none" => situation.backup = BackupState::Missing,
+            "manual" => policy.is_automatic = false,
             other => panic!("{other}"),
         }
     }
     (situation, policy)
 }
 
-fn shown(decision: &Decision) -> String {
+fn format_decision(decision: &RepairDecision) -> String {
     match decision {
-        Decision::Nothing => "nothing".to_owned(),
-        Decision::Wait(_) => "wait".to_owned(),
-        Decision::Do(step) => format!("do {step}"),
-        Decision::Ask(_, step) => format!("ask {step}"),
+        RepairDecision::NoAction => "nothing".to_owned(),
+        RepairDecision::Wait(_) => "wait".to_owned(),
+        RepairDecision::Execute(step) => format!("do {step}"),
+        RepairDecision::NeedsApproval(_, step) => format!("ask {step}"),
     }
 }
 
@@ -73,7 +79,7 @@ fn every_situation_is_decided_as_the_table_says() {
         let (text, want) = line.split_once(" => ").unwrap();
         assert!(seen.insert(text), "{text} is there twice");
         let (situation, policy) = parse(text);
-        let is = shown(&decide(&situation, policy));
+        let is = format_decision(&decide(&situation, policy));
         if is != want {
             wrong.push(format!("{text} => {want}, and not {is}"));
         }
@@ -85,7 +91,7 @@ fn every_situation_is_decided_as_the_table_says() {
 /// In every situation, automatic steps never discard intact data. Without a quorum, they only
 /// restart crashed members.
 #[test]
-fn what_is_done_unasked_loses_nothing() {
+fn automatic_steps_lose_no_data() {
     let letters: Vec<char> = "swqucCRxknlm".chars().collect();
     let flags = ["", "paused", "busy", "upgrade", "clocks", "elections", "failed", "manual"];
     let mut count = 0;
@@ -104,28 +110,36 @@ fn what_is_done_unasked_loses_nothing() {
 }
 
 #[track_caller]
-fn check_loses_nothing(situation: &Situation, policy: Policy, case: &str) {
-    let Decision::Do(step) = decide(situation, policy) else { return };
+fn check_loses_nothing(situation: &RepairInputs, policy: RepairPolicy, case: &str) {
+    let RepairDecision::Execute(step) = decide(situation, policy) else { return };
     let named = |name: &String| situation.members.iter().find(|it| it.name == *name).unwrap();
-    let voters = situation.members.iter().filter(|member| member.votes);
-    let well = |member: &&Member| matches!(member.state, State::Serves | State::Slow);
+    let voters = situation.members.iter().filter(|member| member.is_voter);
+    let well =
+        |member: &&MemberFacts| matches!(member.state, MemberState::Serving | MemberState::Slow);
     let (alive, all) = (voters.clone().filter(well).count(), voters.count());
-    assert!(policy.automatic && !situation.paused && !situation.busy, "{case}: {step}");
+    assert!(policy.is_automatic && !situation.is_paused && !situation.is_busy, "{case}: {step}");
     match &step {
-        Step::Restart(name) => {
+        RepairStep::Restart(name) => {
             assert!(
-                matches!(named(name).state, State::Crashed { here: Some(_) }),
+                matches!(named(name).state, MemberState::Crashed { here: Some(_) }),
                 "{case}: {step}"
             );
         }
-        Step::Replace(name) => {
-            let is_gone = named(name).state == State::Lost;
-            assert!(is_gone && alive > all / 2 && named(name).votes, "{case}: {step}");
-            assert!(situation.members.iter().all(|member| member.votes), "{case}: one at a time");
+        RepairStep::Replace(name) => {
+            let is_gone = named(name).state == MemberState::DataLost;
+            assert!(is_gone && alive > all / 2 && named(name).is_voter, "{case}: {step}");
+            assert!(
+                situation.members.iter().all(|member| member.is_voter),
+                "{case}: one at a time"
+            );
             // The remaining members have a quorum.
             assert!(alive > (all - 1) / 2, "{case}: {step}");
         }
-        Step::Finish(name) => assert!(!named(name).votes && alive > all / 2, "{case}: {step}"),
-        Step::Remove(_) | Step::Compare(_) | Step::Recover => panic!("{case}: {step}"),
+        RepairStep::FinishReplacement(name) => {
+            assert!(!named(name).is_voter && alive > all / 2, "{case}: {step}")
+        }
+        RepairStep::Remove(_) | RepairStep::Compare(_) | RepairStep::Recover => {
+            panic!("{case}: {step}")
+        }
     }
 }

@@ -16,7 +16,7 @@ pub struct KeyPair {
     /// Path and permissions (`st_mode`) of the private key.
     pub key: Option<(String, u32)>,
     /// Path and contents of the trusted CA bundle.
-    pub authorities: Option<(String, Vec<u8>)>,
+    pub ca_bundle: Option<(String, Vec<u8>)>,
     /// Host names and addresses in the URLs that use this certificate.
     pub hosts: Vec<String>,
     /// Whether the certificate is also used as a client certificate, as peer certificates are.
@@ -26,60 +26,64 @@ pub struct KeyPair {
 /// Checks the key's permissions, and the certificate's validity period, names, key usage and
 /// issuer.
 #[must_use]
-pub fn key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
+pub fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &pair.cert.0;
     if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o077 != 0) {
-        let what =
+        let message =
             format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
         found.push(finding(
             ("KeyReadable", Severity::Warning),
-            what,
+            message,
             "run `chmod 600` on the key file, and make the user that runs etcd its owner",
         ));
     }
-    let pems = pems(&pair.cert.1);
+    let pems = parse_pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
-        let what = format!("no certificate found in {path}");
+        let message = format!("no certificate found in {path}");
         let remedy = "check the file, and renew the certificate with `kubeadm certs renew all` or from its \
              issuer";
-        found.push(finding(("NoCertificate", Severity::Urgent), what, remedy));
+        found.push(finding(("NoCertificate", Severity::Urgent), message, remedy));
         return found;
     };
-    found.extend(validity(path, &certificate, now));
-    found.extend(names(path, &certificate, &pair.hosts));
-    found.extend(usage(path, &certificate, pair.is_client));
-    if let Some((authorities, bytes)) = &pair.authorities {
-        found.extend(authority(path, &certificate, authorities, bytes));
+    found.extend(check_validity(path, &certificate, now));
+    found.extend(check_alt_names(path, &certificate, &pair.hosts));
+    found.extend(check_key_usage(path, &certificate, pair.is_client));
+    if let Some((authorities, bytes)) = &pair.ca_bundle {
+        found.extend(check_issuer(path, &certificate, authorities, bytes));
     }
     found
 }
 
-fn pems(bytes: &[u8]) -> Vec<Pem> {
+fn parse_pems(bytes: &[u8]) -> Vec<Pem> {
     let pems = Pem::iter_from_buffer(bytes).map_while(Result::ok);
     pems.filter(|pem| pem.label == "CERTIFICATE").collect()
 }
 
-fn validity(path: &str, certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Finding> {
+fn check_validity(
+    path: &str,
+    certificate: &X509Certificate<'_>,
+    now: Timestamp,
+) -> Option<Finding> {
     let validity = certificate.validity();
     let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
     let shown =
         |second| Timestamp::from_second(second).map(|it| it.to_string()).unwrap_or_default();
     if now.as_second() > to {
-        let what = format!(
+        let message = format!(
             "certificate {path} expired at {}, so all connections fail (x509: certificate has \
              expired)",
             shown(to)
         );
         let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
              reloads it from disk";
-        return Some(finding(("Expired", Severity::Urgent), what, remedy));
+        return Some(finding(("Expired", Severity::Urgent), message, remedy));
     }
     (now.as_second() < from).then(|| {
-        let what = format!("certificate {path} is not valid until {}", shown(from));
+        let message = format!("certificate {path} is not valid until {}", shown(from));
         finding(
             ("NotYetValid", Severity::Urgent),
-            what,
+            message,
             "check the clock of this host (`timedatectl`) and the clock of the certificate's \
              issuer",
         )
@@ -87,14 +91,18 @@ fn validity(path: &str, certificate: &X509Certificate<'_>, now: Timestamp) -> Op
 }
 
 /// Reports the hosts that are missing from the certificate's subject alternative names.
-fn names(path: &str, certificate: &X509Certificate<'_>, hosts: &[String]) -> Option<Finding> {
+fn check_alt_names(
+    path: &str,
+    certificate: &X509Certificate<'_>,
+    hosts: &[String],
+) -> Option<Finding> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
-    let is_named = |host: &&String| names.iter().any(|name| is_name(name, host));
+    let is_named = |host: &&String| names.iter().any(|name| matches_host(name, host));
     let missing: Vec<_> = hosts.iter().filter(|host| !is_named(host)).cloned().collect();
     (!missing.is_empty()).then(|| {
-        let all: Vec<_> = names.iter().map(shown).collect();
-        let what = format!(
+        let all: Vec<_> = names.iter().map(format_alt_name).collect();
+        let message = format!(
             "certificate {path} is not valid for {}, only for {} (x509: certificate is valid for \
              other names)",
             missing.join(", "),
@@ -102,14 +110,14 @@ fn names(path: &str, certificate: &X509Certificate<'_>, hosts: &[String]) -> Opt
         );
         finding(
             ("HostName", Severity::Urgent),
-            what,
+            message,
             "issue a certificate that has every host name and address of the member's URLs as a \
              subject alternative name",
         )
     })
 }
 
-fn is_name(name: &GeneralName<'_>, host: &str) -> bool {
+fn matches_host(name: &GeneralName<'_>, host: &str) -> bool {
     match (name, host.parse::<IpAddr>()) {
         (GeneralName::IPAddress(bytes), Ok(address)) => match address {
             IpAddr::V4(address) => *bytes == address.octets(),
@@ -125,7 +133,7 @@ fn is_name(name: &GeneralName<'_>, host: &str) -> bool {
     }
 }
 
-fn shown(name: &GeneralName<'_>) -> String {
+fn format_alt_name(name: &GeneralName<'_>) -> String {
     match name {
         GeneralName::DNSName(name) => (*name).to_owned(),
         GeneralName::IPAddress(bytes) => {
@@ -137,7 +145,11 @@ fn shown(name: &GeneralName<'_>) -> String {
     }
 }
 
-fn usage(path: &str, certificate: &X509Certificate<'_>, is_client: bool) -> Option<Finding> {
+fn check_key_usage(
+    path: &str,
+    certificate: &X509Certificate<'_>,
+    is_client: bool,
+) -> Option<Finding> {
     let usage = certificate.extended_key_usage().ok().flatten()?.value;
     let missing = match (usage.any, usage.server_auth, usage.client_auth) {
         (true, ..) => None,
@@ -145,25 +157,25 @@ fn usage(path: &str, certificate: &X509Certificate<'_>, is_client: bool) -> Opti
         (_, _, false) if is_client => Some("clientAuth"),
         _ => None,
     }?;
-    let what = format!(
+    let message = format!(
         "certificate {path} lacks the extended key usage {missing} (x509: certificate specifies \
          an incompatible key usage)"
     );
     Some(finding(
         ("KeyUsage", Severity::Urgent),
-        what,
+        message,
         "issue a certificate with both serverAuth and clientAuth, because a peer is both a server \
          and a client",
     ))
 }
 
-fn authority(
+fn check_issuer(
     path: &str,
     certificate: &X509Certificate<'_>,
     authorities: &str,
     bytes: &[u8],
 ) -> Option<Finding> {
-    let pems = pems(bytes);
+    let pems = parse_pems(bytes);
     let has_signed = |pem: &Pem| {
         pem.parse_x509().is_ok_and(|authority| {
             authority.subject() == certificate.issuer()
@@ -171,13 +183,13 @@ fn authority(
         })
     };
     (!pems.iter().any(has_signed)).then(|| {
-        let what = format!(
+        let message = format!(
             "no CA in {authorities} has signed certificate {path}, whose issuer is {} (x509: \
              certificate signed by unknown authority)",
             certificate.issuer()
         );
         let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
              certificate from a CA that they trust";
-        finding(("Authority", Severity::Urgent), what, remedy)
+        finding(("Authority", Severity::Urgent), message, remedy)
     })
 }

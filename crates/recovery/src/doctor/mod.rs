@@ -5,9 +5,12 @@ mod backups;
 mod certificates;
 mod place;
 
-pub use backups::{Backups, backups};
-pub use certificates::{KeyPair, key_pair};
-pub use place::{Claim, DataDir, claims, data_dir, disk, fragmented};
+pub use backups::{ArchiveFacts, check_archive};
+pub use certificates::{KeyPair, check_key_pair};
+pub use place::{
+    DataDirFacts, FlagSource, check_data_dir, check_disk_latency, check_flag_sources,
+    check_fragmentation,
+};
 
 use crate::health::{Finding, Severity};
 

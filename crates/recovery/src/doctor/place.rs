@@ -2,7 +2,7 @@
 
 use super::finding;
 use crate::health::{Finding, Severity};
-use crate::reconfigure::{KEEP, ahead};
+use crate::reconfigure::{KEEP_DATA_REMEDY, describe_if_ahead};
 use crate::unattended;
 use rekindle_client::Status;
 use std::collections::BTreeMap;
@@ -10,15 +10,15 @@ use std::time::Duration;
 
 /// etcd's flags according to one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claim {
+pub struct FlagSource {
     /// Description of the source, such as a manifest, a process or the member list.
-    pub who: String,
+    pub description: String,
     /// Flag values by name, without leading dashes.
     pub flags: BTreeMap<String, String>,
 }
 
 /// Flags that must have the same value in every source.
-const SAME: [&str; 6] = [
+const MUST_MATCH_FLAGS: [&str; 6] = [
     "name",
     "data-dir",
     "wal-dir",
@@ -29,24 +29,27 @@ const SAME: [&str; 6] = [
 
 /// Reports the flags whose values differ between the sources.
 #[must_use]
-pub fn claims(claims: &[Claim]) -> Vec<Finding> {
+pub fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     let mut found = Vec::new();
-    for flag in SAME {
-        let said: Vec<_> =
-            claims.iter().filter_map(|it| Some((&it.who, normal(it.flags.get(flag)?)))).collect();
+    for flag in MUST_MATCH_FLAGS {
+        let said: Vec<_> = claims
+            .iter()
+            .filter_map(|it| Some((&it.description, normalize(it.flags.get(flag)?))))
+            .collect();
         let Some((first, value)) = said.first() else { continue };
         if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
-            let what = format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
+            let message =
+                format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
             let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
                  `etcdctl member update` to change the member list";
-            found.push(finding(("Flags", Severity::Warning), what, remedy));
+            found.push(finding(("Flags", Severity::Warning), message, remedy));
         }
     }
     found
 }
 
 /// Normalises a comma-separated value by sorting it and removing spaces and trailing slashes.
-fn normal(value: &str) -> String {
+fn normalize(value: &str) -> String {
     let mut parts: Vec<_> =
         value.split(',').map(|part| part.trim().trim_end_matches('/')).collect();
     parts.sort_unstable();
@@ -55,141 +58,147 @@ fn normal(value: &str) -> String {
 
 /// The facts about a member's data directory.
 #[derive(Clone, Debug, Default)]
-pub struct DataDir {
+pub struct DataDirFacts {
     /// Path of the data directory.
     pub path: String,
     /// ID of the fence at this path, if any.
     pub fence: Option<String>,
     /// Path of the journal of an unfinished restore, if any.
-    pub unfinished: Option<String>,
+    pub restore_journal: Option<String>,
     /// Permissions (`st_mode`) of the directory.
     pub mode: Option<u32>,
     /// A path inside the directory that has a different owner.
-    pub stranger: Option<String>,
+    pub foreign_owned_path: Option<String>,
     /// The cluster ID and member ID in the WAL.
-    pub whose: Option<(u64, u64)>,
+    pub wal_ids: Option<(u64, u64)>,
     /// Revision of the database.
     pub revision: Option<i64>,
     /// Why the data is corrupt or unreadable, if it is.
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
     /// Whether etcd is running on this directory.
-    pub runs: bool,
+    pub is_running: bool,
     /// ID of an etcd process that still uses this directory although its files were deleted.
-    pub orphan: Option<u32>,
+    pub orphan_pid: Option<u32>,
     /// Static pod manifests that were moved out of the kubelet's directory.
-    pub held: Vec<String>,
+    pub held_manifests: Vec<String>,
     /// Description of this host's etcd, if it is too old for the data.
-    pub refused_by: Option<String>,
+    pub incompatible_etcd: Option<String>,
     /// Whether the directory has no member data and no etcd is running on it.
     pub is_empty: bool,
     /// Free bytes on the file system. `None` if unknown.
-    pub free: Option<u64>,
+    pub free_bytes: Option<u64>,
     /// The error of a test write on the file system, if it failed.
-    pub unwritable: Option<String>,
+    pub write_error: Option<String>,
 }
 
 /// Minimum free space in bytes. etcd preallocates its next 64 MB WAL file, and exits if that fails
 /// (`SegmentSizeBytes` in `server/storage/wal/wal.go`).
-const FREE_MIN: u64 = 2 * 64 * 1000 * 1000;
+const FREE_BYTES_MIN: u64 = 2 * 64 * 1000 * 1000;
 
 /// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs,
 /// and `serving` has its revision.
 #[must_use]
-pub fn data_dir(
-    dir: &DataDir,
+pub fn check_data_dir(
+    dir: &DataDirFacts,
     listed: Option<(u64, &[u64])>,
     serving: Option<i64>,
 ) -> Vec<Finding> {
-    let mut found = starting(dir);
+    let mut found = check_startup(dir);
     let path = &dir.path;
-    let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
-    if let Some(own) = &dir.refused_by {
-        let what = format!(
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    if let Some(own) = &dir.incompatible_etcd {
+        let message = format!(
             "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
              or does not support it"
         );
         add(
             ("NewerData", Severity::Urgent),
-            what,
+            message,
             "install the newer etcd version again. `rekindle status DATA-DIR` lists the versions \
              that can use this data",
         );
     }
-    if let Some(journal) = &dir.unfinished {
-        let what = format!("a restore into {path} has not finished (journal: {journal})");
+    if let Some(journal) = &dir.restore_journal {
+        let message = format!("a restore into {path} has not finished (journal: {journal})");
         add(
             ("Unfinished", Severity::Urgent),
-            what,
+            message,
             "run `rekindle restore` with --resume or --rollback",
         );
     }
     if let Some(mode) = dir.mode.filter(|mode| mode & 0o077 != 0) {
-        let what = format!(
+        let message = format!(
             "data directory {path} has mode {:o}, so other users may be able to read all keys",
             mode & 0o7777
         );
-        add(("DataReadable", Severity::Warning), what, "run `chmod 700` on the data directory");
+        add(("DataReadable", Severity::Warning), message, "run `chmod 700` on the data directory");
     }
-    if let Some(stranger) = &dir.stranger {
-        let what = format!(
+    if let Some(stranger) = &dir.foreign_owned_path {
+        let message = format!(
             "{stranger} and {path} have different owners, so etcd may be unable to open the file"
         );
         add(
             ("Owner", Severity::Urgent),
-            what,
+            message,
             "run `chown -R` on the data directory with the user that runs etcd",
         );
     }
-    if let Some(damage) = dir.damage.as_ref().filter(|_| !dir.runs) {
-        let what = format!("the data in {path} is corrupt or unreadable: {damage}");
+    if let Some(damage) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
+        let message = format!("the data in {path} is corrupt or unreadable: {damage}");
         add(
             ("Damaged", Severity::Urgent),
-            what,
+            message,
             "run `rekindle status DATA-DIR` for details. Then run `rekindle replace` if the other \
              members have a quorum, or `rekindle recover` if not",
         );
     }
-    found.extend(membership(dir, listed, serving));
+    found.extend(check_membership(dir, listed, serving));
     found
 }
 
-fn membership(dir: &DataDir, listed: Option<(u64, &[u64])>, serving: Option<i64>) -> Vec<Finding> {
+fn check_membership(
+    dir: &DataDirFacts,
+    listed: Option<(u64, &[u64])>,
+    serving: Option<i64>,
+) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
-    let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
-    if let (Some((cluster, member)), Some((theirs, members))) = (dir.whose, listed) {
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
         if cluster != theirs {
-            let what = format!(
+            let message = format!(
                 "cluster ID mismatch: the data in {path} belongs to cluster {cluster:x}, but the \
                  endpoints belong to cluster {theirs:x}"
             );
             add(
                 ("OtherCluster", Severity::Urgent),
-                what,
+                message,
                 "find out which cluster is correct, then run `rekindle replace` on the hosts of \
                  the other cluster",
             );
-        } else if let Some(why) = ahead(dir.revision, serving).filter(|_| !dir.runs) {
-            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), KEEP);
+        } else if let Some(why) =
+            describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
+        {
+            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), KEEP_DATA_REMEDY);
         } else if !members.contains(&member) {
-            let what = format!(
+            let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
                  cluster"
             );
-            add(("Removed", Severity::Urgent), what, "run `rekindle replace` on this host");
+            add(("Removed", Severity::Urgent), message, "run `rekindle replace` on this host");
         }
     }
     found
 }
 
 /// Reports conditions that prevent etcd from starting, or make a start unsafe.
-fn starting(dir: &DataDir) -> Vec<Finding> {
+fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
-    let mut add = |kind, what: String, remedy| found.push(finding(kind, what, remedy));
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
     if let Some(id) = &dir.fence {
-        let what = format!("{path} is fenced by operation {id}, so etcd cannot start");
-        let remedy = match id.starts_with(unattended::FENCE) {
+        let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
+        let remedy = match id.starts_with(unattended::FENCE_PREFIX) {
             true => {
                 "do not intervene while the agents recover the cluster. Run `rekindle check` \
                      to see their progress and whether they need help"
@@ -199,56 +208,56 @@ fn starting(dir: &DataDir) -> Vec<Finding> {
                       --resume ID`), or add --rollback to roll it back"
             }
         };
-        add(("Fenced", Severity::Urgent), what, remedy);
+        add(("Fenced", Severity::Urgent), message, remedy);
     }
-    if let Some(pid) = dir.orphan {
-        let what = format!(
+    if let Some(pid) = dir.orphan_pid {
+        let message = format!(
             "etcd (process {pid}) is still running, but its files in {path} were deleted. Its \
              data will be lost when it stops"
         );
         add(
             ("FilesGone", Severity::Urgent),
-            what,
+            message,
             "do not restart etcd. Run `rekindle save FILE` while it still responds, then \
              `rekindle replace` or `rekindle recover FILE`",
         );
     }
-    if dir.is_empty && dir.orphan.is_none() && dir.fence.is_none() {
-        let what =
+    if dir.is_empty && dir.orphan_pid.is_none() && dir.fence.is_none() {
+        let message =
             format!("no member data in {path}: the data is lost, or its disk is not mounted");
         add(
             ("NoData", Severity::Urgent),
-            what,
+            message,
             "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
              directory. If the data is lost, run `rekindle replace` if the other members have a \
              quorum, or `rekindle recover` if not",
         );
     }
-    if let Some(why) = &dir.unwritable {
-        let what = format!("cannot write to the file system of {path}: {why}");
+    if let Some(why) = &dir.write_error {
+        let message = format!("cannot write to the file system of {path}: {why}");
         add(
             ("NotWritable", Severity::Urgent),
-            what,
+            message,
             "free some space, or find out why the file system is read-only (`dmesg`, `findmnt`). \
              etcd will exit at its next write",
         );
-    } else if let Some(free) = dir.free.filter(|free| *free < FREE_MIN) {
-        let what = format!("only {} MB is free on the file system of {path}", free / 1_000_000);
+    } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {
+        let message = format!("only {} MB is free on the file system of {path}", free / 1_000_000);
         add(
             ("DiskFull", Severity::Urgent),
-            what,
+            message,
             "free some space. etcd exits if it cannot create its next WAL file (64 MB)",
         );
     }
-    if let Some(first) = dir.held.first().filter(|_| dir.fence.is_none()) {
-        let what = format!(
+    if let Some(first) = dir.held_manifests.first().filter(|_| dir.fence.is_none()) {
+        let message = format!(
             "{} static pod manifest(s) were moved out of the kubelet's manifest directory, so \
              their pods are not running (for example, {first})",
-            dir.held.len()
+            dir.held_manifests.len()
         );
         add(
             ("Held", Severity::Urgent),
-            what,
+            message,
             "run the interrupted command again (`rekindle replace` or `rekindle recover --resume \
              ID`), or move the manifests back when etcd is healthy",
         );
@@ -258,35 +267,37 @@ fn starting(dir: &DataDir) -> Vec<Finding> {
 
 /// Reports a database with so much unused space that defragmentation is worthwhile.
 #[must_use]
-pub fn fragmented(member: &str, status: &Status) -> Option<Finding> {
+pub fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
     /// Unused space below this many bytes is not reported.
     const BYTES_MIN: u64 = 100 << 20;
     let free = status.db_size.saturating_sub(status.db_size_in_use);
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
     (free >= BYTES_MIN && percent >= 45).then(|| {
-        let what = format!("{percent}% of the database file is unused ({} MiB)", free >> 20);
-        let found = finding(("Fragmented", Severity::Warning), what, "run `rekindle defragment`");
+        let message = format!("{percent}% of the database file is unused ({} MiB)", free >> 20);
+        let found =
+            finding(("Fragmented", Severity::Warning), message, "run `rekindle defragment`");
         Finding { member: Some(member.to_owned()), ..found }
     })
 }
 
 /// Reports a slow disk, given the durations of repeated fsync calls near the data directory.
 #[must_use]
-pub fn disk(path: &str, mut took: Vec<Duration>) -> Option<Finding> {
+pub fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Option<Finding> {
     /// etcd's recommended limit for WAL fsync latency ("Hardware recommendations" in its docs).
     const SLOW: Duration = Duration::from_millis(10);
-    took.sort_unstable();
-    let at = took.len() * 99 / 100;
-    let slow = took.get(at.min(took.len().checked_sub(1)?)).filter(|slow| **slow > SLOW)?;
-    let what = format!(
+    durations.sort_unstable();
+    let at = durations.len() * 99 / 100;
+    let slow =
+        durations.get(at.min(durations.len().checked_sub(1)?)).filter(|slow| **slow > SLOW)?;
+    let message = format!(
         "slow disk: the slowest of {} fsync calls next to {path} took {:.0} ms, but etcd needs at \
          most 10 ms",
-        took.len(),
+        durations.len(),
         slow.as_secs_f64() * 1000.0
     );
     Some(finding(
         ("SlowDisk", Severity::Warning),
-        what,
+        message,
         "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",
     ))
 }
@@ -296,26 +307,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_that_is_missing_or_full_is_named() {
-        let found = |dir: &DataDir| {
-            data_dir(dir, None, None).iter().map(|finding| finding.name).collect::<Vec<_>>()
+    fn reports_missing_or_full_directory() {
+        let found = |dir: &DataDirFacts| {
+            check_data_dir(dir, None, None).iter().map(|finding| finding.name).collect::<Vec<_>>()
         };
-        let none = DataDir { is_empty: true, free: Some(FREE_MIN), ..DataDir::default() };
+        let none = DataDirFacts {
+            is_empty: true,
+            free_bytes: Some(FREE_BYTES_MIN),
+            ..DataDirFacts::default()
+        };
         assert_eq!(found(&none), ["NoData"]);
         // A fence or a running process explains the missing data.
-        assert_eq!(found(&DataDir { fence: Some("r1".to_owned()), ..none.clone() }), ["Fenced"]);
-        assert_eq!(found(&DataDir { orphan: Some(7), ..none }), ["FilesGone"]);
-        let full = DataDir { free: Some(FREE_MIN - 1), ..DataDir::default() };
+        assert_eq!(
+            found(&DataDirFacts { fence: Some("r1".to_owned()), ..none.clone() }),
+            ["Fenced"]
+        );
+        assert_eq!(found(&DataDirFacts { orphan_pid: Some(7), ..none }), ["FilesGone"]);
+        let full = DataDirFacts { free_bytes: Some(FREE_BYTES_MIN - 1), ..DataDirFacts::default() };
         assert_eq!(found(&full), ["DiskFull"]);
-        assert_eq!(found(&DataDir { unwritable: Some(String::new()), ..full }), ["NotWritable"]);
+        assert_eq!(
+            found(&DataDirFacts { write_error: Some(String::new()), ..full }),
+            ["NotWritable"]
+        );
     }
 
     /// A removed member is normally replaced, but not if its data may be the last intact copy.
     #[test]
-    fn data_that_know_more_than_the_cluster_are_not_to_be_replaced() {
+    fn never_advises_replacing_data_ahead_of_cluster() {
         let found = |revision| {
-            let dir = DataDir { whose: Some((7, 2)), revision, ..DataDir::default() };
-            let found = data_dir(&dir, Some((7, &[1])), Some(11));
+            let dir = DataDirFacts { wal_ids: Some((7, 2)), revision, ..DataDirFacts::default() };
+            let found = check_data_dir(&dir, Some((7, &[1])), Some(11));
             found.iter().map(|finding| finding.name).collect::<Vec<_>>()
         };
         assert_eq!(found(Some(11)), ["Removed"]);

@@ -1,12 +1,12 @@
 //! Which member each endpoint's answer belongs to, and which members cannot be checked from this host. Pure.
 
-use super::observe::{ObservedMember, Seen};
+use super::observe::{EndpointProbe, ObservedMember};
 use rekindle_client::{MemberInfo, MemberList, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of querying one endpoint.
 pub(super) struct Probe {
-    pub seen: Seen,
+    pub result: EndpointProbe,
     /// The ID of the member that advertises the endpoint; `None` if the user gave it.
     pub advertised_by: Option<u64>,
 }
@@ -14,19 +14,19 @@ pub(super) struct Probe {
 /// The members of `list` with their answers, and an entry for each given endpoint that belongs to none of them.
 ///
 /// `last_answered` has the ID of the member that answered at each endpoint in an earlier check.
-pub(super) fn attribute(
+pub(super) fn attribute_probes(
     list: Option<&MemberList>,
     probes: Vec<Probe>,
     last_answered: &BTreeMap<String, u64>,
 ) -> Vec<ObservedMember> {
     let listed = list.iter().flat_map(|list| &list.members);
     let mut members: Vec<_> = listed.cloned().map(from_list).collect();
-    let answering = probes.iter().filter(|probe| probe.seen.answers());
+    let answering = probes.iter().filter(|probe| probe.result.has_responded());
     let answering: BTreeSet<_> =
-        answering.filter_map(|it| Some(it.seen.identity?.member)).collect();
+        answering.filter_map(|it| Some(it.result.identity?.member)).collect();
     // Members that should answer: at an endpoint that the user gave, or where they have answered before.
     let mut expected = BTreeSet::new();
-    for Probe { seen, advertised_by } in probes {
+    for Probe { result: seen, advertised_by } in probes {
         let before = last_answered.get(&seen.endpoint).copied();
         let id = advertised_by
             .or(seen.identity.map(|identity| identity.member))
@@ -40,11 +40,16 @@ pub(super) fn attribute(
             expected.extend(before);
         }
         match members.iter_mut().find(|member| id.is_some() && member.id == id) {
-            Some(member) => member.seen.push(seen),
+            Some(member) => member.probes.push(seen),
             None => {
                 // Only a listed member counts for the quorum. Without a list, the endpoints stand for the members.
                 let votes = list.is_none() && !seen.status.as_ref().is_ok_and(|it| it.is_learner);
-                members.push(ObservedMember { id, votes, seen: vec![seen], ..Default::default() });
+                members.push(ObservedMember {
+                    id,
+                    is_voter: votes,
+                    probes: vec![seen],
+                    ..Default::default()
+                });
             }
         }
     }
@@ -58,7 +63,14 @@ pub(super) fn attribute(
 fn from_list(info: MemberInfo) -> ObservedMember {
     let MemberInfo { id, name, peer_urls, client_urls, role } = info;
     let (id, votes) = (Some(id), role == Role::Voter);
-    ObservedMember { id, name, peer_urls, client_urls, votes, ..ObservedMember::default() }
+    ObservedMember {
+        id,
+        name,
+        peer_urls,
+        client_urls,
+        is_voter: votes,
+        ..ObservedMember::default()
+    }
 }
 
 /// The only member that advertises this endpoint.
@@ -72,29 +84,30 @@ fn advertiser(list: &MemberList, endpoint: &str) -> Option<u64> {
 /// that is `expected` to answer counts as down instead.
 fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &BTreeSet<u64>) {
     let listed = || members.iter().filter(|member| member.is_listed());
-    let voters = || listed().filter(|member| member.votes);
-    let serving = voters().filter(|member| member.serves()).count();
-    let no_answer = !listed().any(ObservedMember::answers);
+    let voters = || listed().filter(|member| member.is_voter);
+    let serving = voters().filter(|member| member.is_serving()).count();
+    let no_answer = !listed().any(ObservedMember::has_responded);
     // A linearizable read needs a quorum, so members that do not answer here are running.
     let quorum_is_hidden = serving <= voters().count() / 2;
     let advertised_urls_work = listed().any(|member| {
-        let mut answered = member.seen.iter().filter(|seen| seen.answers());
+        let mut answered = member.probes.iter().filter(|seen| seen.has_responded());
         answered.any(|seen| advertiser(list, &seen.endpoint) == member.id)
     });
-    for member in members.iter_mut().filter(|member| !member.answers()) {
+    for member in members.iter_mut().filter(|member| !member.has_responded()) {
         let Some(url) = member.client_urls.first() else { continue };
-        let leads_to_peer = |seen: &Seen| {
+        let leads_to_peer = |seen: &EndpointProbe| {
             seen.identity.is_some_and(|identity| identity.cluster == list.header.cluster_id)
         };
-        let has_no_url = member.seen.iter().all(leads_to_peer);
+        let has_no_url = member.probes.iter().all(leads_to_peer);
         let is_hidden = has_no_url || quorum_is_hidden || !advertised_urls_work;
         let is_expected = member.id.is_some_and(|id| expected.contains(&id));
         // Such a URL is reachable, and the member fails its clients there.
-        let is_outdated = member.seen.iter().any(|seen| seen.certificate_outdated);
-        member.unchecked = !is_expected && !is_outdated && (no_answer || serving > 0 && is_hidden);
-        if member.seen.is_empty() {
+        let is_outdated = member.probes.iter().any(|seen| seen.is_cert_outdated);
+        member.is_unchecked =
+            !is_expected && !is_outdated && (no_answer || serving > 0 && is_hidden);
+        if member.probes.is_empty() {
             let why = "this host cannot reach the member at its advertised URL";
-            member.seen.push(Seen::failed(url.clone(), why.to_owned()));
+            member.probes.push(EndpointProbe::failed(url.clone(), why.to_owned()));
         }
     }
 }
@@ -117,15 +130,18 @@ mod tests {
 
     /// Member `id` serves at the endpoint; with 0 nothing answers there.
     fn probe(endpoint: &str, advertised_by: Option<u64>, id: u64) -> Probe {
-        let mut seen = Seen::failed(endpoint.to_owned(), "refused".to_owned());
+        let mut seen = EndpointProbe::failed(endpoint.to_owned(), "refused".to_owned());
         if id == EXPIRED {
-            return Probe { seen: Seen { certificate_outdated: true, ..seen }, advertised_by };
+            return Probe {
+                result: EndpointProbe { is_cert_outdated: true, ..seen },
+                advertised_by,
+            };
         }
         seen.identity = (id != 0).then_some(Identity { cluster: CLUSTER, member: id });
         if id != 0 && advertised_by.is_none_or(|advertiser| advertiser == id) {
             (seen.status, seen.read) = (Ok(Status::default()), Ok(Duration::ZERO));
         }
-        Probe { seen, advertised_by }
+        Probe { result: seen, advertised_by }
     }
 
     /// Members 1 to 3 advertise `m1` to `m3`. `given` and `advertised` say who answers where. `want` has a sign for each
@@ -144,11 +160,11 @@ mod tests {
         let given = given.iter().map(|(endpoint, id)| probe(endpoint, None, *id));
         let advertised = (1..).zip(advertised).map(|(n, id)| probe(&format!("m{n}"), Some(n), id));
         let before = before.iter().map(|(endpoint, id)| ((*endpoint).to_owned(), *id)).collect();
-        let members = attribute(Some(&list), given.chain(advertised).collect(), &before);
+        let members = attribute_probes(Some(&list), given.chain(advertised).collect(), &before);
         let sign = |member: &ObservedMember| match () {
-            () if member.serves() => '+',
-            () if member.unchecked => '?',
-            () if member.votes => '-',
+            () if member.is_serving() => '+',
+            () if member.is_unchecked => '?',
+            () if member.is_voter => '-',
             () => 'e',
         };
         assert_eq!(members.iter().map(sign).collect::<String>(), want);

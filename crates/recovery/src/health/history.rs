@@ -3,37 +3,37 @@
 
 use super::judge::{Finding, Health, Severity, Verdict};
 use super::membership::Membership;
-use super::observe::Observed;
+use super::observe::ObservedCluster;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const FORMAT: u32 = 1;
-/// Number of leader changes within `ELECTIONS_WITHIN` that causes a warning.
+const FORMAT_VERSION: u32 = 1;
+/// Number of leader changes within `ELECTION_WINDOW` that causes a warning.
 const ELECTIONS_MAX: usize = 3;
-const ELECTIONS_WITHIN: SignedDuration = SignedDuration::from_mins(10);
+const ELECTION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// Key of the whole cluster in `streaks`. No member has an empty label.
-const CLUSTER: &str = "";
+const CLUSTER_KEY: &str = "";
 
 /// Numbers of consecutive checks that are required to change a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
     /// Failed checks before a member counts as failed.
-    pub fails: u32,
+    pub failures: u32,
     /// Successful checks before a failed member counts as healthy.
-    pub well: u32,
+    pub successes: u32,
 }
 
 impl Default for Thresholds {
     fn default() -> Self {
-        Self { fails: 3, well: 2 }
+        Self { failures: 3, successes: 2 }
     }
 }
 
 /// A member's state after the thresholds are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Fate {
+pub enum DebouncedState {
     /// The member counts as healthy.
     #[default]
     Well,
@@ -45,7 +45,7 @@ pub enum Fate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Streak {
     /// The current state.
-    pub fate: Fate,
+    pub fate: DebouncedState,
     /// Number of consecutive checks that contradicted `fate`.
     pub against: u32,
     /// When `fate` last changed. `None` if it has never changed.
@@ -54,7 +54,7 @@ pub struct Streak {
 
 /// The state that is kept between health checks of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History {
+pub struct HealthHistory {
     format: u32,
     streaks: BTreeMap<String, Streak>,
     leader: Option<u64>,
@@ -64,18 +64,24 @@ pub struct History {
     pub membership: Membership,
 }
 
-impl Default for History {
+impl Default for HealthHistory {
     fn default() -> Self {
         let (streaks, elections) = (BTreeMap::new(), Vec::new());
-        Self { format: FORMAT, streaks, leader: None, elections, membership: Membership::default() }
+        Self {
+            format: FORMAT_VERSION,
+            streaks,
+            leader: None,
+            elections,
+            membership: Membership::default(),
+        }
     }
 }
 
 impl Streak {
-    fn hear(&mut self, fails: bool, thresholds: Thresholds, at: Timestamp) {
+    fn record(&mut self, fails: bool, thresholds: Thresholds, at: Timestamp) {
         let (seen, needed) = match fails {
-            true => (Fate::Fails, thresholds.fails),
-            false => (Fate::Well, thresholds.well),
+            true => (DebouncedState::Fails, thresholds.failures),
+            false => (DebouncedState::Well, thresholds.successes),
         };
         self.against = if seen == self.fate { 0 } else { self.against.saturating_add(1) };
         if self.against >= needed.max(1) {
@@ -84,12 +90,12 @@ impl Streak {
     }
 }
 
-impl History {
+impl HealthHistory {
     /// Parses a state file. `None` if it is corrupt or has another format version.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let read: Self = serde_json::from_slice(bytes).ok()?;
-        (read.format == FORMAT).then_some(read)
+        (read.format == FORMAT_VERSION).then_some(read)
     }
 
     /// Serializes the history for a state file.
@@ -100,14 +106,19 @@ impl History {
 
     /// Records a check, adds findings that need several checks, and adjusts the verdict to the
     /// thresholds.
-    pub fn hear(&mut self, observed: &Observed, health: &mut Health, thresholds: Thresholds) {
+    pub fn record(
+        &mut self,
+        observed: &ObservedCluster,
+        health: &mut Health,
+        thresholds: Thresholds,
+    ) {
         let at = observed.at;
         let has_served = self.leader.is_some();
-        if health.verdict == Verdict::Unreached && has_served && !observed.may_serve_unseen() {
-            health.they_did_answer();
+        if health.verdict == Verdict::Unreached && has_served && !observed.may_serve_undetected() {
+            health.mark_previously_reached();
         }
         let is_down = matches!(health.verdict, Verdict::NoQuorum | Verdict::Unreached);
-        let mut seen = BTreeMap::from([(CLUSTER.to_owned(), is_down)]);
+        let mut seen = BTreeMap::from([(CLUSTER_KEY.to_owned(), is_down)]);
         for member in &observed.members {
             let label = member.label();
             let is_bad = |finding: &&Finding| {
@@ -119,14 +130,14 @@ impl History {
         // Forget members that have left the cluster.
         self.streaks.retain(|name, _| seen.contains_key(name));
         for (name, fails) in seen {
-            self.streaks.entry(name).or_default().hear(fails, thresholds, at);
+            self.streaks.entry(name).or_default().record(fails, thresholds, at);
         }
-        self.hear_leader(health, at);
+        self.record_leader(health, at);
         let of_cluster =
             |finding: &Finding| finding.severity == Severity::Urgent && finding.member.is_none();
-        let fails = |name: &str| self.streak(name).fate == Fate::Fails;
-        let degraded = self.streaks.keys().any(|name| name != CLUSTER && fails(name));
-        health.verdict = match (fails(CLUSTER), health.verdict) {
+        let fails = |name: &str| self.streak(name).fate == DebouncedState::Fails;
+        let degraded = self.streaks.keys().any(|name| name != CLUSTER_KEY && fails(name));
+        health.verdict = match (fails(CLUSTER_KEY), health.verdict) {
             (_, Verdict::Unreached) => Verdict::Unreached,
             (true, _) => Verdict::NoQuorum,
             // The loss of quorum has not reached the failure threshold yet.
@@ -136,15 +147,15 @@ impl History {
         };
     }
 
-    fn hear_leader(&mut self, health: &mut Health, at: Timestamp) {
-        let is_recent = |when: &Timestamp| at.duration_since(*when) < ELECTIONS_WITHIN;
+    fn record_leader(&mut self, health: &mut Health, at: Timestamp) {
+        let is_recent = |when: &Timestamp| at.duration_since(*when) < ELECTION_WINDOW;
         self.elections.retain(is_recent);
         let Some(leader) = health.leader else { return };
         if self.leader.replace(leader).is_some_and(|before| before != leader) {
             self.elections.push(at);
         }
         if self.elections.len() >= ELECTIONS_MAX {
-            let minutes = ELECTIONS_WITHIN.as_mins();
+            let minutes = ELECTION_WINDOW.as_mins();
             health.findings.push(Finding {
                 name: "Elections",
                 severity: Severity::Warning,
@@ -166,7 +177,7 @@ impl History {
 impl Health {
     /// Changes `Unreached` to `NoQuorum`. The endpoints answered earlier, so they are correct and
     /// the cluster is down.
-    fn they_did_answer(&mut self) {
+    fn mark_previously_reached(&mut self) {
         self.verdict = Verdict::NoQuorum;
         for finding in self.findings.iter_mut().filter(|finding| finding.name == "Unreached") {
             finding.name = "NoQuorum";
@@ -189,16 +200,16 @@ mod tests {
     /// Checks the verdict after each check of a single-member cluster. `x` is a failed member, and
     /// `-` is a lost quorum.
     #[track_caller]
-    fn check(looks: &str, want: &str) {
-        let mut history = History::default();
+    fn check(checks: &str, want: &str) {
+        let mut history = HealthHistory::default();
         let member = ObservedMember {
             id: Some(1),
             name: "m1".to_owned(),
-            votes: true,
+            is_voter: true,
             ..ObservedMember::default()
         };
         let mut believed = String::new();
-        for (minute, look) in (0..).zip(looks.chars()) {
+        for (minute, look) in (0..).zip(checks.chars()) {
             let finding = Finding {
                 name: "Down",
                 severity: Severity::Urgent,
@@ -215,20 +226,21 @@ mod tests {
             let mut health =
                 Health { verdict, voters: 1, serving: 1, quorum: 1, leader: Some(1), findings };
             let members = vec![member.clone()];
-            let observed = Observed { members, at: at(minute), ..Observed::default() };
-            history = History::parse(&history.to_bytes()).unwrap();
-            history.hear(&observed, &mut health, Thresholds { fails: 3, well: 2 });
+            let observed =
+                ObservedCluster { members, at: at(minute), ..ObservedCluster::default() };
+            history = HealthHistory::parse(&history.to_bytes()).unwrap();
+            history.record(&observed, &mut health, Thresholds { failures: 3, successes: 2 });
             believed.push(match health.verdict {
                 Verdict::Healthy => '.',
                 Verdict::Degraded => 'x',
                 Verdict::NoQuorum | Verdict::Unreached => '-',
             });
         }
-        assert_eq!(believed, want, "{looks}");
+        assert_eq!(believed, want, "{checks}");
     }
 
     #[test]
-    fn what_fails_often_enough_in_a_row_is_believed_and_what_is_well_often_enough() {
+    fn state_changes_only_after_threshold() {
         check("......", "......");
         check("xx.xx.", "......");
         check("xxx.", "..xx");
@@ -240,8 +252,8 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_changes_again_and_again() {
-        let mut history = History::default();
+    fn warns_about_frequent_elections() {
+        let mut history = HealthHistory::default();
         let mut names = Vec::new();
         for (minute, leader) in [(0, 1), (1, 2), (2, 1), (3, 2), (20, 2)] {
             let mut health = Health {
@@ -252,15 +264,15 @@ mod tests {
                 leader: Some(leader),
                 findings: Vec::new(),
             };
-            let observed = Observed { at: at(minute), ..Observed::default() };
-            history.hear(&observed, &mut health, Thresholds::default());
+            let observed = ObservedCluster { at: at(minute), ..ObservedCluster::default() };
+            history.record(&observed, &mut health, Thresholds::default());
             names.push(health.findings.first().map_or("", |finding| finding.name));
         }
         assert_eq!(names, ["", "", "", "Elections", ""]);
     }
 
     #[test]
-    fn who_has_answered_before_is_a_cluster_that_is_down() {
+    fn previously_reached_cluster_counts_as_down() {
         let unreached = || Health {
             verdict: Verdict::Unreached,
             voters: 1,
@@ -275,10 +287,14 @@ mod tests {
                 remedy: "",
             }],
         };
-        let thresholds = Thresholds { fails: 1, well: 1 };
-        let mut history = History::default();
+        let thresholds = Thresholds { failures: 1, successes: 1 };
+        let mut history = HealthHistory::default();
         let mut look = |mut health: Health| {
-            history.hear(&Observed { at: at(0), ..Observed::default() }, &mut health, thresholds);
+            history.record(
+                &ObservedCluster { at: at(0), ..ObservedCluster::default() },
+                &mut health,
+                thresholds,
+            );
             (health.verdict, health.findings.first().map(|finding| finding.name))
         };
         assert_eq!(look(unreached()), (Verdict::Unreached, Some("Unreached")));
@@ -292,15 +308,15 @@ mod tests {
     fn a_file_without_a_member_list_still_opens() {
         let released = br#"{"format": 1, "streaks": {}, "leader": 5, "elections": []}"#;
         assert_eq!(
-            History::parse(released),
-            Some(History { leader: Some(5), ..History::default() })
+            HealthHistory::parse(released),
+            Some(HealthHistory { leader: Some(5), ..HealthHistory::default() })
         );
     }
 
     #[test]
-    fn what_is_of_another_version_begins_anew() {
-        assert_eq!(History::parse(b"{}"), None);
-        let other = String::from_utf8(History::default().to_bytes()).unwrap();
-        assert_eq!(History::parse(other.replace("1", "2").as_bytes()), None);
+    fn discards_state_of_another_format_version() {
+        assert_eq!(HealthHistory::parse(b"{}"), None);
+        let other = String::from_utf8(HealthHistory::default().to_bytes()).unwrap();
+        assert_eq!(HealthHistory::parse(other.replace("1", "2").as_bytes()), None);
     }
 }

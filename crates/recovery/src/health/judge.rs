@@ -1,6 +1,6 @@
 //! Turns the members' responses into findings and a verdict. Pure.
 
-use super::observe::{Observed, ObservedMember, Seen, Unhashed};
+use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -9,22 +9,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of unapplied raft entries. etcd rejects writes above 5,000
 /// (`maxGapBetweenApplyAndCommitIndex` in `server/etcdserver/v3_server.go`).
-const LAG_MAX: u64 = 5000;
-/// Quota usage, in percent, that causes a warning. `QUOTA_URGENT` causes a critical finding.
-const QUOTA_WARNS: u64 = 80;
-const QUOTA_URGENT: u64 = 95;
-/// Remaining certificate lifetime that causes a warning. `EXPIRES_NOW` causes a critical finding.
-const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(28 * 24);
-const EXPIRES_NOW: SignedDuration = SignedDuration::from_hours(7 * 24);
+const APPLY_LAG_MAX: u64 = 5000;
+/// Quota usage, in percent, that causes a warning. `QUOTA_CRITICAL_PERCENT` causes a critical finding.
+const QUOTA_WARNING_PERCENT: u64 = 80;
+const QUOTA_CRITICAL_PERCENT: u64 = 95;
+/// Remaining certificate lifetime that causes a warning. `CERT_EXPIRY_CRITICAL` causes a critical finding.
+const CERT_EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(28 * 24);
+const CERT_EXPIRY_CRITICAL: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Maximum clock difference. A member reports its time only in whole seconds.
-const SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
+const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
 /// Remedy for inconsistent members. Comparing them cannot show which is correct, because a majority
 /// that was emptied agrees with itself.
-const WHICH_IS_RIGHT: &str = "do not replace any member yet, because it may have the only complete copy. Save each member \
+const INCONSISTENCY_REMEDY: &str = "do not replace any member yet, because it may have the only complete copy. Save each member \
      first (`rekindle save FILE --endpoints URL`), then compare with the archive (`rekindle \
      archive verify --level proven`, `rekindle diff`)";
 /// A linearizable read that takes longer than this causes a warning.
-const READ_SLOW: std::time::Duration = std::time::Duration::from_secs(1);
+const SLOW_READ_THRESHOLD: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -84,24 +84,28 @@ pub struct Health {
 
 /// Evaluates one observation of a cluster.
 #[must_use]
-pub fn judge(observed: &Observed) -> Health {
-    let voters: Vec<_> = observed.members.iter().filter(|member| member.votes).collect();
-    let serving = voters.iter().filter(|member| member.serves()).count();
+pub fn evaluate(observed: &ObservedCluster) -> Health {
+    let voters: Vec<_> = observed.members.iter().filter(|member| member.is_voter).collect();
+    let serving = voters.iter().filter(|member| member.is_serving()).count();
     let leaders: BTreeSet<_> = statuses(observed).map(|(_, status)| status.leader).collect();
     let known: Vec<_> = leaders.iter().copied().filter(|leader| *leader != 0).collect();
     let leader = match &*known {
         [leader] => Some(*leader),
         _ => None,
     };
-    let mut judge = Judge { at: observed.at, findings: Vec::new() };
-    judge.cluster(observed, serving, &known);
-    observed.members.iter().filter(|it| !it.unchecked).for_each(|member| judge.member(member));
-    judge.alarms(observed);
-    judge.compare(observed);
+    let mut judge = Evaluator { at: observed.at, findings: Vec::new() };
+    judge.check_cluster(observed, serving, &known);
+    observed
+        .members
+        .iter()
+        .filter(|it| !it.is_unchecked)
+        .for_each(|member| judge.check_member(member));
+    judge.check_alarms(observed);
+    judge.compare_members(observed);
     let mut findings = judge.findings;
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let verdict = match (serving, findings.first().map(|finding| finding.severity)) {
-        _ if observed.is_silent() => Verdict::Unreached,
+        _ if observed.is_unreachable() => Verdict::Unreached,
         (0, _) => Verdict::NoQuorum,
         (_, Some(Severity::Urgent)) => Verdict::Degraded,
         _ => Verdict::Healthy,
@@ -110,7 +114,7 @@ pub fn judge(observed: &Observed) -> Health {
     Health { verdict, voters: voters.len(), serving, quorum, leader, findings }
 }
 
-fn statuses(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, &Status)> {
+fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember, &Status)> {
     observed.members.iter().filter_map(|member| Some((member, member.status()?)))
 }
 
@@ -130,40 +134,41 @@ impl<'a> Alarm<'a> {
     }
 }
 
-struct Judge {
+struct Evaluator {
     at: Timestamp,
     findings: Vec<Finding>,
 }
 
-impl Judge {
-    fn find(
+impl Evaluator {
+    fn add_finding(
         &mut self,
         (name, severity): (&'static str, Severity),
         member: Option<&ObservedMember>,
-        what: impl Into<String>,
+        message: impl Into<String>,
         remedy: &'static str,
     ) {
-        let (member, what) = (member.map(ObservedMember::label), what.into());
-        self.findings.push(Finding { name, severity, member, what, remedy });
+        let (member, message) = (member.map(ObservedMember::label), message.into());
+        self.findings.push(Finding { name, severity, member, what: message, remedy });
     }
 
-    fn cluster(&mut self, observed: &Observed, serving: usize, leaders: &[u64]) {
-        let answering = statuses(observed).filter(|(member, _)| member.votes).count();
-        let voters = observed.members.iter().filter(|member| member.votes).count();
-        if observed.is_silent() {
-            let what = "no endpoint is reachable: the endpoints are wrong, or no member is running";
+    fn check_cluster(&mut self, observed: &ObservedCluster, serving: usize, leaders: &[u64]) {
+        let answering = statuses(observed).filter(|(member, _)| member.is_voter).count();
+        let voters = observed.members.iter().filter(|member| member.is_voter).count();
+        if observed.is_unreachable() {
+            let message =
+                "no endpoint is reachable: the endpoints are wrong, or no member is running";
             let remedy = "check --endpoints, --cacert, --cert, --key and --user. If they are correct, run \
                  `systemctl status etcd` or `crictl ps` on each host";
-            return self.find(("Unreached", Severity::Urgent), None, what, remedy);
+            return self.add_finding(("Unreached", Severity::Urgent), None, message, remedy);
         }
-        if let Some(why) = &observed.unlisted {
-            let what = format!("cannot get the member list: {why}");
+        if let Some(why) = &observed.list_error {
+            let message = format!("cannot get the member list: {why}");
             let remedy = "check --endpoints, and --user if authentication is enabled. Then run `systemctl \
                  status etcd` or `crictl ps` on each host";
-            self.find(("Unlisted", Severity::Urgent), None, what, remedy);
+            self.add_finding(("Unlisted", Severity::Urgent), None, message, remedy);
         }
         if serving == 0 {
-            let what = match answering > voters / 2 {
+            let message = match answering > voters / 2 {
                 true => format!(
                     "{answering} of {voters} voting members respond, but none can serve a \
                      linearizable read"
@@ -174,100 +179,113 @@ impl Judge {
             };
             let remedy = "start the members that are down. If their data is lost, run `rekindle doctor` on \
                  each host for the next step";
-            self.find(("NoQuorum", Severity::Urgent), None, what, remedy);
+            self.add_finding(("NoQuorum", Severity::Urgent), None, message, remedy);
         }
         if answering > 0 && leaders.is_empty() {
             let remedy = "check the members' logs. If leader elections keep repeating, the disk or network \
                  is probably slow";
-            self.find(("NoLeader", Severity::Urgent), None, "the cluster has no leader", remedy);
+            self.add_finding(
+                ("NoLeader", Severity::Urgent),
+                None,
+                "the cluster has no leader",
+                remedy,
+            );
         }
         if leaders.len() > 1 {
             let seen: Vec<_> = leaders.iter().map(|leader| format!("{leader:x}")).collect();
-            let what = format!("members report different leaders: {}", seen.join(", "));
+            let message = format!("members report different leaders: {}", seen.join(", "));
             let remedy = "run the check again, because an election takes a few seconds. If the result is \
                  the same, the members belong to different clusters";
-            self.find(("Leaders", Severity::Urgent), None, what, remedy);
+            self.add_finding(("Leaders", Severity::Urgent), None, message, remedy);
         }
     }
 
-    fn member(&mut self, member: &ObservedMember) {
-        let Some(best) = member.best() else {
-            let what = "the member was added but has not started, so it has no client URL";
+    fn check_member(&mut self, member: &ObservedMember) {
+        let Some(best) = member.best_probe() else {
+            let message = "the member was added but has not started, so it has no client URL";
             let remedy = "start the member with --initial-cluster-state=existing, or remove it with \
                  `etcdctl member remove ID`";
-            return self.find(("NotStarted", Severity::Urgent), Some(member), what, remedy);
+            return self.add_finding(
+                ("NotStarted", Severity::Urgent),
+                Some(member),
+                message,
+                remedy,
+            );
         };
         match (&best.status, &best.read) {
             (Err(why), Ok(_)) => {
-                let what = format!("the member serves reads, but its status request failed: {why}");
+                let message =
+                    format!("the member serves reads, but its status request failed: {why}");
                 let remedy = "add --user with the name and password of an etcd user that may read the \
                      status, or set both in the configuration";
-                self.find(("Unasked", Severity::Urgent), Some(member), what, remedy);
+                self.add_finding(("Unasked", Severity::Urgent), Some(member), message, remedy);
             }
             (Err(why), Err(_)) => {
-                let what = format!("the member does not respond at {}: {why}", best.endpoint);
+                let message = format!("the member does not respond at {}: {why}", best.endpoint);
                 let remedy = "run `systemctl status etcd`, or `crictl ps` and `crictl logs`, on the \
                      member's host. If etcd crashed and its data is intact, restart it instead of \
                      replacing it";
-                self.find(("Down", Severity::Urgent), Some(member), what, remedy);
+                self.add_finding(("Down", Severity::Urgent), Some(member), message, remedy);
             }
             (Ok(status), Err(why)) if !status.is_learner => {
-                let what = format!("the member responds, but a linearizable read failed: {why}");
+                let message = format!("the member responds, but a linearizable read failed: {why}");
                 let remedy = "check the member's log, its disk and its network connection to its peers. \
                      The member cannot reach a quorum";
-                self.find(("NotServing", Severity::Urgent), Some(member), what, remedy);
+                self.add_finding(("NotServing", Severity::Urgent), Some(member), message, remedy);
             }
-            (Ok(_), Ok(took)) if *took > READ_SLOW => {
-                let what = format!("a linearizable read took {:.1} s", took.as_secs_f64());
+            (Ok(_), Ok(took)) if *took > SLOW_READ_THRESHOLD => {
+                let message = format!("a linearizable read took {:.1} s", took.as_secs_f64());
                 let remedy = "check the metric etcd_disk_wal_fsync_duration_seconds and the network \
                      between the members";
-                self.find(("Slow", Severity::Warning), Some(member), what, remedy);
+                self.add_finding(("Slow", Severity::Warning), Some(member), message, remedy);
             }
             _ => {}
         }
         if let Ok(status) = &best.status {
-            self.status(member, status);
+            self.check_status(member, status);
         }
-        self.place(member, best);
+        self.check_cert_and_clock(member, best);
     }
 
-    fn status(&mut self, member: &ObservedMember, status: &Status) {
+    fn check_status(&mut self, member: &ObservedMember, status: &Status) {
         for complaint in status.errors.iter().filter(|it| Alarm::parse(it).is_none()) {
-            let what = format!("the member reports an error: {complaint}");
-            self.find(
+            let message = format!("the member reports an error: {complaint}");
+            self.add_finding(
                 ("Complains", Severity::Urgent),
                 Some(member),
-                what,
+                message,
                 "check etcd's log on the member's host",
             );
         }
         let lag = status.raft_index.saturating_sub(status.raft_applied_index);
-        if lag > LAG_MAX {
-            let what = format!(
+        if lag > APPLY_LAG_MAX {
+            let message = format!(
                 "the member rejects writes, because {lag} raft entries are not applied yet"
             );
             let remedy = "check the member's disk and CPU load. A restart does not help";
-            self.find(("Lags", Severity::Urgent), Some(member), what, remedy);
+            self.add_finding(("Lags", Severity::Urgent), Some(member), message, remedy);
         }
         if status.is_learner {
-            let what = "the member is a learner, so it does not vote or count towards the quorum";
+            let message =
+                "the member is a learner, so it does not vote or count towards the quorum";
             let remedy = "run `etcdctl member promote ID` when the learner has caught up";
-            self.find(("Learner", Severity::Warning), Some(member), what, remedy);
+            self.add_finding(("Learner", Severity::Warning), Some(member), message, remedy);
         }
         let share = status.db_size.saturating_mul(100).checked_div(status.db_size_quota);
-        if let Some(share) = share.filter(|share| *share >= QUOTA_WARNS) {
-            let severity = if share >= QUOTA_URGENT { Severity::Urgent } else { Severity::Warning };
-            let what = format!("the database uses {share}% of its quota");
+        if let Some(share) = share.filter(|share| *share >= QUOTA_WARNING_PERCENT) {
+            let severity =
+                if share >= QUOTA_CRITICAL_PERCENT { Severity::Urgent } else { Severity::Warning };
+            let message = format!("the database uses {share}% of its quota");
             let remedy = "run `rekindle defragment` if much of the database is unused. Otherwise, find the \
                  client that writes the most, or raise --quota-backend-bytes";
-            self.find(("Quota", severity), Some(member), what, remedy);
+            self.add_finding(("Quota", severity), Some(member), message, remedy);
         }
     }
 
     /// Reports each alarm once, although every member lists the alarms of the whole cluster.
-    fn alarms(&mut self, observed: &Observed) {
-        let said = statuses(observed).flat_map(|(_, status)| &status.errors);
-        let alarms: BTreeSet<_> = said.filter_map(|said| Alarm::parse(said)).collect();
+    fn check_alarms(&mut self, observed: &ObservedCluster) {
+        let reported = statuses(observed).flat_map(|(_, status)| &status.errors);
+        let alarms: BTreeSet<_> = reported.filter_map(|reported| Alarm::parse(reported)).collect();
         for Alarm { member, kind } in alarms {
             let whose = observed.members.iter().find(|it| member.is_some() && it.id == member);
             let (name, remedy) = match kind {
@@ -276,10 +294,10 @@ impl Judge {
                     "compact the history, then run `rekindle defragment` and `etcdctl alarm \
                      disarm`. etcd rejects writes until then",
                 ),
-                "CORRUPT" => ("Corrupt", WHICH_IS_RIGHT),
+                "CORRUPT" => ("Corrupt", INCONSISTENCY_REMEDY),
                 _ => ("Complains", "check etcd's log on the member's host"),
             };
-            self.find(
+            self.add_finding(
                 (name, Severity::Urgent),
                 whose,
                 format!("etcd has raised the {kind} alarm"),
@@ -288,33 +306,34 @@ impl Judge {
         }
     }
 
-    fn place(&mut self, member: &ObservedMember, seen: &Seen) {
-        if let Some(expires) = seen.certificate {
+    fn check_cert_and_clock(&mut self, member: &ObservedMember, seen: &EndpointProbe) {
+        if let Some(expires) = seen.cert_expiry {
             let left = expires.duration_since(self.at);
             let severity = match left {
-                left if left < EXPIRES_NOW => Some(Severity::Urgent),
-                left if left < EXPIRES_SOON => Some(Severity::Warning),
+                left if left < CERT_EXPIRY_CRITICAL => Some(Severity::Urgent),
+                left if left < CERT_EXPIRY_WARNING => Some(Severity::Warning),
                 _ => None,
             };
             if let Some(severity) = severity {
                 let word = if left.is_negative() { "expired" } else { "expires" };
-                let what = format!("the member's certificate {word} at {expires}");
+                let message = format!("the member's certificate {word} at {expires}");
                 let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. \
                      etcd reloads it from disk";
-                self.find(("Certificate", severity), Some(member), what, remedy);
+                self.add_finding(("Certificate", severity), Some(member), message, remedy);
             }
         }
-        if let Some(ahead) = seen.ahead.filter(|ahead| ahead.abs() > SKEW_MAX) {
+        if let Some(ahead) = seen.clock_skew.filter(|ahead| ahead.abs() > CLOCK_SKEW_MAX) {
             let word = if ahead.is_negative() { "behind" } else { "ahead of" };
-            let what = format!("the member's clock is {:#} {word} this host's clock", ahead.abs());
+            let message =
+                format!("the member's clock is {:#} {word} this host's clock", ahead.abs());
             let remedy =
                 "check time synchronisation on both hosts with `chronyc tracking` or `timedatectl`";
-            self.find(("Clock", Severity::Warning), Some(member), what, remedy);
+            self.add_finding(("Clock", Severity::Warning), Some(member), message, remedy);
         }
     }
 
     /// Reports problems that only a comparison of members shows.
-    fn compare(&mut self, observed: &Observed) {
+    fn compare_members(&mut self, observed: &ObservedCluster) {
         let newest = statuses(observed).map(|(_, status)| status.raft_applied_index).max();
         let newest = newest.unwrap_or_default();
         let versions: BTreeSet<_> = statuses(observed)
@@ -324,58 +343,59 @@ impl Judge {
         if versions.len() > 1 {
             let shown: Vec<_> =
                 versions.iter().map(|(major, minor)| format!("{major}.{minor}")).collect();
-            let what = format!("members run different etcd versions: {}", shown.join(" and "));
+            let message = format!("members run different etcd versions: {}", shown.join(" and "));
             let remedy = "finish the upgrade. Mixed versions are supported only during an upgrade";
-            self.find(("Versions", Severity::Warning), None, what, remedy);
+            self.add_finding(("Versions", Severity::Warning), None, message, remedy);
         }
         for (member, status) in statuses(observed) {
             if observed.cluster.is_some_and(|cluster| cluster != status.header.cluster_id) {
-                let what = format!(
+                let message = format!(
                     "cluster ID mismatch: the member belongs to another cluster ({:x})",
                     status.header.cluster_id
                 );
                 let remedy = "stop the member and check its data directory. It was started with the wrong \
                      data";
-                self.find(("Foreign", Severity::Urgent), Some(member), what, remedy);
-            } else if newest.saturating_sub(status.raft_applied_index) > LAG_MAX {
+                self.add_finding(("Foreign", Severity::Urgent), Some(member), message, remedy);
+            } else if newest.saturating_sub(status.raft_applied_index) > APPLY_LAG_MAX {
                 let behind = newest - status.raft_applied_index;
-                let what = format!("the member is {behind} raft entries behind the other members");
+                let message =
+                    format!("the member is {behind} raft entries behind the other members");
                 let remedy = "check the member's disk and network. It catches up automatically if they are \
                      fast enough";
-                self.find(("Behind", Severity::Urgent), Some(member), what, remedy);
+                self.add_finding(("Behind", Severity::Urgent), Some(member), message, remedy);
             }
         }
-        self.hashes(observed);
+        self.compare_hashes(observed);
     }
 
-    fn hashes(&mut self, observed: &Observed) {
+    fn compare_hashes(&mut self, observed: &ObservedCluster) {
         // Group by revision and compact revision, because the hash depends on both.
         let mut hashes = BTreeMap::<_, BTreeSet<_>>::new();
         for member in &observed.members {
-            match member.best().and_then(|seen| seen.hash.as_ref()) {
+            match member.best_probe().and_then(|seen| seen.fetch_hash.as_ref()) {
                 Some(Ok(hash)) => {
                     let of = (hash.revision, hash.compact_revision);
                     hashes.entry(of).or_default().insert(hash.hash);
                 }
                 // A learner is still catching up.
-                Some(Err(Unhashed::Lacks(_))) if !member.votes => {}
-                Some(Err(Unhashed::Lacks(revision))) => {
-                    let what = format!(
+                Some(Err(HashError::MissingRevision(_))) if !member.is_voter => {}
+                Some(Err(HashError::MissingRevision(revision))) => {
+                    let message = format!(
                         "the member does not have revision {revision}, but another member does. \
                          This member is far behind, or was restored from a different backup"
                     );
                     let name = ("Hashes", Severity::Urgent);
-                    self.find(name, Some(member), what, WHICH_IS_RIGHT);
+                    self.add_finding(name, Some(member), message, INCONSISTENCY_REMEDY);
                 }
-                Some(Err(Unhashed::Failed(why))) => {
-                    let what = format!(
+                Some(Err(HashError::Failed(why))) => {
+                    let message = format!(
                         "the member's data was not compared, because its HashKV request failed: \
                          {why}"
                     );
-                    self.find(
+                    self.add_finding(
                         ("Unhashed", Severity::Warning),
                         Some(member),
-                        what,
+                        message,
                         "run the check again",
                     );
                 }
@@ -383,22 +403,22 @@ impl Judge {
             }
         }
         if !hashes.is_empty() {
-            for member in observed.members.iter().filter(|member| member.unchecked) {
-                let what =
+            for member in observed.members.iter().filter(|member| member.is_unchecked) {
+                let message =
                     "the member's data was not compared, because it is unreachable from this host";
                 let remedy = "add an endpoint of this member to --endpoints";
-                self.find(("Unhashed", Severity::Urgent), Some(member), what, remedy);
+                self.add_finding(("Unhashed", Severity::Urgent), Some(member), message, remedy);
             }
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
-            let what = "HashKV mismatch: members have different data at the same revision";
-            self.find(("Hashes", Severity::Urgent), None, what, WHICH_IS_RIGHT);
+            let message = "HashKV mismatch: members have different data at the same revision";
+            self.add_finding(("Hashes", Severity::Urgent), None, message, INCONSISTENCY_REMEDY);
         }
         if hashes.len() > 1 {
-            let what = "the data of some members could not be compared, because the members are \
+            let message = "the data of some members could not be compared, because the members are \
                  compacted to different revisions";
             let remedy = "run the check again. A compaction reaches all members within seconds";
-            self.find(("Unhashed", Severity::Warning), None, what, remedy);
+            self.add_finding(("Unhashed", Severity::Warning), None, message, remedy);
         }
     }
 }
@@ -413,7 +433,7 @@ mod tests {
         Timestamp::from_second(1_800_000_000 + second).unwrap()
     }
 
-    fn seen(id: u64) -> Seen {
+    fn healthy_probe(id: u64) -> EndpointProbe {
         let header = Header { cluster_id: 7, member_id: id, revision: 9, raft_term: 3 };
         let status = Status {
             header,
@@ -425,96 +445,100 @@ mod tests {
             raft_applied_index: 10_000,
             ..Status::default()
         };
-        Seen {
+        EndpointProbe {
             endpoint: format!("https://m{id}:2379"),
             identity: Some(header.into()),
             status: Ok(status),
             read: Ok(Duration::from_millis(3)),
-            certificate: Some(at(90 * 86_400)),
-            ahead: Some(SignedDuration::from_secs(1)),
-            barred: false,
-            certificate_outdated: false,
-            hash: None,
+            cert_expiry: Some(at(90 * 86_400)),
+            clock_skew: Some(SignedDuration::from_secs(1)),
+            is_rejected: false,
+            is_cert_outdated: false,
+            fetch_hash: None,
         }
     }
 
-    fn cluster(count: u64) -> Observed {
+    fn cluster(count: u64) -> ObservedCluster {
         let member = |id| ObservedMember {
             id: Some(id),
             name: format!("m{id}"),
-            votes: true,
-            seen: vec![seen(id)],
+            is_voter: true,
+            probes: vec![healthy_probe(id)],
             ..ObservedMember::default()
         };
         let members = (1..=count).map(member).collect();
-        Observed { cluster: Some(7), members, unlisted: None, at: at(0) }
+        ObservedCluster { cluster: Some(7), members, list_error: None, at: at(0) }
     }
 
-    fn down(member: &mut ObservedMember) {
-        member.seen[0].status = Err("refused".to_owned());
-        member.seen[0].read = Err("refused".to_owned());
+    fn take_down(member: &mut ObservedMember) {
+        member.probes[0].status = Err("refused".to_owned());
+        member.probes[0].read = Err("refused".to_owned());
     }
 
     #[track_caller]
-    fn check(change: impl FnOnce(&mut Observed), verdict: Verdict, want: &[&str]) {
+    fn check(change: impl FnOnce(&mut ObservedCluster), verdict: Verdict, want: &[&str]) {
         let mut observed = cluster(3);
         change(&mut observed);
-        let health = judge(&observed);
+        let health = evaluate(&observed);
         let names: Vec<_> = health.findings.iter().map(|finding| finding.name).collect();
         assert_eq!((health.verdict, &*names), (verdict, want), "{:#?}", health.findings);
         assert!(health.findings.iter().all(|it| !it.what.is_empty() && !it.remedy.is_empty()));
     }
 
     /// Changes the status of the second member.
-    fn status(change: fn(&mut Status)) -> impl FnOnce(&mut Observed) {
-        move |observed| change(observed.members[1].seen[0].status.as_mut().unwrap())
+    fn status(change: fn(&mut Status)) -> impl FnOnce(&mut ObservedCluster) {
+        move |observed| change(observed.members[1].probes[0].status.as_mut().unwrap())
     }
 
-    fn look(change: fn(&mut Seen)) -> impl FnOnce(&mut Observed) {
-        move |observed| change(&mut observed.members[1].seen[0])
+    fn change_probe(change: fn(&mut EndpointProbe)) -> impl FnOnce(&mut ObservedCluster) {
+        move |observed| change(&mut observed.members[1].probes[0])
     }
 
     use Verdict::{Degraded, Healthy, NoQuorum};
 
     #[test]
-    fn who_serves() {
+    fn verdict_follows_serving_members() {
         check(|_| (), Healthy, &[]);
         for count in 1..=7 {
-            let health = judge(&cluster(count));
+            let health = evaluate(&cluster(count));
             let want = usize::try_from(count).unwrap();
             assert_eq!((health.voters, health.serving, health.quorum), (want, want, want / 2 + 1));
             assert_eq!((health.verdict, health.leader), (Healthy, Some(1)));
         }
-        check(|it| down(&mut it.members[1]), Degraded, &["Down"]);
-        let two_down = |observed: &mut Observed| {
-            observed.members[1..].iter_mut().for_each(down);
-            observed.members[0].seen[0].read = Err("no answer".to_owned());
-            observed.members[0].seen[0].status.as_mut().unwrap().leader = 0;
+        check(|it| take_down(&mut it.members[1]), Degraded, &["Down"]);
+        let two_down = |observed: &mut ObservedCluster| {
+            observed.members[1..].iter_mut().for_each(take_down);
+            observed.members[0].probes[0].read = Err("no answer".to_owned());
+            observed.members[0].probes[0].status.as_mut().unwrap().leader = 0;
         };
         check(two_down, NoQuorum, &["NoQuorum", "NoLeader", "NotServing", "Down", "Down"]);
-        let gone = |observed: &mut Observed| observed.members.iter_mut().for_each(down);
+        let gone = |observed: &mut ObservedCluster| observed.members.iter_mut().for_each(take_down);
         check(gone, NoQuorum, &["NoQuorum", "Down", "Down", "Down"]);
-        check(look(|it| it.read = Err("no answer".to_owned())), Degraded, &["NotServing"]);
-        check(look(|it| it.read = Ok(Duration::from_millis(1001))), Healthy, &["Slow"]);
-        check(|it| it.unlisted = Some("no answer".to_owned()), Degraded, &["Unlisted"]);
+        check(change_probe(|it| it.read = Err("no answer".to_owned())), Degraded, &["NotServing"]);
+        check(change_probe(|it| it.read = Ok(Duration::from_millis(1001))), Healthy, &["Slow"]);
+        check(|it| it.list_error = Some("no answer".to_owned()), Degraded, &["Unlisted"]);
         // Wrong endpoints are not reported as a lost quorum.
-        let unreached = |observed: &mut Observed| {
+        let unreached = |observed: &mut ObservedCluster| {
             gone(observed);
-            observed.unlisted = Some("refused".to_owned());
+            observed.list_error = Some("refused".to_owned());
         };
         check(unreached, Verdict::Unreached, &["Unreached", "Down", "Down", "Down"]);
-        check(|it| it.members[1].seen.clear(), Degraded, &["NotStarted"]);
-        check(look(|it| it.status = Err("wrong password".to_owned())), Degraded, &["Unasked"]);
+        check(|it| it.members[1].probes.clear(), Degraded, &["NotStarted"]);
+        check(
+            change_probe(|it| it.status = Err("wrong password".to_owned())),
+            Degraded,
+            &["Unasked"],
+        );
         // A member is available if any of its endpoints answers.
-        let second = |observed: &mut Observed| {
-            down(&mut observed.members[1]);
-            observed.members[1].seen.push(seen(2));
+        let second = |observed: &mut ObservedCluster| {
+            take_down(&mut observed.members[1]);
+            observed.members[1].probes.push(healthy_probe(2));
         };
         check(second, Healthy, &[]);
     }
 
     #[test]
-    fn what_members_say() {
+    fn reports_problems_in_member_status() {
         check(status(|it| it.leader = 2), Degraded, &["Leaders"]);
         check(alarm("memberID:3 alarm:NOSPACE "), Degraded, &["NoSpace"]);
         check(alarm("memberID:3  alarm:CORRUPT"), Degraded, &["Corrupt"]);
@@ -528,10 +552,10 @@ mod tests {
         check(status(|it| it.raft_applied_index = 4999), Degraded, &["Lags", "Behind"]);
         let behind = status(|it| (it.raft_index, it.raft_applied_index) = (4999, 4999));
         check(behind, Degraded, &["Behind"]);
-        let learner = |observed: &mut Observed| {
-            observed.members[1].votes = false;
-            observed.members[1].seen[0].read = Err("not supported".to_owned());
-            observed.members[1].seen[0].status.as_mut().unwrap().is_learner = true;
+        let learner = |observed: &mut ObservedCluster| {
+            observed.members[1].is_voter = false;
+            observed.members[1].probes[0].read = Err("not supported".to_owned());
+            observed.members[1].probes[0].status.as_mut().unwrap().is_learner = true;
         };
         check(learner, Healthy, &["Learner"]);
         check(status(|it| it.db_size = 79), Healthy, &[]);
@@ -543,48 +567,52 @@ mod tests {
     }
 
     /// Makes every member report the same alarm.
-    fn alarm(text: &'static str) -> impl FnOnce(&mut Observed) {
+    fn alarm(text: &'static str) -> impl FnOnce(&mut ObservedCluster) {
         move |observed| {
-            let seen = observed.members.iter_mut().flat_map(|member| &mut member.seen);
+            let seen = observed.members.iter_mut().flat_map(|member| &mut member.probes);
             seen.for_each(|seen| seen.status.as_mut().unwrap().errors = vec![text.to_owned()]);
         }
     }
 
     /// Two emptied members agree with each other, while the third has all the data.
     #[test]
-    fn nobody_is_advised_to_replace_what_may_be_the_only_whole_copy() {
+    fn never_advises_replacing_the_only_complete_copy() {
         let mut observed = cluster(3);
         alarm("memberID:3 alarm:CORRUPT ")(&mut observed);
         for (member, hash) in observed.members.iter_mut().zip([1, 1, 2]) {
             let header = Header::default();
             let hash = HashKv { header, hash, revision: 9, compact_revision: 5 };
-            member.seen[0].hash = Some(Ok(hash));
+            member.probes[0].fetch_hash = Some(Ok(hash));
         }
-        let findings = judge(&observed).findings;
+        let findings = evaluate(&observed).findings;
         let names: Vec<_> = findings.iter().map(|it| (it.name, it.member.as_deref())).collect();
         assert_eq!(names, [("Corrupt", Some("m3")), ("Hashes", None)]);
         assert!(findings.iter().all(|it| it.remedy.starts_with("do not replace any member")));
     }
 
     #[test]
-    fn certificates_clocks_and_hashes() {
+    fn reports_certificate_clock_and_hash_problems() {
         let expires = |days: i64| {
-            move |observed: &mut Observed| {
-                observed.members[1].seen[0].certificate = Some(at(days * 86_400 - 1));
+            move |observed: &mut ObservedCluster| {
+                observed.members[1].probes[0].cert_expiry = Some(at(days * 86_400 - 1));
             }
         };
         check(expires(29), Healthy, &[]);
         check(expires(28), Healthy, &["Certificate"]);
         check(expires(7), Degraded, &["Certificate"]);
         check(expires(-1), Degraded, &["Certificate"]);
-        check(look(|it| it.ahead = Some(SignedDuration::from_secs(-4))), Healthy, &["Clock"]);
-        check(look(|it| it.ahead = None), Healthy, &[]);
+        check(
+            change_probe(|it| it.clock_skew = Some(SignedDuration::from_secs(-4))),
+            Healthy,
+            &["Clock"],
+        );
+        check(change_probe(|it| it.clock_skew = None), Healthy, &[]);
         let hashes = |hashes: [(u32, i64); 3]| {
-            move |observed: &mut Observed| {
+            move |observed: &mut ObservedCluster| {
                 for (member, (hash, compact_revision)) in observed.members.iter_mut().zip(hashes) {
                     let header = Header::default();
                     let hash = HashKv { header, hash, revision: 9, compact_revision };
-                    member.seen[0].hash = Some(Ok(hash));
+                    member.probes[0].fetch_hash = Some(Ok(hash));
                 }
             }
         };
@@ -593,13 +621,19 @@ mod tests {
         // Hashes with different compact revisions are not comparable.
         check(hashes([(1, 5), (2, 6), (3, 7)]), Healthy, &["Unhashed"]);
         check(hashes([(1, 5), (2, 6), (3, 5)]), Degraded, &["Hashes", "Unhashed"]);
-        check(look(|it| it.hash = Some(Err(Unhashed::Lacks(9)))), Degraded, &["Hashes"]);
-        let learner = |observed: &mut Observed| {
-            observed.members[1].votes = false;
-            observed.members[1].seen[0].hash = Some(Err(Unhashed::Lacks(9)));
+        check(
+            change_probe(|it| it.fetch_hash = Some(Err(HashError::MissingRevision(9)))),
+            Degraded,
+            &["Hashes"],
+        );
+        let learner = |observed: &mut ObservedCluster| {
+            observed.members[1].is_voter = false;
+            observed.members[1].probes[0].fetch_hash = Some(Err(HashError::MissingRevision(9)));
         };
         check(learner, Healthy, &[]);
-        let failed = |it: &mut Seen| it.hash = Some(Err(Unhashed::Failed("no answer".to_owned())));
-        check(look(failed), Healthy, &["Unhashed"]);
+        let failed = |it: &mut EndpointProbe| {
+            it.fetch_hash = Some(Err(HashError::Failed("no answer".to_owned())))
+        };
+        check(change_probe(failed), Healthy, &["Unhashed"]);
     }
 }

@@ -1,7 +1,7 @@
 //! The member list of the last health check, kept so that the other members can be queried when the given endpoints are
 //! down. Pure.
 
-use super::observe::Observed;
+use super::observe::ObservedCluster;
 use rekindle_client::{Client, Header, MemberInfo, MemberList, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ struct RememberedMember {
 impl Membership {
     /// The remembered list, if it was obtained through the endpoints that this client was given.
     #[must_use]
-    pub fn list(&self, client: &Client) -> Option<MemberList> {
+    pub fn remembered_list(&self, client: &Client) -> Option<MemberList> {
         let info = |member: &RememberedMember| MemberInfo {
             id: member.id,
             name: member.name.clone(),
@@ -45,20 +45,20 @@ impl Membership {
     }
 
     /// The member that last answered at each endpoint; empty for another cluster.
-    pub(super) fn answered(&self, cluster: u64) -> BTreeMap<String, u64> {
+    pub(super) fn last_responders(&self, cluster: u64) -> BTreeMap<String, u64> {
         if cluster == self.cluster { self.answered.clone() } else { BTreeMap::new() }
     }
 
     /// Remembers what was observed through this client, unless no member list was obtained. A new cluster ID, as after a
     /// restore, replaces everything.
-    pub fn update(&mut self, client: &Client, observed: &Observed) {
+    pub fn update(&mut self, client: &Client, observed: &ObservedCluster) {
         let Some(cluster) = observed.cluster else { return };
-        let (before, mut answered) = (self.answered(cluster), BTreeMap::new());
+        let (before, mut answered) = (self.last_responders(cluster), BTreeMap::new());
         let mut members = Vec::new();
         for member in observed.members.iter().filter(|member| member.is_listed()) {
             let Some(id) = member.id else { continue };
-            for seen in &member.seen {
-                if seen.answers() || before.get(&seen.endpoint) == Some(&id) {
+            for seen in &member.probes {
+                if seen.has_responded() || before.get(&seen.endpoint) == Some(&id) {
                     answered.insert(seen.endpoint.clone(), id);
                 }
             }
@@ -67,7 +67,7 @@ impl Membership {
                 name: member.name.clone(),
                 peer_urls: member.peer_urls.clone(),
                 client_urls: member.client_urls.clone(),
-                votes: member.votes,
+                votes: member.is_voter,
             });
         }
         *self = Self { given: given(client), cluster, members, answered };

@@ -7,7 +7,9 @@ mod judge;
 mod membership;
 mod observe;
 
-pub use history::{Fate, History, Streak, Thresholds};
-pub use judge::{Finding, Health, Severity, Verdict, judge};
+pub use history::{DebouncedState, HealthHistory, Streak, Thresholds};
+pub use judge::{Finding, Health, Severity, Verdict, evaluate};
 pub use membership::Membership;
-pub use observe::{Observed, ObservedMember, Seen, Unhashed, observe, observe_with};
+pub use observe::{
+    EndpointProbe, HashError, ObservedCluster, ObservedMember, observe, observe_with,
+};

@@ -1,6 +1,6 @@
 //! Queries all members of a cluster in parallel.
 
-use super::attribute::{Probe, attribute};
+use super::attribute::{Probe, attribute_probes};
 use super::membership::Membership;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::{
@@ -12,22 +12,22 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// Interval between HashKV requests to a member that has not reached the revision yet. `CATCHES_UP`
+/// Interval between HashKV requests to a member that has not reached the revision yet. `CATCH_UP_TIMEOUT`
 /// limits the total wait.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-const CATCHES_UP: Duration = Duration::from_secs(5);
+const HASH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of attempts to get comparable hashes if a compaction happens between the requests.
-const HASH_TRIES: usize = 3;
+const HASH_ATTEMPTS: usize = 3;
 
 /// One observation of a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub struct ObservedCluster {
     /// The cluster ID. `None` if no member list was obtained.
     pub cluster: Option<u64>,
     /// The listed or remembered members, plus given endpoints that belong to none of them.
     pub members: Vec<ObservedMember>,
     /// The error of the member list request, if it failed.
-    pub unlisted: Option<String>,
+    pub list_error: Option<String>,
     /// Time of the observation.
     pub at: Timestamp,
 }
@@ -44,16 +44,16 @@ pub struct ObservedMember {
     /// Client URLs from the member list.
     pub client_urls: Vec<String>,
     /// Whether the member is a voter, and not a learner.
-    pub votes: bool,
+    pub is_voter: bool,
     /// The result for each endpoint of the member.
-    pub seen: Vec<Seen>,
+    pub probes: Vec<EndpointProbe>,
     /// No endpoint leads to this member from this host, so its silence does not mean that it is down.
-    pub unchecked: bool,
+    pub is_unchecked: bool,
 }
 
 /// The result of querying one endpoint.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct EndpointProbe {
     /// The endpoint's URL.
     pub endpoint: String,
     /// The member that answered. At a discovered endpoint it may be the wrong one; `status` and `read` are then errors.
@@ -64,70 +64,71 @@ pub struct Seen {
     pub read: Result<Duration, String>,
     /// Whether the request failed permanently, for example because of TLS or authentication. The
     /// member may still be available to other clients.
-    pub barred: bool,
+    pub is_rejected: bool,
     /// The server presented a certificate that has expired or is not valid yet.
-    pub certificate_outdated: bool,
+    pub is_cert_outdated: bool,
     /// Expiry time of the server's certificate. `None` without TLS.
-    pub certificate: Option<Timestamp>,
+    pub cert_expiry: Option<Timestamp>,
     /// How far the member's clock is ahead of this host's, accurate to one second. `None` if it did
     /// not report its time.
-    pub ahead: Option<SignedDuration>,
+    pub clock_skew: Option<SignedDuration>,
     /// The member's HashKV, if it was requested.
-    pub hash: Option<Result<HashKv, Unhashed>>,
+    pub fetch_hash: Option<Result<HashKv, HashError>>,
 }
 
 /// The reason why a member's hash is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unhashed {
+pub enum HashError {
     /// The member has not reached this revision, which another member has.
-    Lacks(i64),
+    MissingRevision(i64),
     /// The request failed with this error.
     Failed(String),
 }
 
-impl Observed {
+impl ObservedCluster {
     /// The highest revision of an available member. `None` if no available member reported one.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
-        let serving = self.members.iter().filter(|member| member.serves());
+        let serving = self.members.iter().filter(|member| member.is_serving());
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
     }
 
     /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, only
     /// one endpoint is known, or another cluster answers where its members were, as after a restore.
     #[must_use]
-    pub fn may_serve_unseen(&self) -> bool {
-        let voters = || self.members.iter().filter(|member| member.votes);
-        let mut seen = self.members.iter().flat_map(|member| &member.seen);
+    pub fn may_serve_undetected(&self) -> bool {
+        let voters = || self.members.iter().filter(|member| member.is_voter);
+        let mut seen = self.members.iter().flat_map(|member| &member.probes);
         let is_replaced = seen.any(|seen| seen.identity.is_some());
-        let unchecked = voters().filter(|member| member.unchecked).count();
+        let unchecked = voters().filter(|member| member.is_unchecked).count();
         let is_size_unknown = matches!(&*self.members, [only] if !only.is_listed());
-        self.is_silent() && (is_replaced || is_size_unknown || unchecked > voters().count() / 2)
+        self.is_unreachable()
+            && (is_replaced || is_size_unknown || unchecked > voters().count() / 2)
     }
 
     /// Whether no member answers, not even with a member list.
     #[must_use]
-    pub fn is_silent(&self) -> bool {
-        self.unlisted.is_some() && !self.members.iter().any(ObservedMember::answers)
+    pub fn is_unreachable(&self) -> bool {
+        self.list_error.is_some() && !self.members.iter().any(ObservedMember::has_responded)
     }
 }
 
-impl Seen {
+impl EndpointProbe {
     pub(super) fn failed(endpoint: String, why: String) -> Self {
         Self {
             endpoint,
             identity: None,
             status: Err(why.clone()),
             read: Err(why),
-            barred: false,
-            certificate_outdated: false,
-            certificate: None,
-            ahead: None,
-            hash: None,
+            is_rejected: false,
+            is_cert_outdated: false,
+            cert_expiry: None,
+            clock_skew: None,
+            fetch_hash: None,
         }
     }
 
-    pub(super) fn answers(&self) -> bool {
+    pub(super) fn has_responded(&self) -> bool {
         self.status.is_ok() || self.read.is_ok()
     }
 }
@@ -139,26 +140,26 @@ impl ObservedMember {
         !self.peer_urls.is_empty()
     }
 
-    pub(super) fn answers(&self) -> bool {
-        self.seen.iter().any(Seen::answers)
+    pub(super) fn has_responded(&self) -> bool {
+        self.probes.iter().any(EndpointProbe::has_responded)
     }
 
     /// The best endpoint's result: one that served a read, else one that returned a status.
     #[must_use]
-    pub fn best(&self) -> Option<&Seen> {
-        self.seen.iter().min_by_key(|seen| (seen.read.is_err(), seen.status.is_err()))
+    pub fn best_probe(&self) -> Option<&EndpointProbe> {
+        self.probes.iter().min_by_key(|seen| (seen.read.is_err(), seen.status.is_err()))
     }
 
     /// The member's status, if any endpoint returned it.
     #[must_use]
     pub fn status(&self) -> Option<&Status> {
-        self.best()?.status.as_ref().ok()
+        self.best_probe()?.status.as_ref().ok()
     }
 
     /// Whether the member served a linearizable read.
     #[must_use]
-    pub fn serves(&self) -> bool {
-        self.best().is_some_and(|seen| seen.read.is_ok())
+    pub fn is_serving(&self) -> bool {
+        self.best_probe().is_some_and(|seen| seen.read.is_ok())
     }
 
     /// The member's name, else its ID, else its endpoint.
@@ -166,7 +167,7 @@ impl ObservedMember {
     pub fn label(&self) -> String {
         match (&*self.name, self.id) {
             ("", Some(id)) => format!("{id:x}"),
-            ("", None) => self.seen.first().map(|seen| seen.endpoint.clone()).unwrap_or_default(),
+            ("", None) => self.probes.first().map(|seen| seen.endpoint.clone()).unwrap_or_default(),
             (name, _) => name.to_owned(),
         }
     }
@@ -176,7 +177,7 @@ impl ObservedMember {
 /// member's HashKV, which blocks that member's writes while it runs.
 ///
 /// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
-pub async fn observe(client: &Client, within: Duration, deep: bool) -> Observed {
+pub async fn observe(client: &Client, within: Duration, deep: bool) -> ObservedCluster {
     observe_with(client, &Membership::default(), within, deep).await
 }
 
@@ -187,10 +188,10 @@ pub async fn observe_with(
     membership: &Membership,
     within: Duration,
     deep: bool,
-) -> Observed {
+) -> ObservedCluster {
     let at = Timestamp::now();
-    let until = Instant::now() + within;
-    let remembered = membership.list(client);
+    let deadline = Instant::now() + within;
+    let remembered = membership.remembered_list(client);
     // The member list may use half of the timeout.
     let listed = list_or_remembered(client, remembered.as_ref(), within / 2).await;
     let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
@@ -202,7 +203,7 @@ pub async fn observe_with(
     let all: Vec<_> = client.given().cloned().chain(advertised).collect();
     let mut asked = JoinSet::new();
     for (number, member) in all.iter().cloned().enumerate() {
-        asked.spawn(async move { (number, ask(member, until).await) });
+        asked.spawn(async move { (number, probe_endpoint(member, deadline).await) });
     }
     let mut seen = asked.join_all().await;
     seen.sort_by_key(|(number, _)| *number);
@@ -210,20 +211,21 @@ pub async fn observe_with(
     if deep {
         hash_all(&all, &mut seen, within).await;
     }
-    let probe = |(member, seen): (&Member, Seen)| Probe {
-        seen,
+    let probe = |(member, seen): (&Member, EndpointProbe)| Probe {
+        result: seen,
         advertised_by: member.expected().map(|identity| identity.member),
     };
     let mut probes: Vec<_> = all.iter().zip(seen).map(probe).collect();
-    if cluster.is_none() && probes.iter().any(|it| it.advertised_by.is_none() && it.seen.answers())
+    if cluster.is_none()
+        && probes.iter().any(|it| it.advertised_by.is_none() && it.result.has_responded())
     {
         // A given endpoint answers without listing its members, so the remembered list may be of another cluster.
         probes.retain(|probe| probe.advertised_by.is_none());
         list = None;
     }
-    let answered = list.as_ref().map(|list| membership.answered(list.header.cluster_id));
-    let members = attribute(list.as_ref(), probes, &answered.unwrap_or_default());
-    Observed { cluster, members, unlisted, at }
+    let answered = list.as_ref().map(|list| membership.last_responders(list.header.cluster_id));
+    let members = attribute_probes(list.as_ref(), probes, &answered.unwrap_or_default());
+    ObservedCluster { cluster, members, list_error: unlisted, at }
 }
 
 /// The current member list: from the given endpoints, or else from a remembered member that proves its identity.
@@ -236,11 +238,11 @@ async fn list_or_remembered(
     let mut others = JoinSet::new();
     for member in remembered.iter().flat_map(|list| client.advertised(list)) {
         others.spawn(async move {
-            let list = timed(within, member.members_known()).await.ok()?;
+            let list = with_timeout(within, member.members_known()).await.ok()?;
             member.verify(list.header.into()).ok().map(|()| list)
         });
     }
-    let why = match list(client, within).await {
+    let why = match fetch_member_list(client, within).await {
         Ok(list) => return Ok(list),
         Err(why) => why,
     };
@@ -251,13 +253,13 @@ async fn list_or_remembered(
 }
 
 /// Gets the member list from a quorum, or else from any reachable member.
-async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
-    let agreed = timed(within, client.member_list());
+async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberList, String> {
+    let agreed = with_timeout(within, client.member_list());
     let known = async {
         let mut asked = JoinSet::new();
         for member in client.members() {
             let member = member.clone();
-            asked.spawn(async move { timed(within, member.members_known()).await });
+            asked.spawn(async move { with_timeout(within, member.members_known()).await });
         }
         let all = asked.join_all().await;
         let why = all.iter().find_map(|known| known.as_ref().err().cloned());
@@ -269,54 +271,54 @@ async fn list(client: &Client, within: Duration) -> Result<MemberList, String> {
     agreed.or(known)
 }
 
-fn is_outdated(error: &rekindle_client::Error) -> bool {
+fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
     use rekindle_client::{Error, TlsFault};
     let Error::Tls { fault, .. } = error else { return false };
     matches!(**fault, TlsFault::Expired { .. } | TlsFault::NotYetValid { .. })
 }
 
-async fn ask(member: Member, until: Instant) -> Seen {
-    let left = until.saturating_duration_since(Instant::now());
+async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
+    let left = deadline.saturating_duration_since(Instant::now());
     let began = Instant::now();
     let ((status, identity), (read, barred, certificate_outdated), introduction) = tokio::join!(
-        status_and_identity(&member, until),
+        status_and_identity(&member, deadline),
         async {
             let (mut barred, mut outdated) = (false, false);
             let read = async {
                 let read = member.read_as_of_now().await.map(|()| began.elapsed());
                 read.inspect_err(|error| {
-                    (barred, outdated) = (!error.is_transient(), is_outdated(error));
+                    (barred, outdated) = (!error.is_transient(), is_outdated_cert_error(error));
                 })
             };
-            (timed(left, read).await, barred, outdated)
+            (with_timeout(left, read).await, barred, outdated)
         },
-        timed(left, async {
+        with_timeout(left, async {
             let introduction = member.introduction().await?;
             Ok::<_, rekindle_client::Error>((introduction, Timestamp::now()))
         }),
     );
     let introduction = introduction.ok();
-    let certificate = introduction.as_ref().and_then(|(it, _)| expiry(it));
-    let ahead = introduction.as_ref().and_then(|(it, now)| ahead(it, *now));
+    let certificate = introduction.as_ref().and_then(|(it, _)| cert_expiry(it));
+    let ahead = introduction.as_ref().and_then(|(it, now)| clock_skew(it, *now));
     let endpoint = member.endpoint().to_string();
     let is_verified = member.expected().is_none_or(|expected| identity == Some(expected));
     match status {
-        Err(why) if !is_verified => Seen {
+        Err(why) if !is_verified => EndpointProbe {
             identity,
-            barred: barred && identity.is_none(),
-            certificate_outdated,
-            ..Seen::failed(endpoint, why)
+            is_rejected: barred && identity.is_none(),
+            is_cert_outdated: certificate_outdated,
+            ..EndpointProbe::failed(endpoint, why)
         },
-        status => Seen {
+        status => EndpointProbe {
             endpoint,
             identity,
             status,
             read,
-            barred,
-            certificate_outdated,
-            certificate,
-            ahead,
-            hash: None,
+            is_rejected: barred,
+            is_cert_outdated: certificate_outdated,
+            cert_expiry: certificate,
+            clock_skew: ahead,
+            fetch_hash: None,
         },
     }
 }
@@ -324,9 +326,9 @@ async fn ask(member: Member, until: Instant) -> Seen {
 /// A user may be denied the status, and then the member list still names who answers.
 async fn status_and_identity(
     member: &Member,
-    until: Instant,
+    deadline: Instant,
 ) -> (Result<Status, String>, Option<Identity>) {
-    let left = || until.saturating_duration_since(Instant::now());
+    let left = || deadline.saturating_duration_since(Instant::now());
     let mut wrong_member = None;
     let status = async {
         member.status().await.inspect_err(|error| {
@@ -335,15 +337,17 @@ async fn status_and_identity(
             }
         })
     };
-    let status = timed(left(), status).await;
+    let status = with_timeout(left(), status).await;
     let identity = match status.as_ref().ok().map(|it| it.header.into()).or(wrong_member) {
         Some(identity) => Some(identity),
-        None => timed(left(), member.members_known()).await.ok().map(|list| list.header.into()),
+        None => {
+            with_timeout(left(), member.members_known()).await.ok().map(|list| list.header.into())
+        }
     };
     (status, identity)
 }
 
-async fn timed<T, E: std::fmt::Display>(
+async fn with_timeout<T, E: std::fmt::Display>(
     within: Duration,
     asked: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
@@ -355,17 +359,17 @@ async fn timed<T, E: std::fmt::Display>(
 
 /// Requests each member's hash in turn, at the highest revision that any member has. At an older
 /// revision, a member that lacks the latest writes would still match.
-async fn hash_all(members: &[Member], seen: &mut [Seen], within: Duration) {
+async fn hash_all(members: &[Member], seen: &mut [EndpointProbe], within: Duration) {
     let within = within.max(Duration::from_secs(60));
     let revisions = seen.iter().filter_map(|seen| Some(seen.status.as_ref().ok()?.header.revision));
     let Some(revision) = revisions.max() else { return };
-    for _ in 0..HASH_TRIES {
-        let until = Instant::now() + CATCHES_UP;
+    for _ in 0..HASH_ATTEMPTS {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         for (member, seen) in members.iter().zip(&mut *seen).filter(|(_, it)| it.status.is_ok()) {
-            seen.hash = Some(hash(member, revision, within, until).await);
+            seen.fetch_hash = Some(fetch_hash(member, revision, within, deadline).await);
         }
         // Hashes are comparable only at the same compact revision.
-        let hashes = seen.iter().filter_map(|seen| seen.hash.as_ref()?.as_ref().ok());
+        let hashes = seen.iter().filter_map(|seen| seen.fetch_hash.as_ref()?.as_ref().ok());
         let compacted: BTreeSet<_> = hashes.map(|hash| hash.compact_revision).collect();
         if compacted.len() < 2 {
             return;
@@ -373,37 +377,37 @@ async fn hash_all(members: &[Member], seen: &mut [Seen], within: Duration) {
     }
 }
 
-async fn hash(
+async fn fetch_hash(
     member: &Member,
     revision: i64,
     within: Duration,
-    until: Instant,
-) -> Result<HashKv, Unhashed> {
+    deadline: Instant,
+) -> Result<HashKv, HashError> {
     loop {
         let Ok(answer) = timeout(within, member.hash_kv(revision)).await else {
             let why = format!("the request timed out after {} s", within.as_secs());
-            return Err(Unhashed::Failed(why));
+            return Err(HashError::Failed(why));
         };
         match answer {
             Err(error) if error.etcd_fault() == Some(EtcdFault::FutureRevision) => {
-                if Instant::now() >= until {
-                    return Err(Unhashed::Lacks(revision));
+                if Instant::now() >= deadline {
+                    return Err(HashError::MissingRevision(revision));
                 }
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(HASH_RETRY_INTERVAL).await;
             }
-            answer => return answer.map_err(|error| Unhashed::Failed(error.to_string())),
+            answer => return answer.map_err(|error| HashError::Failed(error.to_string())),
         }
     }
 }
 
-fn expiry(introduction: &Introduction) -> Option<Timestamp> {
+fn cert_expiry(introduction: &Introduction) -> Option<Timestamp> {
     let der = introduction.certificate.as_ref()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
 }
 
-fn ahead(introduction: &Introduction, now: Timestamp) -> Option<SignedDuration> {
+fn clock_skew(introduction: &Introduction, now: Timestamp) -> Option<SignedDuration> {
     let date = introduction.date.as_ref()?;
-    let there = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
-    Some(there.duration_since(now))
+    let member_time = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
+    Some(member_time.duration_since(now))
 }

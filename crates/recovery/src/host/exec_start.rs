@@ -20,7 +20,7 @@ pub(super) struct ExecStart {
 
 /// How a unit runs etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Launch {
+pub(super) enum LaunchKind {
     /// etcd receives the flags that a drop-in appends.
     Direct,
     /// etcd runs, but would not use appended flags; the text is the reason.
@@ -48,7 +48,7 @@ impl ExecStart {
     }
 
     /// Classifies the command. `script` returns the text of an executable that is a script.
-    pub(super) fn launch(&self, script: impl Fn(&str) -> Option<String>) -> Launch {
+    pub(super) fn classify(&self, script: impl Fn(&str) -> Option<String>) -> LaunchKind {
         let words: Vec<_> = self.argv.split(' ').collect();
         let program = file_name(&self.path);
         let etcd = match LAUNCHERS.contains(&program) {
@@ -59,26 +59,28 @@ impl ExecStart {
             let is_wrapper = WRAPPERS.contains(&program) || LAUNCHERS.contains(&program);
             let names_etcd = |word: &&str| !word.starts_with('-') && word.contains("etcd");
             return match program.contains("etcd") || (is_wrapper && words.iter().any(names_etcd)) {
-                true => Launch::Indirect(format!("the unit starts etcd through {}", self.path)),
-                false => Launch::Foreign(format!("the unit runs {}, which is not etcd", self.path)),
+                true => LaunchKind::Indirect(format!("the unit starts etcd through {}", self.path)),
+                false => {
+                    LaunchKind::Foreign(format!("the unit runs {}, which is not etcd", self.path))
+                }
             };
         };
         let passes_flags = |text: &str| {
             (text.contains("$@") || text.contains("${@}")) && !text.contains("config-file")
         };
         if script(path).is_some_and(|text| !passes_flags(&text)) {
-            return Launch::Indirect(format!("the unit starts etcd through the script {path}"));
+            return LaunchKind::Indirect(format!("the unit starts etcd through the script {path}"));
         }
         match words.get(at + 1) {
-            Some(command @ (&"gateway" | &"grpc-proxy")) => Launch::Foreign(format!(
+            Some(command @ (&"gateway" | &"grpc-proxy")) => LaunchKind::Foreign(format!(
                 "the unit runs `etcd {command}`, which is not a cluster member"
             )),
             _ if self.argv.contains(['"', '\'', '\\', ';'])
                 || has_quoted_word(&words[at + 1..]) =>
             {
-                Launch::Indirect("the unit's command line has quoted arguments".to_owned())
+                LaunchKind::Indirect("the unit's command line has quoted arguments".to_owned())
             }
-            _ => Launch::Direct,
+            _ => LaunchKind::Direct,
         }
     }
 }
@@ -134,7 +136,7 @@ mod tests {
         ] {
             let path = argv.split(' ').next().unwrap();
             let shown = format!("{{ path={path} ; argv[]={argv} ; ignore_errors=no ; pid=0 }}\n");
-            let launch = ExecStart::parse(&shown).unwrap().launch(script);
+            let launch = ExecStart::parse(&shown).unwrap().classify(script);
             assert!(format!("{launch:?}").starts_with(want), "{argv}: {launch:?}");
             assert!(ExecStart::parse(&shown.repeat(2)).is_err());
         }

@@ -7,7 +7,7 @@ pub type Flags = BTreeMap<String, String>;
 
 /// Parses the flags of a command line. Other words are ignored.
 #[must_use]
-pub fn of_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
+pub fn flags_from_args<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
     let (mut flags, mut words) = (Flags::new(), words.into_iter().peekable());
     while let Some(word) = words.next() {
         let Some(flag) = word.strip_prefix("--").or(word.strip_prefix('-')) else { continue };
@@ -22,7 +22,7 @@ pub fn of_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
 
 /// Converts `ETCD_*` variables to flags: `ETCD_INITIAL_CLUSTER` becomes `initial-cluster`.
 #[must_use]
-pub fn of_variables<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Flags {
+pub fn flags_from_env<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Flags {
     let of_variable = |(name, value): (&str, &str)| {
         let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
         Some((name, value.to_owned()))
@@ -39,7 +39,7 @@ pub fn forces_new_cluster(flags: &Flags) -> bool {
 
 /// The environment variable for a flag: `initial-cluster` becomes `ETCD_INITIAL_CLUSTER`.
 #[must_use]
-pub fn variable(flag: &str) -> String {
+pub fn env_var_name(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }
 
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn flags_are_read_as_etcd_reads_them() {
         let line = "/usr/bin/etcd --name m1 -data-dir=/d --force-new-cluster --quota-backend-bytes";
-        let found = of_words(line.split(' '));
+        let found = flags_from_args(line.split(' '));
         let want = [
             ("data-dir", "/d"),
             ("force-new-cluster", "true"),
@@ -58,8 +58,8 @@ mod tests {
             ("quota-backend-bytes", "true"),
         ];
         assert!(found.iter().map(|(name, value)| (&**name, &**value)).eq(want), "{found:?}");
-        let found = of_variables([("ETCD_DATA_DIR", "/d"), ("PATH", "/bin")]);
+        let found = flags_from_env([("ETCD_DATA_DIR", "/d"), ("PATH", "/bin")]);
         assert_eq!(found, Flags::from([("data-dir".to_owned(), "/d".to_owned())]));
-        assert_eq!(variable("data-dir"), "ETCD_DATA_DIR");
+        assert_eq!(env_var_name("data-dir"), "ETCD_DATA_DIR");
     }
 }

@@ -1,20 +1,20 @@
 //! Edits etcd's flags in the text of a manifest, preserving comments and order.
 
-use super::Settings;
+use super::StartSettings;
 
 /// Returns the manifest with `settings` applied, one flag per line as kubeadm writes them.
 ///
 /// # Errors
 /// Fails if a flag is repeated or written in another form, or if there is no flag line to insert
 /// after.
-pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
+pub fn patch(text: &str, settings: &StartSettings) -> Result<String, String> {
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
     for (flag, value) in settings {
         let found: Vec<_> =
-            (0..lines.len()).filter(|at| value_of(&lines[*at], flag).is_some()).collect();
+            (0..lines.len()).filter(|at| flag_value_range(&lines[*at], flag).is_some()).collect();
         match *found {
             [at] => {
-                let (start, end) = value_of(&lines[at], flag).unwrap_or_default();
+                let (start, end) = flag_value_range(&lines[at], flag).unwrap_or_default();
                 lines[at].replace_range(start..end, value);
             }
             [] => {
@@ -48,7 +48,7 @@ pub fn patch(text: &str, settings: &Settings) -> Result<String, String> {
 }
 
 /// The removed lines (`-`) and added lines (`+`) between two texts.
-pub(super) fn difference(old: &str, new: &str) -> Vec<String> {
+pub(super) fn diff_lines(old: &str, new: &str) -> Vec<String> {
     let only = |sign: char, one: &str, other: &str| {
         let lines = one.lines().filter(|line| !other.lines().any(|it| it == *line));
         lines.map(|line| format!("{sign} {}", line.trim())).collect::<Vec<_>>()
@@ -57,7 +57,7 @@ pub(super) fn difference(old: &str, new: &str) -> Vec<String> {
 }
 
 /// The byte range of the flag's value, if `line` holds exactly that flag.
-fn value_of(line: &str, flag: &str) -> Option<(usize, usize)> {
+fn flag_value_range(line: &str, flag: &str) -> Option<(usize, usize)> {
     let trimmed = line.trim_start();
     let indent = line.len() - trimmed.len();
     let (quote, item) = match trimmed.strip_prefix("- ")?.trim_start() {
@@ -77,7 +77,7 @@ fn value_of(line: &str, flag: &str) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "\
+    const MANIFEST: &str = "\
 spec:
   containers:
   - command:
@@ -89,19 +89,19 @@ spec:
 ";
 
     fn patched(flags: &[(&'static str, &str)]) -> Result<String, String> {
-        patch(TEXT, &flags.iter().map(|(flag, value)| (*flag, (*value).to_owned())).collect())
+        patch(MANIFEST, &flags.iter().map(|(flag, value)| (*flag, (*value).to_owned())).collect())
     }
 
     #[test]
-    fn only_what_is_to_change_changes() {
-        assert_eq!(patched(&[]).unwrap(), TEXT);
+    fn patch_changes_only_the_given_flags() {
+        assert_eq!(patched(&[]).unwrap(), MANIFEST);
         let text = patched(&[
             ("initial-cluster", "m1=a,m2=b"),
             ("name", "m9"),
             ("initial-cluster-state", "new"),
         ])
         .unwrap();
-        let want = TEXT
+        let want = MANIFEST
             .replace("m1=https://10.0.0.1:2380", "m1=a,m2=b")
             .replace("--name=m1 #", "--name=m9 #")
             .replace("=existing", "=new");
@@ -114,15 +114,18 @@ spec:
             "+ - \"--initial-cluster=m1=a,m2=b\"",
             "+ - --initial-cluster-state=new",
         ];
-        assert_eq!(difference(TEXT, &text), lines);
+        assert_eq!(diff_lines(MANIFEST, &text), lines);
         let text = patched(&[("initial-cluster-token", "t")]).unwrap();
         let line = "    - --initial-cluster-state=existing\n";
-        assert_eq!(text, TEXT.replace(line, &format!("{line}    - --initial-cluster-token=t\n")));
+        assert_eq!(
+            text,
+            MANIFEST.replace(line, &format!("{line}    - --initial-cluster-token=t\n"))
+        );
     }
 
     #[test]
-    fn what_is_written_in_another_way_is_left_alone() {
-        let flags = Settings::from([("name", "m9".to_owned())]);
+    fn does_not_patch_unrecognized_layouts() {
+        let flags = StartSettings::from([("name", "m9".to_owned())]);
         for text in [
             "- etcd --name m1\n",
             "    - --name\n    - m1\n",

@@ -8,9 +8,9 @@ mod static_pod;
 mod systemd;
 
 pub use exec_start::is_etcd;
-pub use flags::{Flags, forces_new_cluster, of_variables, of_words, variable};
+pub use flags::{Flags, env_var_name, flags_from_args, flags_from_env, forces_new_cluster};
 pub use manifest::patch;
-pub use static_pod::{held_manifests, manifest_now};
+pub use static_pod::{current_manifest_path, held_manifests};
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout for a stop or start operation.
-const WITHIN: Duration = Duration::from_secs(120);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The mechanism that starts and stops etcd on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Host {
+pub enum ServiceManager {
     /// The user's shell commands. The start command receives etcd's settings as `ETCD_*` variables.
     Command {
         /// Starts etcd in the background and returns.
@@ -32,7 +32,7 @@ pub enum Host {
     },
     /// A systemd unit.
     Systemd {
-        /// The unit's full name, including the suffix. See [`Host::systemd`].
+        /// The unit's full name, including the suffix. See [`ServiceManager::systemd`].
         unit: String,
     },
     /// A static pod that the kubelet runs.
@@ -43,12 +43,12 @@ pub enum Host {
 }
 
 /// The flags that etcd must start with, by name without leading dashes.
-pub type Settings = BTreeMap<&'static str, String>;
+pub type StartSettings = BTreeMap<&'static str, String>;
 
 /// An error from stopping, configuring or starting etcd.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Fault {
+pub enum HostError {
     /// A file operation failed.
     #[error("{doing} {}: {cause}", path.display())]
     Io {
@@ -69,13 +69,13 @@ pub enum Fault {
     },
     /// A manifest or process is not in the expected state.
     #[error("{0}")]
-    Unfit(String),
+    UnexpectedState(String),
     /// etcd cannot be started with the settings that it needs. Nothing was changed.
     #[error("{0}")]
     Unsupported(String),
 }
 
-impl Host {
+impl ServiceManager {
     /// The unit that `systemctl` means by this name.
     #[must_use]
     pub fn systemd(unit: &str) -> Self {
@@ -85,10 +85,10 @@ impl Host {
     /// Checks that a unit's etcd would use the settings of [`Self::start`]. An etcd without data needs them to join its cluster.
     ///
     /// # Errors
-    /// [`Fault::Unsupported`] if it would not.
-    pub fn ensure_takes_settings(&self) -> Result<(), Fault> {
+    /// [`HostError::Unsupported`] if it would not.
+    pub fn ensure_accepts_settings(&self) -> Result<(), HostError> {
         match self {
-            Self::Systemd { unit } => systemd::ensure_takes_settings(unit),
+            Self::Systemd { unit } => systemd::ensure_accepts_settings(unit),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
         }
     }
@@ -98,9 +98,11 @@ impl Host {
     ///
     /// # Errors
     /// Fails if a command or file operation fails, or if a static pod does not stop in time.
-    pub fn stop(&self) -> Result<(), Fault> {
+    pub fn stop(&self) -> Result<(), HostError> {
         match self {
-            Self::Command { stop, .. } => command::shell(stop, &Settings::new(), WITHIN),
+            Self::Command { stop, .. } => {
+                command::run_shell(stop, &StartSettings::new(), START_STOP_TIMEOUT)
+            }
             Self::Systemd { unit } => systemd::stop(unit),
             Self::StaticPod { manifest } => static_pod::stop(manifest),
         }
@@ -111,9 +113,9 @@ impl Host {
     ///
     /// # Errors
     /// Fails if the settings cannot be applied, or if a command or file operation fails.
-    pub fn start(&self, settings: &Settings) -> Result<(), Fault> {
+    pub fn start(&self, settings: &StartSettings) -> Result<(), HostError> {
         match self {
-            Self::Command { start, .. } => command::shell(start, settings, WITHIN),
+            Self::Command { start, .. } => command::run_shell(start, settings, START_STOP_TIMEOUT),
             Self::Systemd { unit } => systemd::start(unit, settings),
             Self::StaticPod { manifest } => static_pod::start(manifest, settings),
         }
@@ -123,11 +125,11 @@ impl Host {
     ///
     /// # Errors
     /// Fails if the settings cannot be applied, in which case [`Self::start`] would fail too.
-    pub fn difference(&self, settings: &Settings) -> Result<Vec<String>, Fault> {
+    pub fn settings_diff(&self, settings: &StartSettings) -> Result<Vec<String>, HostError> {
         match self {
             Self::Command { .. } => Ok(Vec::new()),
-            Self::Systemd { unit } => systemd::difference(unit, settings),
-            Self::StaticPod { manifest } => static_pod::difference(manifest, settings),
+            Self::Systemd { unit } => systemd::settings_diff(unit, settings),
+            Self::StaticPod { manifest } => static_pod::settings_diff(manifest, settings),
         }
     }
 
@@ -136,10 +138,10 @@ impl Host {
     ///
     /// # Errors
     /// Fails if `systemctl` fails.
-    pub fn is_to_run(&self) -> Result<Option<bool>, Fault> {
+    pub fn should_be_running(&self) -> Result<Option<bool>, HostError> {
         match self {
             Self::Command { .. } => Ok(None),
-            Self::Systemd { unit } => systemd::is_to_run(unit).map(Some),
+            Self::Systemd { unit } => systemd::should_be_running(unit).map(Some),
             Self::StaticPod { manifest } => Ok(Some(manifest.exists())),
         }
     }
@@ -148,10 +150,10 @@ impl Host {
     ///
     /// # Errors
     /// Fails if `systemctl` fails.
-    pub fn is_stopped_by_hand(&self) -> Result<bool, Fault> {
+    pub fn is_stopped_manually(&self) -> Result<bool, HostError> {
         match self {
             Self::Command { .. } => Ok(false),
-            Self::Systemd { unit } => systemd::is_stopped_by_hand(unit),
+            Self::Systemd { unit } => systemd::is_stopped_manually(unit),
             Self::StaticPod { manifest } => Ok(!manifest.exists()),
         }
     }
@@ -172,9 +174,9 @@ impl Host {
     ///
     /// # Errors
     /// Fails if `systemctl` or `chown` fails.
-    pub fn give(&self, directory: &Path) -> Result<(), Fault> {
+    pub fn chown_to_etcd(&self, directory: &Path) -> Result<(), HostError> {
         match self {
-            Self::Systemd { unit } => systemd::give(unit, directory),
+            Self::Systemd { unit } => systemd::chown_to_etcd(unit, directory),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
         }
     }
@@ -183,7 +185,7 @@ impl Host {
     ///
     /// # Errors
     /// Fails if the unit's drop-in or the manifest cannot be read or written.
-    pub fn restore_settings(&self) -> Result<(), Fault> {
+    pub fn restore_settings(&self) -> Result<(), HostError> {
         match self {
             Self::Command { .. } => Ok(()),
             Self::Systemd { unit } => systemd::restore_settings(unit),
@@ -195,9 +197,9 @@ impl Host {
     ///
     /// # Errors
     /// Fails if `systemctl` or a file operation fails.
-    pub fn let_go(&self) -> Result<(), Fault> {
+    pub fn unblock_start(&self) -> Result<(), HostError> {
         match self {
-            Self::Systemd { unit } => systemd::let_go(unit),
+            Self::Systemd { unit } => systemd::unblock_start(unit),
             // Moving the manifest back would start etcd.
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
         }
@@ -208,7 +210,7 @@ impl Host {
     ///
     /// # Errors
     /// Fails if a command or file operation fails, or if a static pod does not start in time.
-    pub fn finish(&self) -> Result<(), Fault> {
+    pub fn finish(&self) -> Result<(), HostError> {
         match self {
             Self::Command { .. } => Ok(()),
             Self::Systemd { unit } => systemd::finish(unit),
@@ -228,7 +230,7 @@ impl Host {
 
     /// Descriptions of the stop action and the start action, for plans.
     #[must_use]
-    pub fn words(&self) -> (String, String) {
+    pub fn describe_actions(&self) -> (String, String) {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),
             Self::Systemd { unit } => (
@@ -236,7 +238,7 @@ impl Host {
                 format!("systemctl start {unit}"),
             ),
             Self::StaticPod { manifest } => {
-                let held = static_pod::held(manifest);
+                let held = static_pod::held_path(manifest);
                 (
                     format!(
                         "move {} and the other control-plane manifests to {}",
@@ -250,7 +252,7 @@ impl Host {
     }
 }
 
-fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fault {
+fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HostError {
     let path = path.to_owned();
-    move |cause| Fault::Io { doing, path, cause }
+    move |cause| HostError::Io { doing, path, cause }
 }

@@ -1,6 +1,6 @@
 //! Stops and starts static pods by moving their manifests out of and into the kubelet's directory.
 
-use super::{Fault, Settings, WITHIN, at, patch};
+use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
 use serde::Deserialize;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Name of the directory, next to the kubelet's, that holds the manifests of stopped pods.
-const HELD: &str = "rekindle-held";
+const HELD_DIR: &str = "rekindle-held";
 /// Manifests of the control-plane components that depend on etcd and are stopped with it.
-const READERS: [&str; 3] =
+const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
 /// Extension of the saved copy of the original manifest.
-const BEFORE: &str = "before";
+const ORIGINAL_EXTENSION: &str = "before";
 /// Polling interval while waiting for processes to start or exit.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
 struct Pod {
@@ -37,121 +37,137 @@ struct Container {
 }
 
 /// Path of a manifest while its pod is stopped.
-pub(super) fn held(manifest: &Path) -> PathBuf {
+pub(super) fn held_path(manifest: &Path) -> PathBuf {
     let name = manifest.file_name().unwrap_or_default();
     let directory = manifest.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
-    directory.join(HELD).join(name)
+    directory.join(HELD_DIR).join(name)
 }
 
 /// The manifest's current path: in the kubelet's directory, or in the directory of stopped pods.
 #[must_use]
-pub fn manifest_now(manifest: &Path) -> PathBuf {
-    let held = held(manifest);
+pub fn current_manifest_path(manifest: &Path) -> PathBuf {
+    let held = held_path(manifest);
     if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
 }
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
 #[must_use]
 pub fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
-    all(manifest).iter().map(|path| held(path)).filter(|path| path.exists()).collect()
+    control_plane_manifests(manifest)
+        .iter()
+        .map(|path| held_path(path))
+        .filter(|path| path.exists())
+        .collect()
 }
 
 /// Moves the manifests away and waits for their processes to exit. kube-apiserver uses its whole
 /// grace period.
-pub(super) fn stop(manifest: &Path) -> Result<(), Fault> {
-    let directory = held(manifest).parent().unwrap_or(Path::new("/")).to_owned();
-    std::fs::create_dir_all(&directory).map_err(at("creating", &directory))?;
-    keep_before(manifest)?;
-    for path in all(manifest).into_iter().filter(|path| path.exists()) {
-        std::fs::rename(&path, held(&path)).map_err(at("moving", &path))?;
+pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
+    let directory = held_path(manifest).parent().unwrap_or(Path::new("/")).to_owned();
+    std::fs::create_dir_all(&directory).map_err(io_error("creating", &directory))?;
+    save_original(manifest)?;
+    for path in control_plane_manifests(manifest).into_iter().filter(|path| path.exists()) {
+        std::fs::rename(&path, held_path(&path)).map_err(io_error("moving", &path))?;
     }
-    if !held(manifest).exists() {
-        return Err(Fault::Unfit(format!("static pod manifest {} not found", manifest.display())));
+    if !held_path(manifest).exists() {
+        return Err(HostError::UnexpectedState(format!(
+            "static pod manifest {} not found",
+            manifest.display()
+        )));
     }
-    wait_for(&held_manifests(manifest), false, WITHIN)
+    wait_for(&held_manifests(manifest), false, START_STOP_TIMEOUT)
 }
 
 /// Starts only etcd. [`finish`] starts the other components after etcd is available.
-pub(super) fn start(manifest: &Path, settings: &Settings) -> Result<(), Fault> {
-    let held = held(manifest);
+pub(super) fn start(manifest: &Path, settings: &StartSettings) -> Result<(), HostError> {
+    let held = held_path(manifest);
     if held.exists() {
-        let before = std::fs::read_to_string(&held).map_err(at("reading", &held))?;
+        let before = std::fs::read_to_string(&held).map_err(io_error("reading", &held))?;
         let after = patch(&before, settings).map_err(|why| {
-            Fault::Unfit(format!("cannot edit manifest {}: {why}", held.display()))
+            HostError::UnexpectedState(format!("cannot edit manifest {}: {why}", held.display()))
         })?;
         if after != before {
-            replace(&held, &after)?;
+            replace_manifest(&held, &after)?;
         }
     }
-    put_back(manifest)?;
+    release_manifest(manifest)?;
     match manifest.exists() {
         true => Ok(()),
-        false => Err(Fault::Unfit(format!("static pod manifest {} not found", manifest.display()))),
+        false => Err(HostError::UnexpectedState(format!(
+            "static pod manifest {} not found",
+            manifest.display()
+        ))),
     }
 }
 
 /// Restores the original text of the manifest.
-pub(super) fn restore_settings(manifest: &Path) -> Result<(), Fault> {
-    let before = before(manifest);
+pub(super) fn restore_settings(manifest: &Path) -> Result<(), HostError> {
+    let before = original_path(manifest);
     match std::fs::read_to_string(&before) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(at("reading", &before)(error)),
-        Ok(text) => replace(&manifest_now(manifest), &text),
+        Err(error) => Err(io_error("reading", &before)(error)),
+        Ok(text) => replace_manifest(&current_manifest_path(manifest), &text),
     }
 }
 
-pub(super) fn difference(manifest: &Path, settings: &Settings) -> Result<Vec<String>, Fault> {
-    let now = manifest_now(manifest);
-    let text = std::fs::read_to_string(&now).map_err(at("reading", &now))?;
+pub(super) fn settings_diff(
+    manifest: &Path,
+    settings: &StartSettings,
+) -> Result<Vec<String>, HostError> {
+    let now = current_manifest_path(manifest);
+    let text = std::fs::read_to_string(&now).map_err(io_error("reading", &now))?;
     let patched = patch(&text, settings)
-        .map_err(|why| Fault::Unsupported(format!("{}: {why}", manifest.display())))?;
-    Ok(super::manifest::difference(&text, &patched))
+        .map_err(|why| HostError::Unsupported(format!("{}: {why}", manifest.display())))?;
+    Ok(super::manifest::diff_lines(&text, &patched))
 }
 
 /// Starts the remaining components, and deletes the saved copy of the manifest.
-pub(super) fn finish(manifest: &Path) -> Result<(), Fault> {
-    let back: Vec<_> = all(manifest).into_iter().filter(|path| held(path).exists()).collect();
-    back.iter().try_for_each(|path| put_back(path))?;
-    wait_for(&back, true, WITHIN)?;
-    let before = before(manifest);
+pub(super) fn finish(manifest: &Path) -> Result<(), HostError> {
+    let back: Vec<_> = control_plane_manifests(manifest)
+        .into_iter()
+        .filter(|path| held_path(path).exists())
+        .collect();
+    back.iter().try_for_each(|path| release_manifest(path))?;
+    wait_for(&back, true, START_STOP_TIMEOUT)?;
+    let before = original_path(manifest);
     match std::fs::remove_file(&before) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(at("removing", &before)(error))
+            Err(io_error("removing", &before)(error))
         }
         _ => Ok(()),
     }
 }
 
 pub(super) fn is_unfinished(manifest: &Path) -> bool {
-    before(manifest).exists()
+    original_path(manifest).exists()
 }
 
-fn put_back(path: &Path) -> Result<(), Fault> {
-    let from = held(path);
+fn release_manifest(path: &Path) -> Result<(), HostError> {
+    let from = held_path(path);
     match from.exists() {
-        true => std::fs::rename(&from, path).map_err(at("moving back", &from)),
+        true => std::fs::rename(&from, path).map_err(io_error("moving back", &from)),
         false => Ok(()),
     }
 }
 
-fn before(manifest: &Path) -> PathBuf {
-    held(manifest).with_added_extension(BEFORE)
+fn original_path(manifest: &Path) -> PathBuf {
+    held_path(manifest).with_added_extension(ORIGINAL_EXTENSION)
 }
 
 /// Saves a copy of the manifest. An existing copy is kept, because it predates all changes.
-fn keep_before(manifest: &Path) -> Result<(), Fault> {
-    let (now, before) = (manifest_now(manifest), before(manifest));
+fn save_original(manifest: &Path) -> Result<(), HostError> {
+    let (now, before) = (current_manifest_path(manifest), original_path(manifest));
     if before.exists() || !now.exists() {
         return Ok(());
     }
     let part = before.with_added_extension("part");
     // `copy` preserves the file mode.
-    std::fs::copy(&now, &part).map_err(at("copying", &now))?;
-    std::fs::rename(&part, &before).map_err(at("writing", &before))
+    std::fs::copy(&now, &part).map_err(io_error("copying", &now))?;
+    std::fs::rename(&part, &before).map_err(io_error("writing", &before))
 }
 
-fn all(manifest: &Path) -> Vec<PathBuf> {
-    let beside = READERS.iter().map(|name| manifest.with_file_name(name));
+fn control_plane_manifests(manifest: &Path) -> Vec<PathBuf> {
+    let beside = DEPENDENT_MANIFESTS.iter().map(|name| manifest.with_file_name(name));
     std::iter::once(manifest.to_owned()).chain(beside).collect()
 }
 
@@ -167,28 +183,28 @@ fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
 
 /// Waits until the manifests' processes are running, or have exited. It checks processes because a
 /// container runtime stops listing a container before it exits.
-fn wait_for(manifests: &[PathBuf], to_run: bool, within: Duration) -> Result<(), Fault> {
-    let until = Instant::now() + within;
+fn wait_for(manifests: &[PathBuf], should_run: bool, timeout: Duration) -> Result<(), HostError> {
+    let until = Instant::now() + timeout;
     for manifest in manifests {
         for line in command_lines(manifest) {
             loop {
-                let found = process_of(&line);
-                if found.is_some() == to_run {
+                let found = find_pid(&line);
+                if found.is_some() == should_run {
                     break;
                 }
                 if Instant::now() >= until {
                     let is = found.map_or("is not running".to_owned(), |pid| {
                         format!("(process {pid}) is still running")
                     });
-                    return Err(Fault::Unfit(format!(
+                    return Err(HostError::UnexpectedState(format!(
                         "{} {is} {} s after its manifest was moved to {}. Check that the kubelet \
                          is running",
                         line[0],
-                        within.as_secs(),
+                        timeout.as_secs(),
                         manifest.display(),
                     )));
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -196,11 +212,11 @@ fn wait_for(manifests: &[PathBuf], to_run: bool, within: Duration) -> Result<(),
 }
 
 /// The ID of a process with this command line.
-fn process_of(line: &[String]) -> Option<u32> {
+fn find_pid(line: &[String]) -> Option<u32> {
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
     processes
         .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
-        .find(|(_, path): &(u32, PathBuf)| is_started_so(&command_line(path), line))
+        .find(|(_, path): &(u32, PathBuf)| matches_command_line(&command_line(path), line))
         .map(|(pid, _)| pid)
 }
 
@@ -217,7 +233,7 @@ fn command_line(process: &Path) -> Vec<u8> {
 }
 
 /// Compares command lines. An argument with a `$(VARIABLE)` reference matches any value.
-fn is_started_so(found: &[u8], line: &[String]) -> bool {
+fn matches_command_line(found: &[u8], line: &[String]) -> bool {
     let found: Vec<_> =
         found.strip_suffix(b"\0").unwrap_or(found).split(|byte| *byte == 0).collect();
     let is_same = |(word, want): (&&[u8], &String)| want.contains("$(") || *word == want.as_bytes();
@@ -225,19 +241,19 @@ fn is_started_so(found: &[u8], line: &[String]) -> bool {
 }
 
 /// Replaces a manifest atomically, preserving its mode.
-fn replace(path: &Path, text: &str) -> Result<(), Fault> {
-    let found = std::fs::metadata(path).map_err(at("inspecting", path))?;
+fn replace_manifest(path: &Path, text: &str) -> Result<(), HostError> {
+    let found = std::fs::metadata(path).map_err(io_error("inspecting", path))?;
     // Write the temporary file elsewhere, because the kubelet treats every file in its directory as
     // a manifest.
-    let directory = path.parent().and_then(Path::parent).unwrap_or(Path::new("/")).join(HELD);
+    let directory = path.parent().and_then(Path::parent).unwrap_or(Path::new("/")).join(HELD_DIR);
     let name = path.file_name().unwrap_or_default();
     let part = directory.join(name).with_added_extension("part");
-    let mut file = std::fs::File::create(&part).map_err(at("creating", &part))?;
-    file.write_all(text.as_bytes()).map_err(at("writing", &part))?;
+    let mut file = std::fs::File::create(&part).map_err(io_error("creating", &part))?;
+    file.write_all(text.as_bytes()).map_err(io_error("writing", &part))?;
     let mode = std::fs::Permissions::from_mode(found.permissions().mode());
-    file.set_permissions(mode).map_err(at("writing", &part))?;
-    file.sync_all().map_err(at("syncing", &part))?;
-    std::fs::rename(&part, path).map_err(at("writing", path))
+    file.set_permissions(mode).map_err(io_error("writing", &part))?;
+    file.sync_all().map_err(io_error("syncing", &part))?;
+    std::fs::rename(&part, path).map_err(io_error("writing", path))
 }
 
 #[cfg(test)]
@@ -246,12 +262,12 @@ mod tests {
     use std::process::Stdio;
 
     #[test]
-    fn manifests_go_and_come_back_changed() {
+    fn stop_and_start_move_and_patch_manifests() {
         let directory = tempfile::tempdir().unwrap();
         let manifests = directory.path().join("manifests");
         std::fs::create_dir(&manifests).unwrap();
         let (etcd, api) = (manifests.join("etcd.yaml"), manifests.join("kube-apiserver.yaml"));
-        assert!(matches!(stop(&etcd), Err(Fault::Unfit(_))));
+        assert!(matches!(stop(&etcd), Err(HostError::UnexpectedState(_))));
         let was = "    - --initial-cluster-state=new # as it was\n";
         std::fs::write(&etcd, was).unwrap();
         std::fs::write(&api, "api").unwrap();
@@ -261,24 +277,24 @@ mod tests {
         let left: Vec<_> =
             std::fs::read_dir(&manifests).unwrap().map(|it| it.unwrap().file_name()).collect();
         assert_eq!(left, ["other.yaml"]);
-        let settings = Settings::from([("initial-cluster-state", "existing".to_owned())]);
+        let settings = StartSettings::from([("initial-cluster-state", "existing".to_owned())]);
         start(&etcd, &settings).unwrap();
-        start(&etcd, &Settings::new()).unwrap();
+        start(&etcd, &StartSettings::new()).unwrap();
         let text = std::fs::read_to_string(&etcd).unwrap();
         assert_eq!(text, "    - --initial-cluster-state=existing # as it was\n");
         // etcd's clients stay stopped until it is available.
         assert_eq!((api.exists(), held_manifests(&etcd).len()), (false, 1));
-        assert_eq!(manifest_now(&api), held(&api));
+        assert_eq!(current_manifest_path(&api), held_path(&api));
         finish(&etcd).unwrap();
         assert_eq!(std::fs::read_to_string(&api).unwrap(), "api");
-        assert_eq!(manifest_now(&api), api);
+        assert_eq!(current_manifest_path(&api), api);
         // `finish` discarded the saved copy, so the change is permanent.
         restore_settings(&etcd).unwrap();
         assert_ne!(std::fs::read_to_string(&etcd).unwrap(), was);
     }
 
     #[test]
-    fn what_a_manifest_said_comes_back() {
+    fn restores_original_manifest() {
         let directory = tempfile::tempdir().unwrap();
         let manifests = directory.path().join("manifests");
         std::fs::create_dir(&manifests).unwrap();
@@ -287,10 +303,10 @@ mod tests {
         std::fs::write(&etcd, was).unwrap();
         stop(&etcd).unwrap();
         for name in ["m2", "m3"] {
-            start(&etcd, &Settings::from([("name", name.to_owned())])).unwrap();
+            start(&etcd, &StartSettings::from([("name", name.to_owned())])).unwrap();
             stop(&etcd).unwrap();
         }
-        start(&etcd, &Settings::new()).unwrap();
+        start(&etcd, &StartSettings::new()).unwrap();
         restore_settings(&etcd).unwrap();
         finish(&etcd).unwrap();
         assert_eq!(std::fs::read_to_string(&etcd).unwrap(), was);
@@ -300,7 +316,7 @@ mod tests {
 
     /// kube-apiserver keeps serving during its grace period.
     #[test]
-    fn whoever_still_runs_is_waited_for() {
+    fn waits_for_running_processes() {
         let directory = tempfile::tempdir().unwrap();
         let manifest = directory.path().join("etcd.yaml");
         let unique = directory.path().join("none").display().to_string();

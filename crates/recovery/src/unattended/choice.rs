@@ -1,20 +1,20 @@
 //! Derives a recovery decision from the hosts' votes.
 
-use super::{Data, Plan, Round, Seen, Source};
+use super::{LedgerView, Plan, PlanSource, Round, VoteData};
 use std::collections::BTreeSet;
 
 /// The outcome of an epoch's votes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Choice<N: Ord> {
+pub enum VoteOutcome<N: Ord> {
     /// A quorum of members has intact data, so restarting them loses nothing.
     Resume,
     /// The cluster must be restored with this plan.
     Plan(Plan<N>),
     /// These hosts must still vote or be declared dead.
-    Missing(BTreeSet<N>),
+    MissingVotes(BTreeSet<N>),
     /// No plan is possible: there is no source, or the data has unknown members or conflicts with
     /// the archive.
-    Nothing,
+    Impossible,
 }
 
 /// Chooses the outcome that loses the least data.
@@ -22,40 +22,40 @@ pub enum Choice<N: Ord> {
 /// A plan needs the votes of all hosts, not just a quorum. A lost disk may have held the only
 /// record of a membership change, so the cluster may be running elsewhere without these hosts.
 #[must_use]
-pub fn choose<N: Ord + Clone>(seen: &Seen<N>, round: &Round<N>) -> Choice<N> {
-    let newest = seen.plan().map(|(epoch, ..)| epoch);
+pub fn tally_votes<N: Ord + Clone>(view: &LedgerView<N>, round: &Round<N>) -> VoteOutcome<N> {
+    let newest = view.newest_plan().map(|(epoch, ..)| epoch);
     // Data from before the last plan belongs to a replaced cluster, and is ignored.
-    let of_it = |data: &&Data<N>| data.plan == newest;
+    let is_current = |data: &&VoteData<N>| data.plan == newest;
     let votes = round.votes.iter();
-    let readable: Vec<(&N, &Data<N>)> =
-        votes.filter_map(|(name, vote)| Some((name, vote.as_ref().filter(of_it)?))).collect();
+    let readable: Vec<(&N, &VoteData<N>)> =
+        votes.filter_map(|(name, vote)| Some((name, vote.as_ref().filter(is_current)?))).collect();
     let memberships: BTreeSet<_> =
         readable.iter().flat_map(|(_, data)| &data.memberships).collect();
     let has_quorum = |members: &&BTreeSet<N>| {
-        let there = readable.iter().filter(|(name, _)| members.contains(name)).count();
-        2 * there > members.len()
+        let present = readable.iter().filter(|(name, _)| members.contains(name)).count();
+        2 * present > members.len()
     };
     if !memberships.is_empty() && memberships.iter().all(has_quorum) {
-        return Choice::Resume;
+        return VoteOutcome::Resume;
     }
     let has_voted = |name: &N| round.votes.contains_key(name) || round.dead.contains(name);
-    let bound = seen.bound();
+    let bound = view.required_hosts();
     let missing: BTreeSet<_> = bound.iter().filter(|name| !has_voted(name)).cloned().collect();
     if !missing.is_empty() {
-        return Choice::Missing(missing);
+        return VoteOutcome::MissingVotes(missing);
     }
     let are_known = memberships.iter().all(|members| members.is_subset(&bound));
-    if !are_known || readable.iter().any(|(_, data)| data.contradicts) {
-        return Choice::Nothing;
+    if !are_known || readable.iter().any(|(_, data)| data.conflicts_with_archive) {
+        return VoteOutcome::Impossible;
     }
-    let best = readable.iter().max_by_key(|(_, data)| (data.last, data.revision));
-    let source = match (best, seen.archived) {
+    let best = readable.iter().max_by_key(|(_, data)| (data.last_entry, data.revision));
+    let source = match (best, view.archived_revision) {
         (Some((name, data)), archived) if archived.is_none_or(|it| data.revision > it) => {
-            Source::Member((*name).clone())
+            PlanSource::Member((*name).clone())
         }
-        (_, Some(_)) => Source::Archive,
-        _ => return Choice::Nothing,
+        (_, Some(_)) => PlanSource::Archive,
+        _ => return VoteOutcome::Impossible,
     };
     let members = round.votes.keys().cloned().collect();
-    Choice::Plan(Plan { source, members })
+    VoteOutcome::Plan(Plan { source, members })
 }

@@ -1,7 +1,7 @@
 //! The protocol for automatic recovery, which never creates a second history. Pure.
 //!
-//! Each host's agent reads the shared ledger ([`Seen`]), inspects its own member ([`Own`]), and
-//! calls [`next`] for one step. After a crash or a long pause, it simply does so again. Ledger
+//! Each host's agent reads the shared ledger ([`LedgerView`]), inspects its own member ([`OwnState`]), and
+//! calls [`next_step`] for one step. After a crash or a long pause, it simply does so again. Ledger
 //! objects are created once and never changed. `docs/recovery-protocol.md` explains why this is
 //! safe, and `tests/unattended` explores every order of steps, crashes and disk losses.
 //!
@@ -11,13 +11,13 @@
 mod choice;
 mod patience;
 
-pub use choice::{Choice, choose};
-pub use patience::{Patience, Sight};
+pub use choice::{VoteOutcome, tally_votes};
+pub use patience::{LeaderCheck, LeaderlessTimer};
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Prefix of the fence IDs that automatic recovery creates.
-pub const FENCE: &str = "unattended-";
+pub const FENCE_PREFIX: &str = "unattended-";
 
 /// One recovery attempt, from the first suspicion to a decision. Epochs are numbered from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,39 +25,39 @@ pub struct Epoch(pub u16);
 
 /// A random value, stored with the data, that distinguishes one restore on a host from the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Mark(pub u64);
+pub struct RestoreMark(pub u64);
 
 /// Summary of a member's data, read after the member was fenced.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Data<N: Ord> {
+pub struct VoteData<N: Ord> {
     /// Epoch of the plan that created the data's cluster. `None` if no plan created it.
     pub plan: Option<Epoch>,
     /// Term and index of the last WAL entry.
-    pub last: (u64, u64),
+    pub last_entry: (u64, u64),
     /// The highest revision in the database and the WAL.
     pub revision: i64,
     /// Whether the data's history conflicts with the archive's.
-    pub contradicts: bool,
+    pub conflicts_with_archive: bool,
     /// The voters of every membership in the database and the WAL, including uncommitted changes.
     pub memberships: BTreeSet<BTreeSet<N>>,
 }
 
 /// The source that a plan restores from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Source<N> {
+pub enum PlanSource<N> {
     /// The newest verified restore point in the archive.
     Archive,
     /// This member's data, after it has been saved to the archive.
     Member(N),
     /// A cluster that an administrator recovered manually. Hosts without its data must be replaced.
-    Human,
+    Manual,
 }
 
 /// A plan for restoring the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Plan<N: Ord> {
     /// The source to restore from.
-    pub source: Source<N>,
+    pub source: PlanSource<N>,
     /// The members of the restored cluster.
     pub members: BTreeSet<N>,
 }
@@ -80,7 +80,7 @@ pub struct Round<N: Ord> {
     /// Hosts that report a cluster without a leader and without progress.
     pub suspects: BTreeSet<N>,
     /// The fenced hosts and their data. `None` if a host's data is lost, corrupt or unknown.
-    pub votes: BTreeMap<N, Option<Data<N>>>,
+    pub votes: BTreeMap<N, Option<VoteData<N>>>,
     /// Hosts that an administrator declared dead while they were off.
     pub dead: BTreeSet<N>,
     /// Members whose data has been saved to the archive.
@@ -88,7 +88,7 @@ pub struct Round<N: Ord> {
     /// The epoch's decision, once it exists.
     pub decision: Option<Decision<N>>,
     /// Hosts that have joined the restored cluster, each with the marker of its restore.
-    pub begun: BTreeMap<N, Mark>,
+    pub begun: BTreeMap<N, RestoreMark>,
 }
 
 impl<N: Ord> Default for Round<N> {
@@ -101,27 +101,27 @@ impl<N: Ord> Default for Round<N> {
 
 /// The shared state that a host reads from the ledger and the archive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Seen<N: Ord> {
+pub struct LedgerView<N: Ord> {
     /// All configured hosts that may run a member. A host that joins after a plan records
     /// [`Step::Begin`] before its etcd starts.
     pub roster: BTreeSet<N>,
     /// The state of each epoch. All but the last are decided.
     pub rounds: Vec<Round<N>>,
     /// Revision of the newest verified restore point in the archive.
-    pub archived: Option<i64>,
+    pub archived_revision: Option<i64>,
 }
 
 /// A host's local state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Own<N: Ord> {
+pub struct OwnState<N: Ord> {
     /// The host's name.
     pub name: N,
     /// The member's data, if it has any.
-    pub data: Option<Data<N>>,
+    pub data: Option<VoteData<N>>,
     /// Marker of the restore that created the data.
-    pub mark: Option<Mark>,
+    pub mark: Option<RestoreMark>,
     /// The epoch in which the member was fenced, if it is fenced.
-    pub fenced: Option<Epoch>,
+    pub next_fenced_step: Option<Epoch>,
     /// Whether the cluster has had no leader and no new commits for the leaderless timeout.
     pub is_stuck: bool,
     /// Whether the host has waited for the others longer than the coordination timeout.
@@ -158,26 +158,26 @@ pub enum Step<N: Ord> {
     /// The member is not part of the current cluster, and must be added with `rekindle replace`.
     Join,
     /// An administrator must decide how to continue.
-    Ask(Question<N>),
+    Escalate(Escalation<N>),
 }
 
 /// A problem that needs an administrator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Question<N> {
+pub enum Escalation<N> {
     /// A quorum with intact data was restarted but has no leader. Certificates, addresses or the
     /// network may be at fault.
-    WhyItDoesNotServe,
+    NoLeaderAfterRestart,
     /// These hosts have not reported a suspicion. They may be serving without this host, or be
     /// permanently off.
-    WhereAre(BTreeSet<N>),
+    MissingHosts(BTreeSet<N>),
     /// No source is available, or the available sources conflict.
-    FromWhat,
+    NoUsableSource,
 }
 
-impl<N: Ord> Seen<N> {
+impl<N: Ord> LedgerView<N> {
     /// The newest plan, with its epoch and round.
     #[must_use]
-    pub fn plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
+    pub fn newest_plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
         let plans =
             self.rounds.iter().zip(0..).filter_map(|(round, epoch)| match &round.decision {
                 Some(Decision::Plan(plan)) => Some((Epoch(epoch), plan, round)),
@@ -189,11 +189,11 @@ impl<N: Ord> Seen<N> {
     /// The hosts whose votes are required: the newest plan's members and those that joined later,
     /// or the roster if there is no plan.
     #[must_use]
-    pub fn bound(&self) -> BTreeSet<N>
+    pub fn required_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
     {
-        match self.plan() {
+        match self.newest_plan() {
             Some((_, plan, round)) => {
                 plan.members.iter().chain(round.begun.keys()).cloned().collect()
             }
@@ -203,7 +203,7 @@ impl<N: Ord> Seen<N> {
 
     /// The first epoch without a decision.
     #[must_use]
-    pub fn open(&self) -> Epoch {
+    pub fn open_epoch(&self) -> Epoch {
         let decided = self.rounds.iter().take_while(|round| round.decision.is_some()).count();
         Epoch(u16::try_from(decided).unwrap_or(u16::MAX))
     }
@@ -211,12 +211,12 @@ impl<N: Ord> Seen<N> {
     /// The required hosts that have neither reported a suspicion in the open epoch nor been
     /// declared dead.
     #[must_use]
-    pub fn unheard(&self) -> BTreeSet<N>
+    pub fn unreported_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
     {
-        let mut unheard = self.bound();
-        if let Some(round) = self.round(self.open()) {
+        let mut unheard = self.required_hosts();
+        if let Some(round) = self.round(self.open_epoch()) {
             unheard.retain(|name| !round.suspects.contains(name) && !round.dead.contains(name));
         }
         unheard
@@ -239,45 +239,47 @@ impl<N: Ord> Seen<N> {
 
 /// Computes a host's next step from its local state and the ledger.
 #[must_use]
-pub fn next<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>) -> Step<N> {
-    if let Some((epoch, plan, round)) = seen.plan()
-        && let Some(step) = carry_out(own, epoch, plan, round)
+pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Step<N> {
+    if let Some((epoch, plan, round)) = view.newest_plan()
+        && let Some(step) = next_plan_step(own, epoch, plan, round)
     {
         return step;
     }
-    let open = seen.open();
-    match own.fenced {
+    let open = view.open_epoch();
+    match own.next_fenced_step {
         // The fence's epoch was decided without a plan.
         Some(epoch) if epoch < open => Step::Release,
-        Some(_) => fenced(own, seen, open),
-        None => running(own, seen, open),
+        Some(_) => next_fenced_step(own, view, open),
+        None => next_unfenced_step(own, view, open),
     }
 }
 
 /// Whether a host's etcd may start. This is checked after each boot, before etcd starts.
 #[must_use]
-pub fn may_start<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>) -> bool {
-    let is_free = own.data.is_some() && own.fenced.is_none();
-    is_free && !matches!(next(own, seen), Step::Fence(_) | Step::Begin(_) | Step::Join)
+pub fn may_start<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> bool {
+    let is_free = own.data.is_some() && own.next_fenced_step.is_none();
+    is_free && !matches!(next_step(own, view), Step::Fence(_) | Step::Begin(_) | Step::Join)
 }
 
 /// The host's next step towards joining the plan's cluster. `None` if it has already joined.
-fn carry_out<N: Ord + Clone>(
-    own: &Own<N>,
+fn next_plan_step<N: Ord + Clone>(
+    own: &OwnState<N>,
     epoch: Epoch,
     plan: &Plan<N>,
     round: &Round<N>,
 ) -> Option<Step<N>> {
     let is_of_it = own.data.as_ref().is_some_and(|data| data.plan >= Some(epoch));
-    let is_on_its_way = own.fenced.is_some_and(|fenced| fenced <= epoch);
+    let is_on_its_way = own.next_fenced_step.is_some_and(|fenced| fenced <= epoch);
     match (is_of_it, round.begun.get(&own.name)) {
         (true, None) => Some(Step::Begin(epoch)),
         (true, Some(mark)) if is_on_its_way && own.mark == Some(*mark) => Some(Step::Start),
         // The member started from another restore before, and has lost what it acknowledged then.
         (true, Some(_)) if is_on_its_way => Some(Step::Join),
         (true, Some(_)) => None,
-        (false, _) if own.fenced.is_none() && own.data.is_some() => Some(Step::Fence(epoch)),
-        (false, None) if plan.members.contains(&own.name) && plan.source != Source::Human => {
+        (false, _) if own.next_fenced_step.is_none() && own.data.is_some() => {
+            Some(Step::Fence(epoch))
+        }
+        (false, None) if plan.members.contains(&own.name) && plan.source != PlanSource::Manual => {
             Some(Step::Restore(epoch))
         }
         (false, None) => Some(Step::Join),
@@ -289,48 +291,60 @@ fn carry_out<N: Ord + Clone>(
 }
 
 /// The next step of a host that is not fenced.
-fn running<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> {
+fn next_unfenced_step<N: Ord + Clone>(
+    own: &OwnState<N>,
+    view: &LedgerView<N>,
+    open: Epoch,
+) -> Step<N> {
     let none = Round::default();
-    let round = seen.round(open).unwrap_or(&none);
+    let round = view.round(open).unwrap_or(&none);
     // The host was declared dead, but returned before the decision.
     if round.dead.contains(&own.name) && own.data.is_some() {
         return Step::Fence(open);
     }
-    let missing = seen.unheard();
+    let missing = view.unreported_hosts();
     match (own.is_stuck, round.suspects.contains(&own.name)) {
         (false, true) => Step::Withdraw(open),
         (false, false) => Step::Wait,
-        (true, _) if !own.has_served && seen.was_resumed(&own.name) => {
-            Step::Ask(Question::WhyItDoesNotServe)
+        (true, _) if !own.has_served && view.was_resumed(&own.name) => {
+            Step::Escalate(Escalation::NoLeaderAfterRestart)
         }
         (true, false) => Step::Suspect(open),
         // A plan needs every host's vote, so no member is stopped until all hosts suspect.
         (true, true) if missing.is_empty() => Step::Fence(open),
         (true, true) if own.is_late && own.data.is_none() => Step::Join,
-        (true, true) if own.is_late => Step::Ask(Question::WhereAre(missing)),
+        (true, true) if own.is_late => Step::Escalate(Escalation::MissingHosts(missing)),
         (true, true) => Step::Wait,
     }
 }
 
 /// The next step of a host that is fenced in the open epoch.
-fn fenced<N: Ord + Clone>(own: &Own<N>, seen: &Seen<N>, open: Epoch) -> Step<N> {
-    let Some(round) = seen.round(open).filter(|round| round.votes.contains_key(&own.name)) else {
+fn next_fenced_step<N: Ord + Clone>(
+    own: &OwnState<N>,
+    view: &LedgerView<N>,
+    open: Epoch,
+) -> Step<N> {
+    let Some(round) = view.round(open).filter(|round| round.votes.contains_key(&own.name)) else {
         return Step::Vote(open);
     };
-    match choose(seen, round) {
-        Choice::Resume => Step::Decide(open, Decision::Resume),
-        Choice::Plan(plan) => match &plan.source {
-            Source::Member(name) if !round.published.contains(name) => match *name == own.name {
-                true => Step::Publish(open),
-                false if own.is_late => Step::Decide(open, Decision::GiveUp),
-                false => Step::Wait,
-            },
+    match tally_votes(view, round) {
+        VoteOutcome::Resume => Step::Decide(open, Decision::Resume),
+        VoteOutcome::Plan(plan) => match &plan.source {
+            PlanSource::Member(name) if !round.published.contains(name) => {
+                match *name == own.name {
+                    true => Step::Publish(open),
+                    false if own.is_late => Step::Decide(open, Decision::GiveUp),
+                    false => Step::Wait,
+                }
+            }
             _ => Step::Decide(open, Decision::Plan(plan)),
         },
         // Give up, because fenced members serve no clients and cannot be recovered manually.
-        Choice::Missing(_) | Choice::Nothing if own.is_late => Step::Decide(open, Decision::GiveUp),
-        Choice::Missing(_) => Step::Wait,
-        Choice::Nothing => Step::Ask(Question::FromWhat),
+        VoteOutcome::MissingVotes(_) | VoteOutcome::Impossible if own.is_late => {
+            Step::Decide(open, Decision::GiveUp)
+        }
+        VoteOutcome::MissingVotes(_) => Step::Wait,
+        VoteOutcome::Impossible => Step::Escalate(Escalation::NoUsableSource),
     }
 }
 
@@ -341,20 +355,32 @@ mod tests {
     /// A host that kept running may read the resume decision only after the leader is lost again.
     /// It must not alert that the cluster never came up.
     #[test]
-    fn a_host_that_ran_on_does_not_judge_whether_the_others_have_served() {
+    fn host_that_kept_running_does_not_escalate_after_resume() {
         let round = Round {
             suspects: [1, 2].into(),
             votes: [(1, None), (2, None)].into(),
             decision: Some(Decision::Resume),
             ..Round::default()
         };
-        let seen = Seen { roster: [1, 2, 3].into(), rounds: vec![round], archived: None };
+        let view =
+            LedgerView { roster: [1, 2, 3].into(), rounds: vec![round], archived_revision: None };
         let own = |name, has_served| {
             let (data, mark, fenced) = (None, None, None);
-            Own { name, data, mark, fenced, is_stuck: true, is_late: false, has_served }
+            OwnState {
+                name,
+                data,
+                mark,
+                next_fenced_step: fenced,
+                is_stuck: true,
+                is_late: false,
+                has_served,
+            }
         };
-        assert_eq!(next(&own(3, false), &seen), Step::Suspect(Epoch(1)));
-        assert_eq!(next(&own(2, true), &seen), Step::Suspect(Epoch(1)));
-        assert_eq!(next(&own(2, false), &seen), Step::Ask(Question::WhyItDoesNotServe));
+        assert_eq!(next_step(&own(3, false), &view), Step::Suspect(Epoch(1)));
+        assert_eq!(next_step(&own(2, true), &view), Step::Suspect(Epoch(1)));
+        assert_eq!(
+            next_step(&own(2, false), &view),
+            Step::Escalate(Escalation::NoLeaderAfterRestart)
+        );
     }
 }

@@ -31,23 +31,23 @@ fn times() -> usize {
 }
 
 #[test]
-fn everything_that_can_happen_to_one_member() {
+fn explores_all_states_of_one_member() {
     holds(explore(&Setting::of(&[&[1]]), 100_000 * times()));
 }
 
 #[test]
-fn what_can_happen_to_two() {
+fn explores_states_of_two_members() {
     holds(explore(&Setting::of(&[&[1, 2]]), 100_000 * times()));
 }
 
 /// The first host is removed after the second has joined.
 #[test]
-fn what_can_happen_while_members_change() {
+fn explores_states_during_membership_changes() {
     holds(explore(&Setting::of(&[&[1], &[1, 2], &[2]]), 100_000 * times()));
 }
 
 #[test]
-fn long_stories_of_up_to_five() {
+fn long_runs_with_up_to_five_members() {
     let changed: &[&[u8]] = &[&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]];
     for memberships in [&[&[1, 2, 3][..]][..], changed, &[&[1, 2, 3, 4, 5]]] {
         let found = wander(&Setting::long(memberships), 1_000 * times() as u64);

@@ -6,7 +6,8 @@
 //! act on what it read at any later time.
 
 use rekindle_recovery::unattended::{
-    Data, Decision, Epoch, Mark, Own, Round, Seen, Source, Step, may_start, next,
+    Decision, Epoch, LedgerView, OwnState, PlanSource, RestoreMark, Round, Step, VoteData,
+    may_start, next_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +74,7 @@ struct Disk {
 struct Host {
     is_off: bool,
     disk: Option<Disk>,
-    mark: Option<Mark>,
+    mark: Option<RestoreMark>,
     /// The data of the running etcd, which survives the removal of its files.
     etcd: Option<Disk>,
     fenced: Option<Epoch>,
@@ -181,14 +182,14 @@ impl World {
         usize::from(setting.flaw == Some(Flaw::TwoStores) && host != 1)
     }
 
-    fn seen(&self, setting: &Setting, host: u8) -> Seen<u8> {
-        let mut seen = Seen {
+    fn seen(&self, setting: &Setting, host: u8) -> LedgerView<u8> {
+        let mut seen = LedgerView {
             roster: setting.hosts(),
             rounds: self.stores[Self::store(setting, host)].clone(),
-            archived: Some(self.archived.into()),
+            archived_revision: Some(self.archived.into()),
         };
         match setting.flaw {
-            Some(Flaw::ArchiveFirst) => seen.archived = Some(i64::MAX),
+            Some(Flaw::ArchiveFirst) => seen.archived_revision = Some(i64::MAX),
             Some(Flaw::OldMembership) => seen.roster = setting.memberships[0].clone(),
             Some(Flaw::BeginsTwice) => {
                 let own = &self.hosts[&host];
@@ -202,13 +203,13 @@ impl World {
         seen
     }
 
-    fn data(&self, setting: &Setting, host: u8) -> Option<Data<u8>> {
+    fn data(&self, setting: &Setting, host: u8) -> Option<VoteData<u8>> {
         let disk = self.hosts[&host].disk.as_ref()?;
-        Some(Data {
+        Some(VoteData {
             plan: disk.plan,
-            last: (0, disk.writes.into()),
+            last_entry: (0, disk.writes.into()),
             revision: disk.writes.into(),
-            contradicts: false,
+            conflicts_with_archive: false,
             memberships: self.memberships(setting, disk),
         })
     }
@@ -237,11 +238,11 @@ impl World {
         }
     }
 
-    fn own(&self, setting: &Setting, name: u8, is_stuck: bool, is_late: bool) -> Own<u8> {
+    fn own(&self, setting: &Setting, name: u8, is_stuck: bool, is_late: bool) -> OwnState<u8> {
         let host = &self.hosts[&name];
         let data = self.data(setting, name);
         let (mark, fenced) = (host.mark, host.fenced);
-        Own { name, data, mark, fenced, is_stuck, is_late, has_served: true }
+        OwnState { name, data, mark, next_fenced_step: fenced, is_stuck, is_late, has_served: true }
     }
 
     pub fn events(&self, setting: &Setting) -> Vec<Event> {
@@ -261,11 +262,11 @@ impl World {
             // A slow cluster may appear stuck and then recover.
             for (is_stuck, is_late) in [(true, false), (true, true), (false, false)] {
                 let own = self.own(setting, name, is_stuck, is_late);
-                let step = next(&own, &self.seen(setting, name));
+                let step = next_step(&own, &self.seen(setting, name));
                 // Limit the epochs, because a third attempt shows nothing new.
                 let is_idle = match &step {
                     Step::Join => setting.flaw != Some(Flaw::GoesBack),
-                    Step::Wait | Step::Ask(_) => true,
+                    Step::Wait | Step::Escalate(_) => true,
                     Step::Suspect(epoch) => epoch.0 >= EPOCHS,
                     _ => false,
                 };
@@ -337,7 +338,7 @@ impl World {
         match event {
             Event::Reads { host, is_stuck, is_late } => {
                 let own = self.own(setting, *host, *is_stuck, *is_late);
-                let step = next(&own, &self.seen(setting, *host));
+                let step = next_step(&own, &self.seen(setting, *host));
                 self.host(*host).step = Some(step);
             }
             Event::Acts { host } => {
@@ -474,11 +475,11 @@ impl World {
             Step::Restore(epoch) => {
                 let disk = Disk { plan: Some(epoch), writes: self.restored[&epoch], membership: 0 };
                 self.marks += 1;
-                let mark = Mark(self.marks);
+                let mark = RestoreMark(self.marks);
                 let host = self.host(name);
                 (host.disk, host.fenced, host.mark) = (Some(disk), Some(epoch), Some(mark));
             }
-            Step::Wait | Step::Join | Step::Ask(_) => {}
+            Step::Wait | Step::Join | Step::Escalate(_) => {}
         }
         Ok(())
     }
@@ -495,9 +496,9 @@ impl World {
             data.map_or(0, |data| u8::try_from(data.revision).expect("there are few"))
         };
         let writes = match &plan.source {
-            Source::Archive => self.archived,
-            Source::Member(name) => had(name),
-            Source::Human => unreachable!("nobody decides that unasked"),
+            PlanSource::Archive => self.archived,
+            PlanSource::Member(name) => had(name),
+            PlanSource::Manual => unreachable!("nobody decides that unasked"),
         };
         // The administrator has given up the data of dead hosts.
         let mut voters = round.votes.keys().filter(|name| !round.dead.contains(name));
@@ -527,8 +528,8 @@ impl World {
             }
             for &name in &names {
                 let own = world.own(setting, name, true, round % 10 == 9);
-                match next(&own, &world.seen(setting, name)) {
-                    Step::Ask(_) => return Ok(()),
+                match next_step(&own, &world.seen(setting, name)) {
+                    Step::Escalate(_) => return Ok(()),
                     step => world.act(setting, name, step)?,
                 }
                 let host = world.hosts[&name].clone();

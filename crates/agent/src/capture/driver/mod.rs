@@ -7,16 +7,16 @@ mod left;
 mod reports;
 mod start;
 
-pub use left::journals_of;
+pub use left::archive_journals;
 
-use super::bases::{Bases, Before, Snapshots, Taken};
+use super::bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
 use super::watcher::Watcher;
-use super::writing::Order;
+use super::writing::WriterCommand;
 use super::{
-    Action, ArchiveStatus, Current, Ended, Error, Event, Histories, Machine, Now, Report, Reports,
-    Signals, Status, Told,
+    Action, ArchiveStatus, CaptureEvent, CaptureOutcome, CaptureSignals, CaptureStatus, Error,
+    Event, EventTime, Machine, PriorTimelines, ReportSender, SharedClusterId, WorkerReport,
 };
-use left::Aside;
+use left::RetiredJournal;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Journal, LogEnd, MemberHash};
@@ -29,56 +29,56 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 /// Maximum idle time before the state machine receives a tick.
-const TICK: Duration = Duration::from_millis(50);
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// A loop iteration that takes this long means that the process was frozen or blocked on a disk.
 /// The watch is then closed, because etcd would replay everything that it missed and block writes
 /// meanwhile.
-const ABSENCE: Duration = Duration::from_secs(10);
+const FREEZE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Interval between status reports.
-const STATUS_EVERY: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The driver's input channels.
 struct Channels {
-    reported: mpsc::UnboundedReceiver<Report>,
-    saying: mpsc::Receiver<Report>,
+    report_rx: mpsc::UnboundedReceiver<WorkerReport>,
+    watch_rx: mpsc::Receiver<WorkerReport>,
 }
 
 /// The driver's state for one archive.
-struct Destination {
+struct ArchiveHandle {
     /// The opened archive, or `None` until it is first reached.
     archive: Option<Archive>,
     /// The cluster's timeline in this archive, as of the last check.
-    current: Option<TimelineId>,
+    current_timeline: Option<TimelineId>,
     /// Channel to the archive's writer thread.
-    orders: Sender<Order>,
+    commands: Sender<WriterCommand>,
     /// Whether the base backup in progress starts a new timeline, and the cluster has not left that
     /// timeline since.
-    begins: bool,
+    starts_timeline: bool,
     /// The timeline being written.
     timeline: Option<TimelineId>,
     /// Timeline of the last base backup that this host wrote to the archive.
-    based: Option<TimelineId>,
+    base_timeline: Option<TimelineId>,
     /// The archive's status, except for the fields that the state machine tracks.
     status: ArchiveStatus,
 }
 
-impl Destination {
-    fn new(orders: Sender<Order>) -> Self {
+impl ArchiveHandle {
+    fn new(commands: Sender<WriterCommand>) -> Self {
         Self {
             archive: None,
-            current: None,
-            begins: false,
-            orders,
+            current_timeline: None,
+            starts_timeline: false,
+            commands,
             timeline: None,
-            based: None,
+            base_timeline: None,
             status: ArchiveStatus::default(),
         }
     }
 
     /// Records that the change log was opened, and returns the age of the newest base backup.
-    fn opened(&mut self, log: Option<LogEnd>, now: Moment) -> Duration {
+    fn on_opened(&mut self, log: Option<LogEnd>, now: Moment) -> Duration {
         self.timeline = log.map(|log| log.timeline);
-        self.status.stands_by = false;
+        self.status.is_standby = false;
         self.status.base = log.map(|log| (log.base, log.base_at));
         let age = log.map_or(0, |log| now.0.saturating_sub(log.base_at.0));
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
@@ -89,22 +89,22 @@ impl Destination {
 /// that they are dropped first.
 struct Driver {
     machine: Machine,
-    current: Current,
+    cluster_id: SharedClusterId,
     journal: Journal,
-    aside: Option<Aside>,
-    histories: Histories,
-    destinations: Vec<Destination>,
-    snapshots: Snapshots,
+    retired: Option<RetiredJournal>,
+    prior_timelines: PriorTimelines,
+    destinations: Vec<ArchiveHandle>,
+    snapshots: SnapshotThread,
     /// The snapshot from which base backups are currently started.
-    snapshot: Option<Arc<Taken>>,
-    bases: Bases,
+    snapshot: Option<Arc<SpooledSnapshot>>,
+    bases: BaseSpawner,
     watcher: Watcher,
     /// The most recent member hashes.
     hashes: Arc<[MemberHash]>,
     /// Whether authentication is enabled, and the auth revision.
     auth: Option<(bool, u64)>,
-    reports: Reports,
-    began: Instant,
+    reports: ReportSender,
+    started_at: Instant,
     now: fn() -> Moment,
     runtime: Runtime,
 }
@@ -112,172 +112,196 @@ struct Driver {
 impl Driver {
     fn run(
         &mut self,
-        Channels { mut reported, mut saying }: Channels,
-        Signals { stop, base }: Signals<'_>,
-        tell: &mut dyn FnMut(Told),
-    ) -> Result<Ended, Error> {
+        Channels { mut report_rx, mut watch_rx }: Channels,
+        CaptureSignals { stop, base }: CaptureSignals<'_>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<CaptureOutcome, Error> {
         let (mut status, mut here, mut stopping) = (Instant::now(), Instant::now(), false);
         loop {
             let next = async {
                 tokio::select! {
                     biased;
-                    report = reported.recv() => report,
-                    report = saying.recv() => report,
-                    () = tokio::time::sleep(TICK) => None,
+                    report = report_rx.recv() => report,
+                    report = watch_rx.recv() => report,
+                    () = tokio::time::sleep(TICK_INTERVAL) => None,
                 }
             };
             let event = match self.runtime.block_on(next) {
-                Some(report) => self.event(report, tell)?,
+                Some(report) => self.on_report(report, emit)?,
                 None => Some(Event::Tick),
             };
             let absence = std::mem::replace(&mut here, Instant::now()).elapsed();
-            let broken_off = if absence < ABSENCE { None } else { self.watcher.break_off() };
+            let broken_off = if absence < FREEZE_THRESHOLD { None } else { self.watcher.abort() };
             let stopped = stop.load(Ordering::Relaxed).then_some(Event::Stop);
             let ends = stopped.is_some() && !std::mem::replace(&mut stopping, true);
             if ends {
-                tell(Told::Stopping);
+                emit(CaptureEvent::Stopping);
             }
-            let wanted = base.swap(false, Ordering::Relaxed).then_some(Event::BaseWanted);
+            let wanted = base.swap(false, Ordering::Relaxed).then_some(Event::BaseRequested);
             if ends || wanted.is_some() {
-                (0..self.destinations.len()).for_each(|archive| self.order(archive, Order::TryNow));
+                (0..self.destinations.len())
+                    .for_each(|archive| self.send_command(archive, WriterCommand::RetryNow));
             }
             let mut ended = false;
             for event in broken_off.into_iter().chain(event).chain(wanted).chain(stopped) {
-                let now = Now { wall: (self.now)(), passed: self.began.elapsed() };
+                let now = EventTime { wall: (self.now)(), elapsed: self.started_at.elapsed() };
                 for action in self.machine.step(event, now)? {
-                    ended |= action == Action::End;
-                    self.act(action, tell)?;
+                    ended |= action == Action::Exit;
+                    self.execute(action, emit)?;
                 }
             }
-            self.look_after_aside(tell);
-            self.look_after_first();
+            self.poll_retired_journal(emit);
+            self.finish_prior_timelines();
             if ended {
-                return Ok(self.ended());
+                return Ok(self.outcome());
             }
-            if status.elapsed() >= STATUS_EVERY {
+            if status.elapsed() >= STATUS_INTERVAL {
                 status = Instant::now();
-                tell(Told::Status(self.status()));
+                emit(CaptureEvent::CaptureStatus(self.status()));
             }
         }
     }
 
-    fn status(&self) -> Status {
-        let status = |(number, place): (usize, &Destination)| {
+    fn status(&self) -> CaptureStatus {
+        let status = |(number, destination): (usize, &ArchiveHandle)| {
             // After a restart, only the journal knows which timeline was left.
-            let left = place.archive.as_ref().and_then(|it| self.journal.has_left(it.id()));
-            let written = self.machine.followed_into(number);
-            let written = written.filter(|_| left.is_none() || left != place.timeline);
-            ArchiveStatus { written, ..place.status.clone() }
+            let left = destination
+                .archive
+                .as_ref()
+                .and_then(|it| self.journal.abandoned_timeline(it.id()));
+            let written = self.machine.end_on_timeline(number);
+            let written = written.filter(|_| left.is_none() || left != destination.timeline);
+            ArchiveStatus { written, ..destination.status.clone() }
         };
-        Status {
+        CaptureStatus {
             head: self.machine.head(),
-            behind: self.machine.behind(),
-            behind_for: self.machine.behind_for(self.began.elapsed()),
-            silent_for: self.machine.silent_for(self.began.elapsed()),
-            is_silent: self.machine.is_silent(self.began.elapsed()),
+            lag_revisions: self.machine.lag_revisions(),
+            lag_duration: self.machine.lag_duration(self.started_at.elapsed()),
+            silent_for: self.machine.silent_for(self.started_at.elapsed()),
+            is_silent: self.machine.is_silent(self.started_at.elapsed()),
             archives: self.destinations.iter().enumerate().map(status).collect(),
         }
     }
 
-    fn ended(&self) -> Ended {
-        let (status, kept) = (self.status(), self.machine.kept());
+    fn outcome(&self) -> CaptureOutcome {
+        let (status, kept) = (self.status(), self.machine.last_journaled());
         let lacks = |(number, archive): &(usize, &ArchiveStatus)| {
-            !archive.stands_by && (archive.written.is_none() || archive.written < kept)
-                || self.aside_of(*number).is_some()
+            !archive.is_standby && (archive.written.is_none() || archive.written < kept)
+                || self.retired_journal_for(*number).is_some()
         };
         let lacking = status.archives.iter().enumerate().filter(lacks);
         let lacking = lacking.map(|(number, _)| number).collect();
-        Ended { status, complete: self.machine.is_complete(), lacking }
+        CaptureOutcome {
+            status,
+            is_complete: self.machine.is_complete(),
+            incomplete_archives: lacking,
+        }
     }
 
-    fn act(&mut self, action: Action, tell: &mut dyn FnMut(Told)) -> Result<(), Error> {
+    fn execute(&mut self, action: Action, emit: &mut dyn FnMut(CaptureEvent)) -> Result<(), Error> {
         match action {
-            Action::Watch { watch, from, elsewhere } => {
+            Action::Watch { watch, from, switch_member: elsewhere } => {
                 self.watcher.watch(&self.runtime, watch, from, elsewhere);
             }
             Action::EndWatch => self.watcher.end(),
-            Action::AskProgress => self.watcher.ask_progress(),
-            Action::LookUp { lease } => self.watcher.look_up(&self.runtime, lease),
-            Action::Keep(cut) => {
+            Action::RequestProgress => self.watcher.request_progress(),
+            Action::LookUpLease { lease } => self.watcher.look_up_lease(&self.runtime, lease),
+            Action::AppendJournal(cut) => {
                 let was_full = self.journal.is_in_memory();
                 self.journal.add(&cut)?;
-                if let Some(settled) = self.status().settled() {
-                    self.journal.forget_old(settled, (self.now)())?;
+                if let Some(settled) = self.status().covered_revision() {
+                    self.journal.evict_old(settled, (self.now)())?;
                 }
                 if self.journal.is_in_memory() && !was_full {
-                    tell(Told::SpoolFull);
+                    emit(CaptureEvent::SpoolFull);
                 }
             }
             Action::ClearJournal => {
                 // Do this first, so that later changes never continue the archives' old timelines.
-                self.journal.leave_all()?;
-                self.destinations.iter_mut().for_each(|place| place.begins = false);
-                self.clear_journal(tell)?;
+                self.journal.abandon_all_timelines()?;
+                self.destinations
+                    .iter_mut()
+                    .for_each(|destination| destination.starts_timeline = false);
+                self.clear_journal(emit)?;
             }
-            Action::UnmarkAll => self.journal.feed_no_further()?,
+            Action::UnmarkAll => self.journal.limit_all_links()?,
             Action::Unmark { archive } => {
                 if let Some(archive) = self.archive(archive).map(Archive::id) {
-                    self.journal.feed_not(archive)?;
+                    self.journal.unlink(archive)?;
                 }
             }
             Action::Mark { archive } => {
-                let based = self.destinations.get(archive).and_then(|place| place.based);
+                let based = self
+                    .destinations
+                    .get(archive)
+                    .and_then(|destination| destination.base_timeline);
                 if let Some((archive, timeline)) = self.archive(archive).zip(based) {
                     let archive = archive.id();
-                    self.journal.feed(archive, timeline)?;
+                    self.journal.link(archive, timeline)?;
                 }
-                if let Some(auth) = self.auth.filter(|_| !self.machine.owes_bases()) {
-                    self.journal.know_auth(auth)?;
+                if let Some(auth) = self.auth.filter(|_| !self.machine.has_pending_bases()) {
+                    self.journal.set_auth(auth)?;
                 }
             }
             Action::Write { archive, from } => {
-                let left = self.aside_of(archive).filter(|_| self.machine.has_backlog(archive));
+                let left =
+                    self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
                 let journal = left.map_or(&self.journal, |(aside, _)| &aside.journal);
-                match journal.having(from).cloned() {
+                match journal.entry_containing(from).cloned() {
                     Some(kept) => {
-                        let file = kept.file();
-                        self.order(archive, Order::Write(kept, file));
+                        let file = kept.open_file();
+                        self.send_command(archive, WriterCommand::Write(kept, file));
                     }
-                    None => self.report(Event::Missing { archive }),
+                    None => self.report(Event::PieceMissing { archive }),
                 }
             }
-            Action::ShowLife { archive } => self.order(archive, Order::ShowLife),
-            Action::Beat { archive, cut } => self.order(archive, Order::Beat(cut)),
-            Action::TakeSnapshot => self.snapshots.take(),
-            Action::MakeBase { archive, end, followed } => {
-                self.make_base(archive, end, followed)?;
+            Action::WriteLiveness { archive } => {
+                self.send_command(archive, WriterCommand::WriteLiveness)
+            }
+            Action::WriteHeartbeat { archive, cut } => {
+                self.send_command(archive, WriterCommand::WriteHeartbeat(cut))
+            }
+            Action::TakeSnapshot => self.snapshots.request_snapshot(),
+            Action::WriteBase { archive, end, is_same_timeline: followed } => {
+                self.start_base(archive, end, followed)?;
             }
             Action::DropSnapshot => self.snapshot = None,
-            Action::AskMembers => self.watcher.ask_members(&self.runtime, self.now),
-            Action::Testify { archive } => {
-                self.order(archive, Order::Testify(Arc::clone(&self.hashes)));
+            Action::RequestHashes => self.watcher.request_hashes(&self.runtime, self.now),
+            Action::StoreHashes { archive } => {
+                self.send_command(archive, WriterCommand::StoreHashes(Arc::clone(&self.hashes)));
             }
-            Action::Tell(notice) => tell(Told::Notice(notice)),
-            Action::End => {}
+            Action::Notify(notice) => emit(CaptureEvent::Notice(notice)),
+            Action::Exit => {}
         }
         Ok(())
     }
 
-    fn make_base(
+    fn start_base(
         &mut self,
         number: usize,
         end: Option<Revision>,
         followed: bool,
     ) -> Result<(), Error> {
-        let place = self.destinations.get(number);
+        let destination = self.destinations.get(number);
         let archive = self.archive(number);
-        let Some(((place, archive), snapshot)) = place.zip(archive).zip(self.snapshot.clone())
+        let Some(((destination, archive), snapshot)) =
+            destination.zip(archive).zip(self.snapshot.clone())
         else {
-            self.report(Event::Base { archive: number, revision: None, moved: false });
+            self.report(Event::Base { archive: number, revision: None, is_new_timeline: false });
             return Ok(());
         };
-        let log = end.zip(place.timeline);
+        let log = end.zip(destination.timeline);
         let log = log.map(|(end, timeline)| self.journal.view(timeline, end));
-        let leaves = self.journal.has_left(archive.id());
-        let before = Before { log, leaves, followed, first: end.is_none() };
-        self.bases.make(number, archive, snapshot, before, self.reports.clone())?;
-        if let Some(place) = self.destinations.get_mut(number) {
-            place.begins = leaves.is_some();
+        let leaves = self.journal.abandoned_timeline(archive.id());
+        let before = PriorArchiveState {
+            log,
+            left_timeline: leaves,
+            is_same_timeline: followed,
+            is_first_base: end.is_none(),
+        };
+        self.bases.spawn(number, archive, snapshot, before, self.reports.clone())?;
+        if let Some(destination) = self.destinations.get_mut(number) {
+            destination.starts_timeline = leaves.is_some();
         }
         Ok(())
     }
@@ -288,13 +312,13 @@ impl Driver {
 
     fn report(&self, event: Event) {
         // The driver owns the receiver, so this cannot fail.
-        let _ = self.reports.send(Report::Event(event));
+        let _ = self.reports.send(WorkerReport::Event(event));
     }
 
-    fn order(&self, archive: usize, order: Order) {
-        if let Some(place) = self.destinations.get(archive) {
+    fn send_command(&self, archive: usize, command: WriterCommand) {
+        if let Some(destination) = self.destinations.get(archive) {
             // The writer thread runs until the sender is dropped.
-            let _ = place.orders.send(order);
+            let _ = destination.commands.send(command);
         }
     }
 }

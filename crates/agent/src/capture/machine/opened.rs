@@ -1,63 +1,68 @@
 //! Decides whether the watch continues the timeline of a newly opened archive.
 
-use super::super::events::{Action, Now};
-use super::super::state::Archive;
+use super::super::events::{Action, EventTime};
+use super::super::state::Destination;
 use super::Machine;
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
 impl Machine {
-    pub(super) fn hear_opened(
+    pub(super) fn on_opened(
         &mut self,
         archive: usize,
         end: Option<Revision>,
-        (ours, has_hole): (bool, bool),
+        (is_marked, has_hole): (bool, bool),
         base_due: Duration,
-        now: Now,
+        now: EventTime,
     ) {
-        let has_come = end.is_some_and(|end| self.has_come(end));
-        let is_old = ours && end.is_some() && end <= self.start.map(|(_, last)| last);
+        let is_in_run = end.is_some_and(|end| self.is_in_run(end));
+        let is_old =
+            is_marked && end.is_some() && end <= self.initial_journal.map(|(_, last)| last);
         let mut trusted = false;
-        self.of(archive, |it| {
-            (it.is_away, it.is_tried) = (false, false);
+        self.update_archive(archive, |it| {
+            (it.is_unreachable, it.is_final_attempt) = (false, false);
             // Trust applies only to the timeline that this host was writing to.
-            trusted = ours && (it.trusted && (has_come || it.end == end) || is_old);
-            it.wants_base |= !trusted | has_hole;
-            (it.open, it.busy, it.end, it.told) = (true, false, end, now.passed);
-            (it.trusted, it.has_hole, it.looked_at) = (trusted, has_hole, ours);
-            it.base_due = if it.base_asked { it.base_due } else { base_due };
+            trusted = is_marked && (it.is_trusted && (is_in_run || it.end == end) || is_old);
+            it.needs_base |= !trusted | has_hole;
+            (it.is_open, it.is_writing, it.end, it.last_write) = (true, false, end, now.elapsed);
+            (it.is_trusted, it.has_hole, it.is_compared) = (trusted, has_hole, is_marked);
+            it.base_due = if it.base_requested { it.base_due } else { base_due };
         });
-        if ours && !trusted {
+        if is_marked && !trusted {
             self.actions.push_back(Action::Unmark { archive });
         }
     }
 
     /// Trusts an archive without a new base backup if the journal continues its change log.
-    pub(super) fn hear_seen(&mut self, archive: usize, goes_on: bool) {
-        self.of(archive, |it| it.looked_at = true);
+    pub(super) fn on_log_compared(&mut self, archive: usize, is_continued: bool) {
+        self.update_archive(archive, |it| it.is_compared = true);
         let end = self.archives.get(archive).and_then(|it| it.end);
-        let has_come = end.is_some_and(|end| self.has_come(end));
+        let is_in_run = end.is_some_and(|end| self.is_in_run(end));
         let lies_there = self
-            .start
+            .initial_journal
             .is_some_and(|(first, last)| end.is_some_and(|end| first <= end && end <= last));
-        let is_new = |it: &&mut Archive| {
-            it.open && !it.trusted && !it.has_hole && !it.is_left && it.making.is_none()
+        let is_new = |it: &&mut Destination| {
+            it.is_open
+                && !it.is_trusted
+                && !it.has_hole
+                && !it.is_old_timeline
+                && it.running_base.is_none()
         };
         let found = self.archives.get_mut(archive).filter(is_new);
-        if let Some(it) = found.filter(|_| goes_on && (has_come || lies_there)) {
-            (it.trusted, it.wants_base) = (true, false);
+        if let Some(it) = found.filter(|_| is_continued && (is_in_run || lies_there)) {
+            (it.is_trusted, it.needs_base) = (true, false);
             self.actions.push_back(Action::Mark { archive });
         }
     }
 
     /// Handles a piece that is missing from the journal: the archive skips to its newer base
     /// backup, or requests one. Any gap is reported when the base backup is written.
-    pub(super) fn hear_missing(&mut self, archive: usize) {
-        self.of(archive, |it| {
-            (it.busy, it.backlog) = (false, None);
+    pub(super) fn on_piece_missing(&mut self, archive: usize) {
+        self.update_archive(archive, |it| {
+            (it.is_writing, it.backlog) = (false, None);
             match it.base > it.end {
                 true => it.end = it.base,
-                false => it.wants_base = true,
+                false => it.needs_base = true,
             }
         });
     }

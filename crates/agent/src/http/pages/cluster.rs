@@ -1,40 +1,40 @@
 //! The Overview and Members pages of a cluster.
 
-use super::super::asked::Asked;
+use super::super::asked::ApiRequest;
 use super::super::reply::Reply;
 use super::super::{Server, api};
-use super::parts::{age, alarms, class, command, table, when};
+use super::parts::{absolute_time, age, alert_list, command, status_class, table};
 use super::{Page, Part};
 use crate::config::Role;
 use crate::health::Member;
 use crate::overview::{ClusterView, Destination, Proof};
 use crate::records::Outcome;
-use crate::words::{bytes, grouped};
+use crate::words::{bytes, group_digits};
 use jiff::Timestamp;
 use maud::{Markup, html};
 
 /// Names of the alerts that the Members page shows.
-const OF_MEMBERS: [&str; 6] =
+const MEMBER_ALERTS: [&str; 6] =
     ["NoQuorum", "MemberUnwell", "ClusterUnwell", "RecoveryWanted", "NotChecked", "MembersDiffer"];
 
 /// Renders the Overview page.
-pub(in super::super) fn cluster(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let (view, jobs) = (api::view(server, asked)?, api::jobs_of(server, asked)?);
-    let drawn = asked.drawn;
+pub(in super::super) fn cluster(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let (view, jobs) = (api::cluster_view(server, request)?, api::job_views(server, request)?);
+    let rendered_at = request.rendered_at;
     let parts = vec![
-        Part { id: "verdict", html: verdict(&view, drawn) },
-        Part { id: "alarms", html: alarms(&view.alarms, drawn) },
-        Part { id: "destinations", html: destinations(&view, drawn) },
-        Part { id: "proofs", html: proofs(&view.proofs, drawn) },
-        Part { id: "jobs", html: scheduled(&jobs, &view, asked) },
+        Part { id: "verdict", html: verdict(&view, rendered_at) },
+        Part { id: "alarms", html: alert_list(&view.alarms, rendered_at) },
+        Part { id: "destinations", html: destinations(&view, rendered_at) },
+        Part { id: "proofs", html: verifications_section(&view.proofs, rendered_at) },
+        Part { id: "jobs", html: jobs_table(&jobs, &view, request) },
     ];
     Ok(Page { title: view.name, tab: Some(""), parts })
 }
 
-fn verdict(view: &ClusterView, drawn: Timestamp) -> Markup {
+fn verdict(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     let points = format!("/clusters/{}/points", view.name);
     html! {
-        section .verdict .(class(view.standing)) {
+        section .verdict .(status_class(view.standing)) {
             h1 { (view.verdict) }
             @if view.newest.is_none() {
                 // Without a restore point, past verifications and restore times are irrelevant.
@@ -42,7 +42,7 @@ fn verdict(view: &ClusterView, drawn: Timestamp) -> Markup {
                     p { code { (it.place) } ": " (why) }
                 } }
             } @else {
-                (facts(view, drawn))
+                (facts(view, rendered_at))
                 p { a .button href=(points) { "Choose a restore point" } }
             }
         }
@@ -53,14 +53,14 @@ fn fact(name: &str, value: Markup, more: Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } dd .quiet { (more) } } }
 }
 
-fn facts(view: &ClusterView, drawn: Timestamp) -> Markup {
+fn facts(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     let newest = view.newest.as_ref().map(|newest| {
-        let revision = newest.revision.map(|it| format!(", revision {}", grouped(it)));
-        let more = html! { (when(newest.at)) (revision.unwrap_or_default()) };
-        fact("Newest restore point", age(newest.at, drawn), more)
+        let revision = newest.revision.map(|it| format!(", revision {}", group_digits(it)));
+        let more = html! { (absolute_time(newest.at)) (revision.unwrap_or_default()) };
+        fact("Newest restore point", age(newest.at, rendered_at), more)
     });
     let proven = match view.proofs.first() {
-        Some(proof) => fact("Last verified", age(proof.at, drawn), html! { (proof.words) }),
+        Some(proof) => fact("Last verified", age(proof.at, rendered_at), html! { (proof.words) }),
         None => {
             fact("Last verified", html! { "never" }, html! { "run a drill to verify the backup" })
         }
@@ -83,7 +83,7 @@ fn facts(view: &ClusterView, drawn: Timestamp) -> Markup {
     }
 }
 
-fn destinations(view: &ClusterView, drawn: Timestamp) -> Markup {
+fn destinations(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     let head = ["Location", "Newest restore point", "Revision", "Size", "Status"];
     let state = |it: &Destination| match (&it.failure, it.stands_by, &it.newest) {
         (Some(why), ..) => html! { span .state .bad { "Unreachable" } " " (why) },
@@ -94,8 +94,8 @@ fn destinations(view: &ClusterView, drawn: Timestamp) -> Markup {
     let row = |it: &Destination| {
         vec![
             html! { code { (it.place) } },
-            html! { @match &it.newest { Some(newest) => (age(newest.at, drawn)), None => "none" } },
-            html! { (it.newest.as_ref().and_then(|it| it.revision).map_or("–".to_owned(), grouped)) },
+            html! { @match &it.newest { Some(newest) => (age(newest.at, rendered_at)), None => "none" } },
+            html! { (it.newest.as_ref().and_then(|it| it.revision).map_or("–".to_owned(), group_digits)) },
             html! { (it.stored_bytes.map_or("–".to_owned(), bytes)) },
             state(it),
         ]
@@ -103,24 +103,24 @@ fn destinations(view: &ClusterView, drawn: Timestamp) -> Markup {
     table("Backup destinations", &head, view.destinations.iter().map(row).collect())
 }
 
-fn proofs(proofs: &[Proof], drawn: Timestamp) -> Markup {
+fn verifications_section(proofs: &[Proof], rendered_at: Timestamp) -> Markup {
     html! {
         @if !proofs.is_empty() {
             section {
                 h2 { "Verification results" }
                 ul .proofs { @for proof in proofs {
-                    li { (age(proof.at, drawn)) ": " (proof.words) " " code { (proof.place) } }
+                    li { (age(proof.at, rendered_at)) ": " (proof.words) " " code { (proof.place) } }
                 } }
             }
         }
     }
 }
 
-fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup {
-    let (drawn, may) = (asked.drawn, asked.who.may(Role::Operate));
+fn jobs_table(jobs: &[api::JobView], view: &ClusterView, request: &ApiRequest) -> Markup {
+    let (rendered_at, may) = (request.rendered_at, request.principal.has_role(Role::Operate));
     let head = ["Job", "Next run", "Last success", "Status"];
     let state = |job: &api::JobView| match (job.running, job.outcome) {
-        (Some(since), _) => html! { "Running, started " (age(since, drawn)) },
+        (Some(since), _) => html! { "Running, started " (age(since, rendered_at)) },
         (None, None) => html! { span .quiet { "Not run yet" } },
         (None, Some(Outcome::Done)) => html! { span .state .well { "Succeeded" } },
         (None, Some(outcome)) => html! {
@@ -132,11 +132,11 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
             html! { a href={ "/clusters/" (view.name) "/records?job=" (job.name) } { (job.name) } },
             html! { @match (&view.paused, job.next) {
                 (Some(_), _) => "paused",
-                (None, Some(next)) => (when(next)),
+                (None, Some(next)) => (absolute_time(next)),
                 (None, None) => "–",
             } },
-            html! { @match job.succeeded { Some(at) => (age(at, drawn)), None => "–" } },
-            html! { (state(job)) @if may && job.running.is_none() && api::is_asked_for(&job.name) {
+            html! { @match job.succeeded { Some(at) => (age(at, rendered_at)), None => "–" } },
+            html! { (state(job)) @if may && job.running.is_none() && api::is_on_demand(&job.name) {
                 form .now method="post" action={ "/clusters/" (view.name) "/runs" } {
                     input type="hidden" name="job" value=(job.name);
                     button { "Run now" span .unseen { ": " (job.name) } }
@@ -145,7 +145,7 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
         ]
     };
     let wanted =
-        jobs.iter().find(|job| asked.field("asked") == Some(&job.name) && job.running.is_none());
+        jobs.iter().find(|job| request.field("asked") == Some(&job.name) && job.running.is_none());
     html! {
         (table("Scheduled jobs", &head, jobs.iter().map(row).collect()))
         @if let Some(job) = wanted { p role="status" { strong { (job.name) " was queued." } " The job history will show the result." } }
@@ -155,29 +155,29 @@ fn scheduled(jobs: &[api::JobView], view: &ClusterView, asked: &Asked) -> Markup
 }
 
 /// Queues a job, then redirects to the Overview page.
-pub(in super::super) fn run(server: &Server, asked: &Asked) -> Result<Reply, Reply> {
-    api::run_now(server, asked)?;
-    let (name, job) = (asked.cluster.as_deref().unwrap_or_default(), asked.field("job"));
-    Ok(Reply::go(&format!("/clusters/{name}?asked={}#jobs", job.unwrap_or_default())))
+pub(in super::super) fn run(server: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
+    api::run_now(server, request)?;
+    let (name, job) = (request.cluster.as_deref().unwrap_or_default(), request.field("job"));
+    Ok(Reply::redirect(&format!("/clusters/{name}?asked={}#jobs", job.unwrap_or_default())))
 }
 
 /// Renders the Members page.
-pub(in super::super) fn members(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let view = api::members_of(server, asked)?;
-    let findings = api::view(server, asked)?;
+pub(in super::super) fn members(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let view = api::members_view(server, request)?;
+    let findings = api::cluster_view(server, request)?;
     let mut wrong = findings.alarms;
-    wrong.retain(|alarm| OF_MEMBERS.contains(&alarm.name));
+    wrong.retain(|alarm| MEMBER_ALERTS.contains(&alarm.name));
     let told = html! {
         section {
             h1 { "Members" }
             @match (view.at, &view.failure) {
                 (_, Some(why)) => p .wrong { "Cannot check the health of the members: " (why) },
-                (Some(at), None) => p .quiet { "Last health check: " (age(at, asked.drawn)) },
+                (Some(at), None) => p .quiet { "Last health check: " (age(at, request.rendered_at)) },
                 (None, None) => p .quiet { "No health check has run yet, or health checks are \
                                             disabled in the configuration." },
             }
             @if let Some((at, said)) = &view.compared {
-                p { "Last consistency check (HashKV): " (said) ", " (age(*at, asked.drawn)) "." }
+                p { "Last consistency check (HashKV): " (said) ", " (age(*at, request.rendered_at)) "." }
             }
             @if let Some(next) = view.next.as_ref().and_then(|next| next.command.as_deref()) {
                 p { "Recommended action:" }
@@ -196,16 +196,16 @@ pub(in super::super) fn members(server: &Server, asked: &Asked) -> Result<Page, 
         "Read latency",
         "Certificate expiry",
     ];
-    let rows = view.members.iter().map(|it| member(it, asked.drawn)).collect();
+    let rows = view.members.iter().map(|it| member_row(it, request.rendered_at)).collect();
     let parts = vec![
         Part { id: "told", html: told },
-        Part { id: "alarms", html: alarms(&wrong, asked.drawn) },
+        Part { id: "alarms", html: alert_list(&wrong, request.rendered_at) },
         Part { id: "members", html: table("Member status", &head, rows) },
     ];
     Ok(Page { title: format!("Members of {}", findings.name), tab: Some("/members"), parts })
 }
 
-fn member(member: &Member, drawn: Timestamp) -> Vec<Markup> {
+fn member_row(member: &Member, rendered_at: Timestamp) -> Vec<Markup> {
     let size = |size: Option<u64>| size.map_or("–".to_owned(), bytes);
     let behind = member.raft_index.zip(member.applied_index);
     let behind =
@@ -215,14 +215,14 @@ fn member(member: &Member, drawn: Timestamp) -> Vec<Markup> {
         html! { strong { @if member.name.is_empty() { "not started" } @else { (member.name) } } },
         html! { @if member.serves { span .state .well { "Healthy" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Unhealthy" } } },
         html! { (member.version.as_deref().unwrap_or("–")) },
-        html! { (member.revision.map_or("–".to_owned(), grouped)) },
-        html! { (behind.map_or("–".to_owned(), grouped)) },
+        html! { (member.revision.map_or("–".to_owned(), group_digits)) },
+        html! { (behind.map_or("–".to_owned(), group_digits)) },
         html! { (size(member.db_size)) @if let Some(quota) = member.db_size_quota { " of " (bytes(quota)) } },
         html! { @match in_use {
             Some((used, all)) => { meter min="0" max=(all) value=(used) aria-label="Size in use" {} " " (bytes(used)) }
             None => "–",
         } },
         html! { (member.read_seconds.map_or("–".to_owned(), |it| format!("{:.0} ms", it * 1000.0))) },
-        html! { @match member.certificate_expires { Some(at) => (age(at, drawn)), None => "–" } },
+        html! { @match member.certificate_expires { Some(at) => (age(at, rendered_at)), None => "–" } },
     ]
 }

@@ -1,47 +1,47 @@
 //! The start page, which lists all clusters with the most critical first.
 
 use super::super::Server;
-use super::super::asked::Asked;
+use super::super::asked::ApiRequest;
 use super::super::reply::Reply;
-use super::parts::{age, alarms, class, said, table};
+use super::parts::{age, alert_list, capitalize, status_class, table};
 use super::{Page, Part};
 use crate::alarms::Alarm;
 use crate::overview::{ClusterView, How, Standing, headline};
 use maud::{Markup, html};
 
 /// Renders the list of clusters, or redirects to the cluster if there is only one.
-pub(in super::super) fn first(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let views = server.clusters(asked);
-    let is_of_others = server.settings.others.is_some();
+pub(in super::super) fn index(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let views = server.clusters(request);
+    let is_remote = server.settings.remote_agents.is_some();
     if let [only] = &*views
-        && !is_of_others
+        && !is_remote
     {
-        return Err(Reply::go(&format!("/clusters/{}", only.name)));
+        return Err(Reply::redirect(&format!("/clusters/{}", only.name)));
     }
     let of_agent = |alarm: &&Alarm| alarm.cluster.is_empty();
-    let own: Vec<_> = server.shared.board().alarms.iter().filter(of_agent).cloned().collect();
+    let own: Vec<_> = server.shared.lock().alerts.iter().filter(of_agent).cloned().collect();
     let parts = vec![
-        Part { id: "agent", html: alarms(&own, asked.drawn) },
-        Part { id: "summary", html: summary(&views, is_of_others) },
-        Part { id: "clusters", html: clusters(&views, asked) },
+        Part { id: "agent", html: alert_list(&own, request.rendered_at) },
+        Part { id: "summary", html: summary(&views, is_remote) },
+        Part { id: "clusters", html: clusters(&views, request) },
     ];
     Ok(Page { title: "All clusters".to_owned(), tab: None, parts })
 }
 
-fn summary(views: &[ClusterView], is_of_others: bool) -> Markup {
+fn summary(views: &[ClusterView], is_remote: bool) -> Markup {
     let count = |standing| views.iter().filter(|view| view.standing == standing).count();
     let worst = views.first().map_or(Standing::Begins, |view| view.standing);
     let standings: Vec<_> = views.iter().map(|view| view.standing).collect();
     html! {
-        section .verdict .(class(worst)) {
+        section .verdict .(status_class(worst)) {
             h1 { (headline(&standings)) }
             @if !views.is_empty() {
                 ul .counts {
                     @for standing in Standing::ALL { @if count(standing) > 0 {
-                        li .(class(standing)) { strong { (count(standing)) } " " (standing.word()) }
+                        li .(status_class(standing)) { strong { (count(standing)) } " " (standing.label()) }
                     } }
                 }
-            } @else if is_of_others {
+            } @else if is_remote {
                 p { "To back up a cluster, create an " code { "EtcdBackupConfiguration" } ". Clusters that another operator \
                                                                                            manages are shown on that operator's \
                                                                                            dashboard." }
@@ -52,7 +52,7 @@ fn summary(views: &[ClusterView], is_of_others: bool) -> Markup {
     }
 }
 
-fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
+fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
     if views.is_empty() {
         return html! {};
     }
@@ -65,20 +65,20 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
         "Problems",
     ];
     let row = |view: &ClusterView| {
-        let drawn = asked.drawn;
+        let drawn = request.rendered_at;
         let proof = view.proofs.iter().find(|proof| proof.how <= How::Compared);
         vec![
             html! { a .name href={ "/clusters/" (view.name) } { (view.name) } },
-            html! { span .state .(class(view.standing)) { (view.standing.word()) } },
+            html! { span .state .(status_class(view.standing)) { (view.standing.label()) } },
             html! { @match &view.newest { Some(newest) => (age(newest.at, drawn)), None => strong { "none" } } },
             html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "never" } },
             html! { @match view.restore_seconds { Some(time) => { (format!("{time:.1} s")) }, None => "–" } },
             html! {
                 @match &*view.alarms {
-                    [] if view.standing == Standing::Lost => (short(lost(view))),
+                    [] if view.standing == Standing::Lost => (truncate(no_backup_reason(view))),
                     [] => span .quiet { "none" },
                     [first, others @ ..] => {
-                        (said(&short(&first.summary)))
+                        (capitalize(&truncate(&first.summary)))
                         @if !others.is_empty() { span .quiet { " and " (others.len()) " more" } }
                     }
                 }
@@ -89,13 +89,13 @@ fn clusters(views: &[ClusterView], asked: &Asked) -> Markup {
 }
 
 /// Returns the reason why the cluster has no restore point.
-fn lost(view: &ClusterView) -> &str {
+fn no_backup_reason(view: &ClusterView) -> &str {
     let failure = view.destinations.iter().find_map(|it| it.failure.as_deref());
     failure.unwrap_or("no backup exists yet")
 }
 
 /// Truncates a message for the table. The cluster's own page shows it in full.
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     const MOST: usize = 90;
     match text.char_indices().nth(MOST) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or(text)),

@@ -11,8 +11,8 @@ mod storage;
 mod timeline;
 
 pub(super) use cluster::{cluster, members, run};
-pub(super) use fleet::first;
-pub(super) use inside::{differences, inside, value};
+pub(super) use fleet::index;
+pub(super) use inside::{browse, differences, value};
 pub(super) use plans::{prune_plan, restore_plan};
 pub(super) use records::{drills, records};
 pub(super) use storage::storage;
@@ -20,9 +20,9 @@ pub(super) use timeline::points;
 
 use super::Server;
 use super::access::COOKIE;
-use super::asked::Asked;
+use super::asked::ApiRequest;
 use super::reply::{Fault, Reply};
-use crate::words::iso;
+use crate::words::format_rfc3339;
 use axum::http::header;
 use maud::{DOCTYPE, Markup, html};
 use std::sync::LazyLock;
@@ -34,7 +34,7 @@ const ICON: &str = include_str!("../icon.svg");
 
 /// Digest of the static assets. Added to their URLs, so that browsers do not use cached assets of
 /// another version.
-static EDITION: LazyLock<String> = LazyLock::new(|| digest(&[STYLE, SCRIPT, ICON].concat()));
+static ASSET_VERSION: LazyLock<String> = LazyLock::new(|| digest(&[STYLE, SCRIPT, ICON].concat()));
 
 /// The content of a page, without the header and footer.
 pub(super) struct Page {
@@ -74,36 +74,37 @@ const TABS: [(&str, &str); 7] = [
 ];
 
 /// Renders a complete page with its header and footer.
-pub(super) fn whole(server: &Server, asked: &Asked, page: Page) -> Reply {
+pub(super) fn render_page(server: &Server, request: &ApiRequest, page: Page) -> Reply {
     let known: Vec<_> = page.parts.iter().map(Part::digest).collect();
     let mut live = form_urlencoded::Serializer::new("/live?".to_owned());
-    let fields = asked.fields.iter().filter(|(_, value)| !value.is_empty());
+    let fields = request.fields.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-    let of = if query.is_empty() { asked.path.clone() } else { format!("{}?{query}", asked.path) };
+    let of =
+        if query.is_empty() { request.path.clone() } else { format!("{}?{query}", request.path) };
     live.append_pair("of", &of);
-    live.append_pair("drawn", &asked.drawn.to_string());
+    live.append_pair("drawn", &request.rendered_at.to_string());
     live.append_pair("known", &known.join("."));
-    let others = asked.is_of_many || server.shared.board().clusters.len() != 1;
-    Reply::html(frame(
+    let others = request.is_proxied || server.shared.lock().clusters.len() != 1;
+    Reply::html(html_document(
         &page.title,
         Some(&live.finish()),
         html! {
             header {
                 div .bar {
                     a .mark href="/" { "Rekindle" }
-                    @if let Some(name) = &asked.cluster {
+                    @if let Some(name) = &request.cluster {
                         @if others { a .up href="/" { "All clusters" } }
                         span .where { (name) }
                     }
                     span .space {}
                     span #connection .quiet role="status" { "Agent host: " (server.settings.host) }
-                    @if let Some(name) = &asked.who.name {
+                    @if let Some(name) = &request.principal.name {
                         form method="post" action="/sign-out" {
                             button .plain { "Sign out " (name) }
                         }
                     }
                 }
-                @if let (Some(name), Some(tab)) = (&asked.cluster, page.tab) {
+                @if let (Some(name), Some(tab)) = (&request.cluster, page.tab) {
                     nav aria-label="Cluster" { ul {
                         @for (path, word) in TABS {
                             li { a href={ "/clusters/" (name) (path) } aria-current=[(path == tab).then_some("page")] { (word) } }
@@ -115,15 +116,15 @@ pub(super) fn whole(server: &Server, asked: &Asked, page: Page) -> Reply {
                 @for part in &page.parts { div .part id=(part.id) { (part.html) } }
             }
             footer {
-                "All times are UTC. Page loaded at " time datetime=(iso(asked.drawn)) { (crate::words::moment(asked.drawn)) } ". "
+                "All times are UTC. Page loaded at " time datetime=(format_rfc3339(request.rendered_at)) { (crate::words::format_utc(request.rendered_at)) } ". "
                 a href="/api/openapi.json" { "API" } " · " a href="/metrics" { "Metrics" }
             }
         },
     ))
 }
 
-fn frame(title: &str, live: Option<&str>, body: Markup) -> Markup {
-    let edition = &*EDITION;
+fn html_document(title: &str, live: Option<&str>, body: Markup) -> Markup {
+    let asset_version = &*ASSET_VERSION;
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -132,9 +133,9 @@ fn frame(title: &str, live: Option<&str>, body: Markup) -> Markup {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Rekindle" }
-                link rel="icon" href={ "/assets/icon.svg?" (edition) };
-                link rel="stylesheet" href={ "/assets/style.css?" (edition) };
-                script src={ "/assets/script.js?" (edition) } defer {}
+                link rel="icon" href={ "/assets/icon.svg?" (asset_version) };
+                link rel="stylesheet" href={ "/assets/style.css?" (asset_version) };
+                script src={ "/assets/script.js?" (asset_version) } defer {}
             }
             body data-live=[live] {
                 a .skip href="#main" { "Skip to content" }
@@ -145,25 +146,25 @@ fn frame(title: &str, live: Option<&str>, body: Markup) -> Markup {
 }
 
 /// Renders an error page.
-pub(super) fn fault(status: u16, fault: &Fault) -> Markup {
+pub(super) fn error_page(status: u16, fault: &Fault) -> Markup {
     let body = html! {
         main #main .alone {
             p .quiet { "Rekindle · " (status) }
-            h1 { (parts::said(&fault.error)) }
-            p { (parts::said(&fault.remedy)) }
+            h1 { (parts::capitalize(&fault.error)) }
+            p { (parts::capitalize(&fault.remedy)) }
             p { a href="/" { "Back to the overview" } }
         }
     };
-    frame(&fault.error, None, body)
+    html_document(&fault.error, None, body)
 }
 
 /// Renders the sign-in form.
-pub(super) fn sign_in(next: &str, was_wrong: bool) -> Markup {
+pub(super) fn sign_in(next: &str, was_rejected: bool) -> Markup {
     let body = html! {
         main #main .alone {
             p .quiet { "Rekindle" }
             h1 { "Sign in" }
-            @if was_wrong { p .wrong role="alert" { "Invalid token." } }
+            @if was_rejected { p .wrong role="alert" { "Invalid token." } }
             form method="post" action="/sign-in" {
                 input type="hidden" name="next" value=(next);
                 div { label for="token" { "Token" }
@@ -178,38 +179,40 @@ pub(super) fn sign_in(next: &str, was_wrong: bool) -> Markup {
             }
         }
     };
-    frame("Sign in", None, body)
+    html_document("Sign in", None, body)
 }
 
-pub(super) fn sign_in_page(_: &Server, asked: &Asked) -> Result<Reply, Reply> {
-    Ok(Reply::html(sign_in(next(asked), false)))
+pub(super) fn sign_in_page(_: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
+    Ok(Reply::html(sign_in(next(request), false)))
 }
 
 /// Returns the path to redirect to after sign-in. Only local paths are accepted, to prevent an open
 /// redirect.
-fn next(asked: &Asked) -> &str {
+fn next(request: &ApiRequest) -> &str {
     let is_own =
         |next: &&str| next.starts_with('/') && !next.starts_with("//") && !next.contains('\\');
-    asked.field("next").filter(is_own).unwrap_or("/")
+    request.field("next").filter(is_own).unwrap_or("/")
 }
 
-pub(super) fn begin_session(server: &Server, asked: &Asked) -> Result<Reply, Reply> {
+pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
     let now = Instant::now();
-    let who = server.rules().of_token(asked.field("token").unwrap_or_default());
+    let who = server.rules().user_for_token(request.field("token").unwrap_or_default());
     let Some(name) = who.and_then(|who| who.name) else {
-        server.say_wrong(asked.from, now);
-        return Ok(Reply::html(sign_in(next(asked), true)).with_status(401));
+        server.log_bad_token(request.peer_ip, now);
+        return Ok(Reply::html(sign_in(next(request), true)).with_status(401));
     };
-    let secret = super::locked(&server.sessions).begin(&name, now).ok_or_else(Reply::broken)?;
-    let text = format!("user {name} at {} signed in", asked.from);
-    server.say(crate::guard::Level::Info, None, text);
-    Ok(Reply::go(next(asked)).with(header::SET_COOKIE, cookie(&secret, asked.has_tls)))
+    let secret =
+        super::locked(&server.sessions).start(&name, now).ok_or_else(Reply::internal_error)?;
+    let text = format!("user {name} at {} signed in", request.peer_ip);
+    server.log(crate::guard::Level::Info, None, text);
+    Ok(Reply::redirect(next(request))
+        .with_header(header::SET_COOKIE, cookie(&secret, request.has_tls)))
 }
 
-pub(super) fn end_session(server: &Server, asked: &Asked) -> Result<Reply, Reply> {
-    super::locked(&server.sessions).end(asked.cookie.as_deref().unwrap_or_default());
-    let gone = format!("{}; Max-Age=0", cookie("", asked.has_tls));
-    Ok(Reply::go("/").with(header::SET_COOKIE, gone))
+pub(super) fn end_session(server: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
+    super::locked(&server.sessions).end(request.cookie.as_deref().unwrap_or_default());
+    let gone = format!("{}; Max-Age=0", cookie("", request.has_tls));
+    Ok(Reply::redirect("/").with_header(header::SET_COOKIE, gone))
 }
 
 fn cookie(secret: &str, has_tls: bool) -> String {
@@ -219,17 +222,18 @@ fn cookie(secret: &str, has_tls: bool) -> String {
 
 /// Serves a static asset. It can be cached indefinitely, because its URL changes with its content.
 fn asset(kind: &'static str, text: &'static str) -> Result<Reply, Reply> {
-    Ok(Reply::bytes(kind, text).with(header::CACHE_CONTROL, "public, max-age=31536000, immutable"))
+    Ok(Reply::bytes(kind, text)
+        .with_header(header::CACHE_CONTROL, "public, max-age=31536000, immutable"))
 }
 
-pub(super) fn style(_: &Server, _: &Asked) -> Result<Reply, Reply> {
+pub(super) fn style(_: &Server, _: &ApiRequest) -> Result<Reply, Reply> {
     asset("text/css; charset=utf-8", STYLE)
 }
 
-pub(super) fn script(_: &Server, _: &Asked) -> Result<Reply, Reply> {
+pub(super) fn script(_: &Server, _: &ApiRequest) -> Result<Reply, Reply> {
     asset("text/javascript; charset=utf-8", SCRIPT)
 }
 
-pub(super) fn icon(_: &Server, _: &Asked) -> Result<Reply, Reply> {
+pub(super) fn icon(_: &Server, _: &ApiRequest) -> Result<Reply, Reply> {
     asset("image/svg+xml", ICON)
 }

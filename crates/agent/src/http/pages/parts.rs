@@ -2,22 +2,22 @@
 
 use crate::alarms::{Alarm, Severity};
 use crate::overview::Standing;
-use crate::words::{ago, iso, moment};
+use crate::words::{format_age, format_rfc3339, format_utc};
 use jiff::Timestamp;
 use maud::{Markup, html};
 
 /// Renders a relative time such as "5 min ago", which `script.js` keeps current.
-pub(super) fn age(at: Timestamp, drawn: Timestamp) -> Markup {
-    html! { time .age datetime=(iso(at)) title={ (moment(at)) " UTC" } { (ago(at, drawn)) } }
+pub(super) fn age(at: Timestamp, rendered_at: Timestamp) -> Markup {
+    html! { time .age datetime=(format_rfc3339(at)) title={ (format_utc(at)) " UTC" } { (format_age(at, rendered_at)) } }
 }
 
 /// Renders an absolute time.
-pub(super) fn when(at: Timestamp) -> Markup {
-    html! { time datetime=(iso(at)) { (moment(at)) } }
+pub(super) fn absolute_time(at: Timestamp) -> Markup {
+    html! { time datetime=(format_rfc3339(at)) { (format_utc(at)) } }
 }
 
 /// Returns the CSS class for a cluster's status.
-pub(super) fn class(standing: Standing) -> &'static str {
+pub(super) fn status_class(standing: Standing) -> &'static str {
     match standing {
         Standing::Lost | Standing::Urgent => "bad",
         Standing::Warned => "warn",
@@ -60,19 +60,19 @@ pub(super) fn command(command: &str) -> Markup {
 }
 
 /// Renders alerts with their remedies.
-pub(super) fn alarms(alarms: &[Alarm], drawn: Timestamp) -> Markup {
+pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
     html! {
         @if !alarms.is_empty() {
             section .alarms aria-label="Alerts" {
                 @for alarm in alarms {
                     @let is_bad = alarm.severity == Severity::Critical;
                     article .bad[is_bad] .warn[!is_bad] {
-                        h2 { (said(&alarm.summary)) }
+                        h2 { (capitalize(&alarm.summary)) }
                         p .todo { strong { "What to do: " } (alarm.remedy) }
                         p .quiet {
                             (if is_bad { "Critical" } else { "Warning" }) ", " (alarm.name)
                             @if !alarm.subject.is_empty() { " " (alarm.subject) }
-                            ", started " (age(alarm.since, drawn))
+                            ", started " (age(alarm.since, rendered_at))
                         }
                     }
                 }
@@ -82,7 +82,7 @@ pub(super) fn alarms(alarms: &[Alarm], drawn: Timestamp) -> Markup {
 }
 
 /// Capitalizes a message, unless its first word contains non-letters, as a path or a name might.
-pub(super) fn said(text: &str) -> String {
+pub(super) fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     let is_word = text.split(' ').next().is_some_and(|it| it.chars().all(char::is_alphabetic));
     match chars.next() {

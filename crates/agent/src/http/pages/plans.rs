@@ -1,61 +1,63 @@
 //! Pages that preview a restore or the next prune. Neither operation can be run from the dashboard.
 
 use super::super::Server;
-use super::super::asked::Asked;
-use super::super::inside::{Fate, Inside, PrunePlan, read};
+use super::super::asked::ApiRequest;
+use super::super::inside::{ArchiveBrowser, Fate, PrunePlan, parse_output};
 use super::super::reply::Reply;
-use super::inside::told;
-use super::parts::{table, when};
+use super::inside::inline_error;
+use super::parts::{absolute_time, table};
 use super::{Page, Part};
-use crate::words::grouped;
+use crate::words::group_digits;
 use maud::{Markup, html};
 
 /// Maximum number of restore points in each of the keep and delete lists.
-const LISTED: usize = 200;
+const LISTED_POINTS_MAX: usize = 200;
 
-pub(in super::super) fn restore_plan(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let plan = Inside::of(server, asked).and_then(|inside| inside.restore_plan());
+pub(in super::super) fn restore_plan(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let plan = ArchiveBrowser::new(server, request).and_then(|browser| browser.restore_plan());
     let plan = plan.map(|plan| html! { pre tabindex="0" { (plan) } });
     let html = html! {
         h1 { "Restore plan" }
         p { "This is a preview of a restore into a new single-member cluster. Nothing was \
              restored. To restore, run a command from the Restore points page. That command first \
              prints the plan for your own members." }
-        (plan.or_else(told)?)
+        (plan.or_else(inline_error)?)
     };
-    Ok(page(asked, "Restore plan", "/points", html))
+    Ok(page(request, "Restore plan", "/points", html))
 }
 
-pub(in super::super) fn prune_plan(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let plan = Inside::of(server, asked).and_then(|inside| read(&inside.prune_plan()?));
+pub(in super::super) fn prune_plan(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let plan = ArchiveBrowser::new(server, request)
+        .and_then(|browser| parse_output(&browser.prune_plan()?));
     let html = html! {
         h1 { "Plan of the next prune" }
-        (plan.map(|plan: PrunePlan| fates(&plan)).or_else(told)?)
+        (plan.map(|plan: PrunePlan| prune_decisions(&plan)).or_else(inline_error)?)
     };
-    Ok(page(asked, "Prune plan", "/storage", html))
+    Ok(page(request, "Prune plan", "/storage", html))
 }
 
-fn page(asked: &Asked, what: &str, tab: &'static str, html: Markup) -> Page {
-    let title = format!("{what} for {}", asked.cluster.as_deref().unwrap_or_default());
+fn page(request: &ApiRequest, what: &str, tab: &'static str, html: Markup) -> Page {
+    let title = format!("{what} for {}", request.cluster.as_deref().unwrap_or_default());
     Page { title, tab: Some(tab), parts: vec![Part { id: "plan", html }] }
 }
 
-fn fates(plan: &PrunePlan) -> Markup {
-    let (stays, goes): (Vec<_>, Vec<_>) = plan.restore_points.iter().partition(|it| it.stays);
+fn prune_decisions(plan: &PrunePlan) -> Markup {
+    let (kept, deleted): (Vec<_>, Vec<_>) = plan.restore_points.iter().partition(|it| it.stays);
     html! {
-        @if goes.is_empty() { p { strong { "All restore points will be kept." } } }
-        (listed("Restore points to delete", &goes))
-        (listed("Restore points to keep", &stays))
+        @if deleted.is_empty() { p { strong { "All restore points will be kept." } } }
+        (points_table("Restore points to delete", &deleted))
+        (points_table("Restore points to keep", &kept))
     }
 }
 
-fn listed(what: &str, points: &[&Fate]) -> Markup {
-    let row =
-        |it: &&Fate| vec![when(it.time), html! { (grouped(it.revision)) }, html! { (it.reason) }];
-    let count = grouped(i64::try_from(points.len()).unwrap_or(i64::MAX));
-    let newest = points.iter().rev().take(LISTED).map(row).collect();
+fn points_table(what: &str, points: &[&Fate]) -> Markup {
+    let row = |it: &&Fate| {
+        vec![absolute_time(it.time), html! { (group_digits(it.revision)) }, html! { (it.reason) }]
+    };
+    let count = group_digits(i64::try_from(points.len()).unwrap_or(i64::MAX));
+    let newest = points.iter().rev().take(LISTED_POINTS_MAX).map(row).collect();
     html! { @if !points.is_empty() {
         (table(&format!("{what}: {count}"), &["Restore point", "Revision", "Reason"], newest))
-        @if points.len() > LISTED { p .quiet { "Only the newest " (LISTED) " restore points are listed." } }
+        @if points.len() > LISTED_POINTS_MAX { p .quiet { "Only the newest " (LISTED_POINTS_MAX) " restore points are listed." } }
     } }
 }

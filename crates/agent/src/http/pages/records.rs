@@ -1,35 +1,35 @@
 //! The Job history and Drills pages.
 
-use super::super::asked::Asked;
+use super::super::asked::ApiRequest;
 use super::super::reply::Reply;
 use super::super::{Server, api};
-use super::parts::{command, table, when};
+use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
 use crate::records::{Outcome, Record};
-use crate::words::{bytes, command as typed, iso, took};
+use crate::words::{bytes, command_line as typed, format_elapsed, format_rfc3339};
 use maud::{Markup, html};
 use serde_json::Value;
 
 /// Default number of job runs per page.
-const SHOWN: usize = 100;
+const PAGE_SIZE: usize = 100;
 const OUTCOMES: [Outcome; 5] =
     [Outcome::Done, Outcome::Failed, Outcome::Refused, Outcome::Away, Outcome::Interrupted];
 
-pub(in super::super) fn records(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let jobs = api::jobs_of(server, asked)?;
-    let view = server.records(asked, SHOWN)?;
-    let name = asked.cluster.clone().unwrap_or_default();
+pub(in super::super) fn records(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let jobs = api::job_views(server, request)?;
+    let view = server.query_records(request, PAGE_SIZE)?;
+    let name = request.cluster.clone().unwrap_or_default();
     let names: Vec<_> = jobs.iter().map(|job| &*job.name).collect();
     let older = view.records.last().filter(|_| view.more).map(|last| last.slot);
     let html = html! {
         section {
             h1 { "Job history" }
-            (filters(asked, &names))
+            (filters(request, &names))
             @if view.records.is_empty() { p { "No job runs match the filters." } }
             @else { (list(&view.records)) }
             p .choices {
-                @if let Some(older) = older { a .button href=(with(asked, "to", &iso(older))) { "Show older runs" } }
-                a .button href={ "/api/v1/clusters/" (name) "/records.csv" (with(asked, "limit", "")) } { "Download as CSV" }
+                @if let Some(older) = older { a .button href=(query_with(request, "to", &format_rfc3339(older))) { "Show older runs" } }
+                a .button href={ "/api/v1/clusters/" (name) "/records.csv" (query_with(request, "limit", "")) } { "Download as CSV" }
             }
             p .quiet { "This page lists the job runs of this host and the runs that other agents \
                         reported, by default for the last 31 days. To list the runs of all hosts, \
@@ -42,9 +42,9 @@ pub(in super::super) fn records(server: &Server, asked: &Asked) -> Result<Page, 
 }
 
 /// Returns the current query string with one parameter replaced, or removed if `value` is empty.
-fn with(asked: &Asked, name: &str, value: &str) -> String {
+fn query_with(request: &ApiRequest, name: &str, value: &str) -> String {
     let mut link = form_urlencoded::Serializer::new("?".to_owned());
-    let kept = asked.fields.iter().filter(|(field, value)| field != name && !value.is_empty());
+    let kept = request.fields.iter().filter(|(field, value)| field != name && !value.is_empty());
     link.extend_pairs(kept);
     if !value.is_empty() {
         link.append_pair(name, value);
@@ -52,9 +52,9 @@ fn with(asked: &Asked, name: &str, value: &str) -> String {
     link.finish()
 }
 
-fn filters(asked: &Asked, jobs: &[&str]) -> Markup {
+fn filters(request: &ApiRequest, jobs: &[&str]) -> Markup {
     let time = |name: &str| {
-        let at = asked.time(name).ok().flatten();
+        let at = request.time(name).ok().flatten();
         at.map(|at| at.strftime("%Y-%m-%dT%H:%M").to_string())
     };
     html! {
@@ -62,13 +62,13 @@ fn filters(asked: &Asked, jobs: &[&str]) -> Markup {
             div { label for="job" { "Job" }
                 select #job name="job" {
                     option value="" { "All jobs" }
-                    @for job in jobs { option selected[asked.field("job") == Some(job)] { (job) } }
+                    @for job in jobs { option selected[request.field("job") == Some(job)] { (job) } }
                 } }
             div { label for="outcome" { "Result" }
                 select #outcome name="outcome" {
                     option value="" { "All results" }
                     @for outcome in OUTCOMES {
-                        option value=(outcome.name()) selected[asked.field("outcome") == Some(outcome.name())] { (outcome.label()) }
+                        option value=(outcome.name()) selected[request.field("outcome") == Some(outcome.name())] { (outcome.label()) }
                     }
                 } }
             div { label for="from" { "From (UTC)" } input #from type="datetime-local" name="from" value=[time("from")]; }
@@ -83,16 +83,16 @@ fn list(records: &[Record]) -> Markup {
     let row = |record: &Record| {
         let time = record.ended.duration_since(record.began);
         vec![
-            when(record.slot),
+            absolute_time(record.slot),
             html! { (record.job) @if record.attempt > 1 { " (attempt " (record.attempt) ")" } },
             outcome(record.outcome),
-            html! { (record.made().unwrap_or_else(|| "–".to_owned())) },
+            html! { (record.summary().unwrap_or_else(|| "–".to_owned())) },
             html! { (record.bytes().map_or("–".to_owned(), bytes)) },
-            html! { span .short { (took(time)) } },
+            html! { span .short { (format_elapsed(time)) } },
             html! { details {
                 summary { (record.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or("Show details")) }
                 @for line in record.reason.iter().flat_map(|why| why.lines()).skip(1) { p { (line) } }
-                p .quiet { "Ran on host " (record.host) " from " (when(record.began)) " to " (when(record.ended)) }
+                p .quiet { "Ran on host " (record.host) " from " (absolute_time(record.began)) " to " (absolute_time(record.ended)) }
                 @if !record.command.is_empty() { (command(&typed(&record.command))) }
             } },
         ]
@@ -109,11 +109,11 @@ fn outcome(outcome: Outcome) -> Markup {
     html! { span .state .(class) { (outcome.label()) } }
 }
 
-pub(in super::super) fn drills(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let mut asked = asked.clone();
-    asked.fields.insert(0, ("job".to_owned(), "drill-".to_owned()));
-    let view = server.records(&asked, SHOWN)?;
-    let name = asked.cluster.clone().unwrap_or_default();
+pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let mut request = request.clone();
+    request.fields.insert(0, ("job".to_owned(), "drill-".to_owned()));
+    let view = server.query_records(&request, PAGE_SIZE)?;
+    let name = request.cluster.clone().unwrap_or_default();
     let html = html! {
         section {
             h1 { "Drills" }
@@ -138,15 +138,15 @@ fn drill(record: &Record) -> Markup {
     let reports: Vec<_> = record.output.iter().chain(also.into_iter().flatten()).collect();
     html! {
         article .drill {
-            h2 { (when(record.began)) " " (outcome(record.outcome)) }
+            h2 { (absolute_time(record.began)) " " (outcome(record.outcome)) }
             @if let Some(why) = &record.reason { p .wrong { (why) } }
-            @for report in reports { (report_of(report)) }
+            @for report in reports { (drill_report(report)) }
             details { summary { "Command" } (command(&typed(&record.command))) }
         }
     }
 }
 
-fn report_of(report: &Value) -> Markup {
+fn drill_report(report: &Value) -> Markup {
     let text = |name: &str| report.get(name).and_then(Value::as_str).unwrap_or("–");
     let number = |name: &str| report.get(name).and_then(Value::as_i64);
     let seconds =
@@ -154,7 +154,7 @@ fn report_of(report: &Value) -> Markup {
     let probes = report.get("probes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     html! {
         dl .facts {
-            div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::words::grouped)) } }
+            div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::words::group_digits)) } }
             div { dt { "Result" } dd { (text("verdict")) " (level: " (text("level")) ")" } }
             div { dt { "HashKV" } dd { (number("hash").map_or("–".to_owned(), |it| it.to_string())) } }
             div { dt { "Restore time" } dd { (seconds("restoreSeconds").unwrap_or_default()) } }

@@ -2,19 +2,19 @@
 
 use super::super::Server;
 use super::super::api::{self, Day, StorageView};
-use super::super::asked::Asked;
+use super::super::asked::ApiRequest;
 use super::super::reply::Reply;
 use super::parts::{command, table};
 use super::{Page, Part};
-use crate::words::{bytes, command as typed, grouped};
+use crate::words::{bytes, command_line as typed, group_digits};
 use maud::{Markup, html};
 
 /// Number of days in the chart and the table.
 const DAYS: usize = 31;
 
-pub(in super::super) fn storage(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let views = api::storage_of(server, asked)?;
-    let name = asked.cluster.clone().unwrap_or_default();
+pub(in super::super) fn storage(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let views = api::storage_views(server, request)?;
+    let name = request.cluster.clone().unwrap_or_default();
     let html = html! {
         h1 { "Storage" }
         @if views.is_empty() { p { "No archive has been listed yet. If an archive is unreachable, \
@@ -54,9 +54,9 @@ fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
                 }
                 @for (kind, size) in kinds { div { dt { (kind) } dd { (bytes(size)) } } }
             }
-            (over_time(&view.days))
+            (usage_chart(&view.days))
             p { a .button href={ "prune-plan?archive=" (view.archive) } { "Preview the next prune" } }
-            details { summary { "Daily usage" } (written(&view.days)) }
+            details { summary { "Daily usage" } (daily_table(&view.days)) }
             h3 { "Show unused data and storage usage by age" }
             (command(&typed(&stats)))
         }
@@ -67,8 +67,8 @@ fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
 const HEIGHT: u64 = 100;
 
 /// Renders a bar per day for the stored and unused bytes, with a line for the cluster's data size.
-fn over_time(days: &[Day]) -> Markup {
-    let days = last(days);
+fn usage_chart(days: &[Day]) -> Markup {
+    let days = recent_days(days);
     let largest = days.iter().map(|day| day.size.max(day.stored.unwrap_or(0))).max();
     let most = largest.unwrap_or(0).max(1);
     let height = |bytes: u64| u128::from(bytes) * u128::from(HEIGHT) / u128::from(most);
@@ -106,18 +106,18 @@ fn over_time(days: &[Day]) -> Markup {
     }
 }
 
-fn last(days: &[Day]) -> &[Day] {
+fn recent_days(days: &[Day]) -> &[Day] {
     days.get(days.len().saturating_sub(DAYS)..).unwrap_or_default()
 }
 
-fn written(days: &[Day]) -> Markup {
-    let days = last(days);
+fn daily_table(days: &[Day]) -> Markup {
+    let days = recent_days(days);
     let size = |size: Option<u64>| size.map_or("–".to_owned(), bytes);
     let most = days.iter().map(|day| day.new_bytes).max().unwrap_or(0).max(1);
     let row = |day: &Day| {
         vec![
             html! { (day.day) },
-            html! { (grouped(i64::try_from(day.bases).unwrap_or(i64::MAX))) },
+            html! { (group_digits(i64::try_from(day.bases).unwrap_or(i64::MAX))) },
             html! { meter min="0" max=(most) value=(day.new_bytes) aria-label="Data added" {} " " (bytes(day.new_bytes)) },
             html! { (bytes(day.size)) },
             html! { (size(day.stored)) },

@@ -3,15 +3,15 @@
 
 use super::super::Server;
 use super::super::api::{self, MomentView};
-use super::super::asked::Asked;
+use super::super::asked::ApiRequest;
 use super::super::reply::Reply;
-use super::parts::{age, command, table, when};
+use super::parts::{absolute_time, age, command, table};
 use super::{Page, Part};
 use crate::config::Archive;
 use crate::overview::Destination;
-use crate::points::{Points, column};
+use crate::points::{ArchivePoints, column};
 use crate::records::Outcome;
-use crate::words::{bytes, grouped, iso, length, moment};
+use crate::words::{bytes, format_duration, format_rfc3339, format_utc, group_digits};
 use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 /// Horizontal resolution of the time axis, in SVG units.
 const COLUMNS: u32 = 1200;
 /// Maximum number of base backups listed under the time axis.
-const LISTED: usize = 20;
+const LISTED_BASES_MAX: usize = 20;
 /// Zoom levels: the label and the visible duration in seconds.
-const WIDTHS: [(&str, i64); 7] = [
+const ZOOM_LEVELS: [(&str, i64); 7] = [
     ("1 min", 60),
     ("10 min", 600),
     ("1 h", 3600),
@@ -30,30 +30,32 @@ const WIDTHS: [(&str, i64); 7] = [
     ("7 days", 7 * 86_400),
     ("30 days", 30 * 86_400),
 ];
-const USUAL: i64 = 86_400;
+const DEFAULT_WINDOW_SECONDS: i64 = 86_400;
 
 /// The archive and time range that the page displays.
-struct Shown<'a> {
-    asked: &'a Asked,
+struct TimeAxis<'a> {
+    request: &'a ApiRequest,
     archive: &'a Archive,
-    points: &'a Points,
+    points: &'a ArchivePoints,
     from: Timestamp,
     to: Timestamp,
     /// The time that the user selected, if any.
     at: Option<Timestamp>,
 }
 
-pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, Reply> {
-    let view = api::view(server, asked)?;
+pub(in super::super) fn points(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
+    let view = api::cluster_view(server, request)?;
     let title = format!("Restore points of {}", view.name);
-    let (archive, listed, points) = match server.points(asked) {
+    let (archive, listed, points) = match server.select_archive(request) {
         Ok(found) => found,
         // Show the error inside the page, so that the user can still select another archive.
         Err(reply) => {
-            let why = reply.why().map(|fault| &*fault.error);
+            let why = reply.as_error().map(|fault| &*fault.error);
             let html = html! { section .verdict .bad { h1 { "Cannot list the restore points." } @if let Some(why) = why { p { (why) } } } };
-            let others =
-                Part { id: "archives", html: archives(&view.destinations, asked.field("archive")) };
+            let others = Part {
+                id: "archives",
+                html: archives(&view.destinations, request.field("archive")),
+            };
             return Ok(Page {
                 title,
                 tab: Some("/points"),
@@ -61,18 +63,18 @@ pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, R
             });
         }
     };
-    let at = asked.time("at")?;
-    let (from, to) = window(asked, at)?;
-    let shown = Shown { asked, archive: &archive, points: &points, from, to, at };
-    let found = api::moment_of(server, asked, &archive, &points, at)?;
+    let at = request.time("at")?;
+    let (from, to) = window(request, at)?;
+    let shown = TimeAxis { request, archive: &archive, points: &points, from, to, at };
+    let found = api::moment_view(server, request, &archive, &points, at)?;
     let job = format!("drill-{}", archive.name);
-    let drills = server.cluster(asked, |_, state| {
-        state.jobs.get(&job).map(|job| job.ended.clone()).unwrap_or_default()
+    let drills = server.with_cluster(request, |_, state| {
+        state.jobs.get(&job).map(|job| job.recent_outcomes.clone()).unwrap_or_default()
     })?;
     let parts = vec![
         Part { id: "archives", html: archives(&view.destinations, Some(&archive.name)) },
-        Part { id: "line", html: shown.line(&drills) },
-        Part { id: "moment", html: shown.moment(found.as_ref()) },
+        Part { id: "line", html: shown.axis_section(&drills) },
+        Part { id: "moment", html: shown.selected_point(found.as_ref()) },
         Part { id: "bases", html: shown.bases(listed) },
     ];
     Ok(Page { title, tab: Some("/points"), parts })
@@ -80,16 +82,19 @@ pub(in super::super) fn points(server: &Server, asked: &Asked) -> Result<Page, R
 
 /// Returns the visible time range: the requested range, or else a day around the selected time or
 /// up to now.
-fn window(asked: &Asked, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp), Reply> {
-    let (from, to) = (asked.time("from")?, asked.time("to")?);
-    let width = SignedDuration::from_secs(USUAL);
+fn window(request: &ApiRequest, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp), Reply> {
+    let (from, to) = (request.time("from")?, request.time("to")?);
+    let width = SignedDuration::from_secs(DEFAULT_WINDOW_SECONDS);
     let end = to.unwrap_or_else(|| match at {
-        Some(at) => at.checked_add(width / 2).unwrap_or(at).min(soon(asked.now, USUAL)),
-        None => soon(asked.now, USUAL),
+        Some(at) => at
+            .checked_add(width / 2)
+            .unwrap_or(at)
+            .min(round_up_end(request.now, DEFAULT_WINDOW_SECONDS)),
+        None => round_up_end(request.now, DEFAULT_WINDOW_SECONDS),
     });
     let begin = from.unwrap_or_else(|| end.checked_sub(width).unwrap_or(Timestamp::MIN));
     if begin >= end {
-        return Err(Reply::fault(
+        return Err(Reply::error(
             400,
             "invalid time range: `from` must be earlier than `to`",
             "choose a different time range",
@@ -100,7 +105,7 @@ fn window(asked: &Asked, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp)
 
 /// Rounds `now` up to a step that depends on `width`, so that live updates do not redraw the axis
 /// every second.
-fn soon(now: Timestamp, width: i64) -> Timestamp {
+fn round_up_end(now: Timestamp, width: i64) -> Timestamp {
     let step = (width / 288).max(1);
     let next = (now.as_second() / step + 1) * step;
     Timestamp::from_second(next).unwrap_or(now)
@@ -122,48 +127,48 @@ fn archives(all: &[Destination], shown: Option<&str>) -> Markup {
     }
 }
 
-impl Shown<'_> {
+impl TimeAxis<'_> {
     fn link(&self, from: Timestamp, to: Timestamp, at: Option<Timestamp>) -> String {
         let mut link = form_urlencoded::Serializer::new("?".to_owned());
-        if let Some(archive) = self.asked.field("archive") {
+        if let Some(archive) = self.request.field("archive") {
             link.append_pair("archive", archive);
         }
-        link.append_pair("from", &iso(from)).append_pair("to", &iso(to));
+        link.append_pair("from", &format_rfc3339(from)).append_pair("to", &format_rfc3339(to));
         if let Some(at) = at {
-            link.append_pair("at", &iso(at));
+            link.append_pair("at", &format_rfc3339(at));
         }
         link.finish()
     }
 
     /// Builds a link to another page for the same archive, passing the selected time as `field`.
-    fn then(&self, page: &str, field: &str) -> String {
+    fn page_link(&self, page: &str, field: &str) -> String {
         let mut link = form_urlencoded::Serializer::new(format!("{page}?"));
         link.append_pair("archive", &self.archive.name);
         if let Some(at) = self.at {
-            link.append_pair(field, &iso(at));
+            link.append_pair(field, &format_rfc3339(at));
         }
         link.finish()
     }
 
     /// Builds a link to a view of `seconds` duration, centered on the selected time or keeping the
     /// current end.
-    fn zoomed(&self, seconds: i64) -> String {
+    fn zoom_link(&self, seconds: i64) -> String {
         let width = SignedDuration::from_secs(seconds);
         let end = match self.at {
             Some(at) => at.checked_add(width / 2).unwrap_or(at),
             None => self.to,
         };
-        let end = end.min(soon(self.asked.now, seconds));
+        let end = end.min(round_up_end(self.request.now, seconds));
         self.link(end.checked_sub(width).unwrap_or(end), end, self.at)
     }
 
-    fn moved(&self, parts: i32) -> String {
+    fn pan_link(&self, parts: i32) -> String {
         let by = self.to.duration_since(self.from) / 2 * parts;
         let moved = |at: Timestamp| at.checked_add(by).unwrap_or(at);
         self.link(moved(self.from), moved(self.to), self.at)
     }
 
-    fn line(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
+    fn axis_section(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
         let width = self.to.duration_since(self.from).as_secs();
         let choice = self.at.or_else(|| self.points.newest().map(|it| it.at)).unwrap_or(self.to);
         let choice = choice.clamp(self.from, self.to);
@@ -171,27 +176,27 @@ impl Shown<'_> {
             section .timeline {
                 h1 { "Restore points" }
                 nav .choices aria-label="Time range" {
-                    @for (name, seconds) in WIDTHS {
-                        a data-soft href=(self.zoomed(seconds)) aria-current=[(seconds == width).then_some("true")] { (name) }
+                    @for (name, seconds) in ZOOM_LEVELS {
+                        a data-soft href=(self.zoom_link(seconds)) aria-current=[(seconds == width).then_some("true")] { (name) }
                     }
                 }
-                (self.drawn(drills))
+                (self.axis_svg(drills))
                 form method="get" data-moment {
                     input #slider type="range" hidden aria-label="Point in time" min=(self.from.as_second())
                         max=(self.to.as_second()) step=((width / 1000).max(1)) value=(choice.as_second());
                     div .axis aria-hidden="true" { @for part in 0..=4 { (self.tick(part)) } }
                     div .choose {
-                        a .button data-soft href=(self.moved(-1)) { "Earlier" }
-                        @if let Some(archive) = self.asked.field("archive") {
+                        a .button data-soft href=(self.pan_link(-1)) { "Earlier" }
+                        @if let Some(archive) = self.request.field("archive") {
                             input type="hidden" name="archive" value=(archive);
                         }
-                        input type="hidden" name="from" value=(iso(self.from));
-                        input type="hidden" name="to" value=(iso(self.to));
+                        input type="hidden" name="from" value=(format_rfc3339(self.from));
+                        input type="hidden" name="to" value=(format_rfc3339(self.to));
                         label for="at" { "Time (UTC)" }
                         input #at type="datetime-local" step="1" name="at"
                             value=(choice.strftime("%Y-%m-%dT%H:%M:%S").to_string());
                         button { "Show" }
-                        a .button data-soft href=(self.moved(1)) { "Later" }
+                        a .button data-soft href=(self.pan_link(1)) { "Later" }
                     }
                 }
                 (self.legend(drills.range(self.from..=self.to).any(|it| *it.1 != Outcome::Done)))
@@ -211,13 +216,13 @@ impl Shown<'_> {
                 @if !gaps.is_empty() { li { i .gap {} " Gap: only base backups can be restored" } }
             }
             @for (from, to) in gaps {
-                p .gap { "Gap in the change log from " (when(from)) " to " (when(to)) ", "
-                    (length(to.duration_since(from).as_secs().unsigned_abs())) "." }
+                p .gap { "Gap in the change log from " (absolute_time(from)) " to " (absolute_time(to)) ", "
+                    (format_duration(to.duration_since(from).as_secs().unsigned_abs())) "." }
             }
         }
     }
 
-    fn drawn(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
+    fn axis_svg(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
         let x = |at: Timestamp| {
             column(at.clamp(self.from, self.to), self.from, self.to, COLUMNS).unwrap_or(0)
         };
@@ -227,9 +232,12 @@ impl Shown<'_> {
             html! { @if is_seen { rect class=(class) x=(begin) y="10" width=((end - begin).max(2)) height="42" {} } }
         };
         let bases = self.points.columns(self.from, self.to, COLUMNS);
-        let count = self.points.within(self.from, self.to).len();
-        let about =
-            format!("{count} base backups from {} to {}", moment(self.from), moment(self.to));
+        let count = self.points.bases_within(self.from, self.to).len();
+        let about = format!(
+            "{count} base backups from {} to {}",
+            format_utc(self.from),
+            format_utc(self.to)
+        );
         html! {
             svg viewBox="0 0 1200 72" preserveAspectRatio="none" role="img" aria-label=(about) {
                 rect .all x="0" y="10" width="1200" height="42" {}
@@ -259,22 +267,22 @@ impl Shown<'_> {
         html! { span { (at.strftime(shape).to_string()) } }
     }
 
-    fn moment(&self, found: Option<&MomentView>) -> Markup {
+    fn selected_point(&self, found: Option<&MomentView>) -> Markup {
         let Some(found) = found else {
             return html! { section .moment {
                 h2 { "No restore point exists at or before this time." }
-                @if let Some(oldest) = self.points.oldest() { p { "The oldest restore point is from " (when(oldest)) "." } }
+                @if let Some(oldest) = self.points.oldest() { p { "The oldest restore point is from " (absolute_time(oldest)) "." } }
                 @else { p { "The archive has no restore point yet. The first base backup will \
                              create one." } }
             } };
         };
         let it = &found.restorable;
         let revision = match it.revision == it.revision_max {
-            true => format!("revision {}", grouped(it.revision)),
+            true => format!("revision {}", group_digits(it.revision)),
             false => format!(
                 "a revision between {} and {}",
-                grouped(it.revision),
-                grouped(it.revision_max)
+                group_digits(it.revision),
+                group_digits(it.revision_max)
             ),
         };
         html! {
@@ -282,23 +290,23 @@ impl Shown<'_> {
                 @match self.at {
                     None => {
                         h2 { "Newest restore point" }
-                        p { "The cluster will be restored to its state at " (when(it.at)) ", " (revision) "." }
+                        p { "The cluster will be restored to its state at " (absolute_time(it.at)) ", " (revision) "." }
                     }
                     Some(at) if it.continuous || it.at == at => {
-                        h2 { "Restore to " (when(at)) }
+                        h2 { "Restore to " (absolute_time(at)) }
                         p { "The cluster will be restored to its state at exactly this second, " (revision) "." }
                     }
                     Some(at) => {
-                        h2 { "Restore to " (when(at)) }
+                        h2 { "Restore to " (absolute_time(at)) }
                         p { "This exact time cannot be restored. The closest earlier restore \
-                             point is from " (when(it.at)) ", "
-                            (length(at.duration_since(it.at).as_secs().unsigned_abs())) " earlier, " (revision) "." }
+                             point is from " (absolute_time(it.at)) ", "
+                            (format_duration(at.duration_since(it.at).as_secs().unsigned_abs())) " earlier, " (revision) "." }
                     }
                 }
                 p .choices {
-                    a .button href=(self.then("restore-plan", "at")) { "Preview the restore" }
-                    a .button href=(self.then("inside", "at")) { "Browse the contents" }
-                    @if self.at.is_some() { a .button href=(self.then("changes", "from")) { "Show changes since this time" } }
+                    a .button href=(self.page_link("restore-plan", "at")) { "Preview the restore" }
+                    a .button href=(self.page_link("inside", "at")) { "Browse the contents" }
+                    @if self.at.is_some() { a .button href=(self.page_link("changes", "from")) { "Show changes since this time" } }
                 }
                 @for one in &found.commands {
                     h3 { (one.does) }
@@ -313,14 +321,14 @@ impl Shown<'_> {
     }
 
     fn bases(&self, listed: Timestamp) -> Markup {
-        let within = self.points.within(self.from, self.to);
-        let last = within.get(within.len().saturating_sub(LISTED)..).unwrap_or_default();
+        let within = self.points.bases_within(self.from, self.to);
+        let last = within.get(within.len().saturating_sub(LISTED_BASES_MAX)..).unwrap_or_default();
         let head = ["Time", "Revision", "Size", "Data added"];
         let row = |base: &crate::points::BasePoint| {
             let erased = if base.erased { " (some keys were erased)" } else { "" };
             vec![
-                html! { a data-soft href=(self.link(self.from, self.to, Some(base.at))) { (when(base.at)) } (erased) },
-                html! { (grouped(base.revision)) },
+                html! { a data-soft href=(self.link(self.from, self.to, Some(base.at))) { (absolute_time(base.at)) } (erased) },
+                html! { (group_digits(base.revision)) },
                 html! { (bytes(base.size)) },
                 html! { (bytes(base.new_bytes)) },
             ]
@@ -330,8 +338,8 @@ impl Shown<'_> {
             @if last.is_empty() { p { "This time range has no base backups." } }
             @else { (table("Base backups", &head, last.iter().rev().map(row).collect())) }
             p .quiet {
-                @if within.len() > last.len() { "Showing the newest " (LISTED) " of " (grouped(number)) ". " }
-                "Last listed " (age(listed, self.asked.drawn)) " from " code { (self.archive.place) }
+                @if within.len() > last.len() { "Showing the newest " (LISTED_BASES_MAX) " of " (group_digits(number)) ". " }
+                "Last listed " (age(listed, self.request.rendered_at)) " from " code { (self.archive.place) }
                 @if self.points.unreadable > 0 { "; " (self.points.unreadable) " object(s) cannot be read: run \
                                                                                 `rekindle archive verify` for details" }
             }

@@ -1,6 +1,6 @@
 //! Tests of client certificate authentication, with real TLS handshakes.
 
-use super::serve_behind;
+use super::serve_with_tls;
 use crate::config::ServerTls;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rustls::pki_types::pem::PemObject;
@@ -33,18 +33,18 @@ fn status(address: SocketAddr, client: ClientConfig, header: &str) -> Option<Str
     let name = "localhost".try_into().unwrap();
     let connection = ClientConnection::new(Arc::new(client), name).unwrap();
     let mut stream = StreamOwned::new(connection, TcpStream::connect(address).unwrap());
-    let asked = format!(
+    let request = format!(
         "GET /api/v1/status HTTP/1.1\r\nHost: localhost:{}\r\n{header}Connection: close\r\n\r\n",
         address.port()
     );
-    stream.write_all(asked.as_bytes()).ok()?;
-    let mut said = Vec::new();
-    let _ = stream.read_to_end(&mut said);
-    String::from_utf8_lossy(&said).split(' ').nth(1).map(str::to_owned)
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).split(' ').nth(1).map(str::to_owned)
 }
 
 #[test]
-fn a_certificate_opens_for_whom_it_names() {
+fn client_certificate_authenticates_named_user() {
     let (ca, other) = (Ca::new("ours"), Ca::new("untrusted"));
     let own = ca.issue("server", &Leaf::server());
     let tls = ServerTls { cert: own.cert, key: own.key, client_ca: Some(ca.path()) };
@@ -52,7 +52,7 @@ fn a_certificate_opens_for_whom_it_names() {
 - {name: ops, certificate: operator}
 - {name: looks, token: view-0123456789abcdef}
 ";
-    let served = serve_behind(access, None, Some(tls));
+    let served = serve_with_tls(access, None, Some(tls));
     let ask = |certificate: Option<&CertFiles>, header: &str| {
         status(served.address, client(&ca.path(), certificate), header)
     };

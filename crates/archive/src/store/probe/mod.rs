@@ -2,34 +2,34 @@
 
 mod requests;
 
-use super::{Listed, Store, StoreFault, StoreFaultKind};
+use super::{ListedObject, Store, StoreError, StoreErrorKind};
 
 /// The folder for the probe's temporary objects.
 pub(super) const FOLDER: &str = "probe";
 /// Name suffix of the only object in [`FOLDER`] that gets an object lock. That lock is short.
 pub(super) const LOCKED_SUFFIX: &str = ".lock-probe";
 /// Size of a test object, in bytes.
-const LEN: usize = 4096;
+const TEST_OBJECT_BYTES: usize = 4096;
 
 /// The results of probing a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The result for each tested capability, in the order of the tests.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ProbeFinding>,
 }
 
 /// The result of testing one capability of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct ProbeFinding {
     /// The capability that was tested.
-    pub wanted: Wanted,
+    pub capability: StoreCapability,
     /// The reason why the test failed, or `None` if it passed.
-    pub fault: Option<String>,
+    pub error: Option<String>,
 }
 
 /// A capability that Rekindle requires of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum StoreCapability {
     /// An object can be created.
     Create,
     /// A create-if-absent request never overwrites an existing object.
@@ -60,10 +60,10 @@ pub enum Wanted {
     MultipartUpload,
 }
 
-impl Wanted {
+impl StoreCapability {
     /// The capability's name. JSON output includes this name, so it must not change.
     #[must_use]
-    pub fn words(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
             Self::CreateIfAbsent => "create if absent",
@@ -93,64 +93,64 @@ impl Wanted {
 impl Probe {
     /// Whether the store passed every test.
     #[must_use]
-    pub fn is_good(&self) -> bool {
-        self.findings.iter().all(|finding| finding.fault.is_none())
+    pub fn is_ok(&self) -> bool {
+        self.findings.iter().all(|finding| finding.error.is_none())
     }
 
     /// The reason why the test of `wanted` failed, or `None` if it passed or did not run.
     #[must_use]
-    pub fn fault(&self, wanted: Wanted) -> Option<&str> {
-        let finding = self.findings.iter().find(|finding| finding.wanted == wanted)?;
-        finding.fault.as_deref()
+    pub fn error(&self, capability: StoreCapability) -> Option<&str> {
+        let finding = self.findings.iter().find(|finding| finding.capability == capability)?;
+        finding.error.as_deref()
     }
 
     /// Sends every kind of request that an archive depends on, and deletes the test objects
     /// afterwards. `unique` keeps their names distinct from those of other probes.
     ///
     /// # Errors
-    /// [`StoreFault`] if the first object cannot be created. No further tests run in that case.
-    pub fn run(store: &Store, unique: &str) -> Result<Self, StoreFault> {
+    /// [`StoreError`] if the first object cannot be created. No further tests run in that case.
+    pub fn run(store: &Store, unique: &str) -> Result<Self, StoreError> {
         let name = format!("{FOLDER}/{unique}");
         let content = content();
         store.create(&name, content.clone())?;
         let mut findings = vec![
-            (Wanted::Create, None),
-            (Wanted::CreateIfAbsent, create_again(store, &name)),
-            (Wanted::ReadAfterWrite, read(store, &name, &content)),
-            (Wanted::Ranges, ranges(store, &name, &content)),
-            (Wanted::Listing, listing(store, &name)),
-            (Wanted::Remove, remove(store, &name)),
+            (StoreCapability::Create, None),
+            (StoreCapability::CreateIfAbsent, check_create_if_absent(store, &name)),
+            (StoreCapability::ReadAfterWrite, check_read(store, &name, &content)),
+            (StoreCapability::Ranges, check_ranges(store, &name, &content)),
+            (StoreCapability::Listing, check_listing(store, &name)),
+            (StoreCapability::Remove, check_remove(store, &name)),
         ];
-        findings.extend(requests::of_archives(store, &name));
-        Ok(Self { findings: findings.into_iter().map(Finding::new).collect() })
+        findings.extend(requests::run_archive_checks(store, &name));
+        Ok(Self { findings: findings.into_iter().map(ProbeFinding::new).collect() })
     }
 
     /// Like [`Self::run`], and also sends the requests that plain snapshots depend on.
     ///
     /// # Errors
     /// As [`Self::run`].
-    pub fn run_with_snapshots(store: &Store, unique: &str) -> Result<Self, StoreFault> {
+    pub fn run_with_snapshots(store: &Store, unique: &str) -> Result<Self, StoreError> {
         let mut probe = Self::run(store, unique)?;
-        let findings = requests::of_snapshots(store, &format!("{FOLDER}/{unique}"));
-        probe.findings.extend(findings.into_iter().map(Finding::new));
+        let findings = requests::run_snapshot_checks(store, &format!("{FOLDER}/{unique}"));
+        probe.findings.extend(findings.into_iter().map(ProbeFinding::new));
         Ok(probe)
     }
 }
 
-impl Finding {
-    fn new((wanted, fault): (Wanted, Option<String>)) -> Self {
-        Self { wanted, fault }
+impl ProbeFinding {
+    fn new((capability, error): (StoreCapability, Option<String>)) -> Self {
+        Self { capability, error }
     }
 }
 
 fn content() -> Vec<u8> {
-    (0..LEN).map(|n| (n % 251) as u8).collect()
+    (0..TEST_OBJECT_BYTES).map(|n| (n % 251) as u8).collect()
 }
 
-fn create_again(store: &Store, name: &str) -> Option<String> {
+fn check_create_if_absent(store: &Store, name: &str) -> Option<String> {
     match store.create(name, b"another".to_vec()) {
-        Err(fault) if fault.kind == StoreFaultKind::Exists => None,
-        Err(fault) => Some(fault.cause),
+        Err(error) if error.kind == StoreErrorKind::Exists => None,
+        Err(error) => Some(error.cause),
         Ok(()) => Some(
             "the storage overwrote an existing object, although the request allowed only creating \
              a new object"
@@ -159,79 +159,79 @@ fn create_again(store: &Store, name: &str) -> Option<String> {
     }
 }
 
-fn read(store: &Store, name: &str, content: &[u8]) -> Option<String> {
-    match store.read(name, LEN as u64) {
-        Ok(there) if there == content => None,
+fn check_read(store: &Store, name: &str, content: &[u8]) -> Option<String> {
+    match store.read(name, TEST_OBJECT_BYTES as u64) {
+        Ok(existing) if existing == content => None,
         Ok(_) => Some("reading an object returned different data than was written".to_owned()),
-        Err(fault) => Some(fault.cause),
+        Err(error) => Some(error.cause),
     }
 }
 
-fn ranges(store: &Store, name: &str, content: &[u8]) -> Option<String> {
+fn check_ranges(store: &Store, name: &str, content: &[u8]) -> Option<String> {
     // A range that starts at 0 would not show a store that ignores the offset.
     let (start, end) = (1000, 2000);
     match store.read_ranges(vec![(name.to_owned(), start as u64..end as u64)]).pop() {
         Some(Ok(part)) if Some(part.as_ref()) == content.get(start..end) => None,
-        Some(Err(fault)) => Some(fault.cause),
+        Some(Err(error)) => Some(error.cause),
         _ => Some("a range request returned the wrong bytes".to_owned()),
     }
 }
 
-fn listing(store: &Store, name: &str) -> Option<String> {
-    let want = Listed { name: name.to_owned(), bytes: LEN as u64 };
+fn check_listing(store: &Store, name: &str) -> Option<String> {
+    let want = ListedObject { name: name.to_owned(), bytes: TEST_OBJECT_BYTES as u64 };
     match store.list(FOLDER) {
         Ok(listed) if listed.contains(&want) => None,
         Ok(listed) if listed.iter().any(|found| found.name == name) => {
             Some("the listing shows the wrong size for a new object".to_owned())
         }
         Ok(_) => Some("a new object is missing from the listing".to_owned()),
-        Err(fault) => Some(fault.cause),
+        Err(error) => Some(error.cause),
     }
 }
 
-fn remove(store: &Store, name: &str) -> Option<String> {
-    if let Err(fault) = store.remove(name) {
-        return Some(fault.cause);
+fn check_remove(store: &Store, name: &str) -> Option<String> {
+    if let Err(error) = store.remove(name) {
+        return Some(error.cause);
     }
-    match store.read(name, LEN as u64) {
-        Err(fault) if fault.kind == StoreFaultKind::NotFound => None,
-        Err(fault) => Some(fault.cause),
+    match store.read(name, TEST_OBJECT_BYTES as u64) {
+        Err(error) if error.kind == StoreErrorKind::NotFound => None,
+        Err(error) => Some(error.cause),
         Ok(_) => Some("a deleted object can still be read".to_owned()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::faulty;
+    use super::super::tests::faulty_store;
     use super::*;
     use rekindle_testkit::fault_store::{Fault, When};
 
     #[test]
-    fn a_good_store_is_found_good_and_left_empty() {
+    fn working_store_passes_and_is_left_empty() {
         let store = Store::memory().unwrap();
         let probe = Probe::run_with_snapshots(&store, "x").unwrap();
-        assert!(probe.is_good(), "{probe:?}");
+        assert!(probe.is_ok(), "{probe:?}");
         assert_eq!(store.is_empty(), Ok(true));
     }
 
     #[test]
-    fn what_is_wrong_is_found() {
-        let check = |fault: Fault, operation: u64, wanted: Wanted| {
-            let (objects, store) = faulty();
-            objects.fail(fault, When::Once(operation));
+    fn detects_missing_capabilities() {
+        let check = |error: Fault, operation: u64, capability: StoreCapability| {
+            let (objects, store) = faulty_store();
+            objects.fail(error, When::Once(operation));
             let probe = Probe::run(&store, "x").unwrap();
-            assert!(probe.fault(wanted).is_some(), "{fault:?} in {operation}: {probe:?}");
+            assert!(probe.error(capability).is_some(), "{error:?} in {operation}: {probe:?}");
         };
-        check(Fault::Error, 2, Wanted::CreateIfAbsent);
-        check(Fault::Truncated, 4, Wanted::ReadAfterWrite);
-        check(Fault::Truncated, 5, Wanted::Ranges);
-        check(Fault::Error, 6, Wanted::Listing);
-        check(Fault::Error, 7, Wanted::Remove);
-        let (objects, store) = faulty();
+        check(Fault::Error, 2, StoreCapability::CreateIfAbsent);
+        check(Fault::Truncated, 4, StoreCapability::ReadAfterWrite);
+        check(Fault::Truncated, 5, StoreCapability::Ranges);
+        check(Fault::Error, 6, StoreCapability::Listing);
+        check(Fault::Error, 7, StoreCapability::Remove);
+        let (objects, store) = faulty_store();
         objects.lag_listings(100);
-        assert!(Probe::run(&store, "x").unwrap().fault(Wanted::Listing).is_some());
-        let (objects, store) = faulty();
+        assert!(Probe::run(&store, "x").unwrap().error(StoreCapability::Listing).is_some());
+        let (objects, store) = faulty_store();
         objects.fail(Fault::Denied, When::From(1));
-        assert_eq!(Probe::run(&store, "x").unwrap_err().kind, StoreFaultKind::Denied);
+        assert_eq!(Probe::run(&store, "x").unwrap_err().kind, StoreErrorKind::Denied);
     }
 }

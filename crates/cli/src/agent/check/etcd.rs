@@ -1,8 +1,8 @@
 //! Checks that etcd is reachable and permits a backup, without putting load on it.
 
 use crate::failure::Failure;
-use crate::terminal::Calls;
-use rekindle_agent::snapshot::{ask_all_within, strangers};
+use crate::terminal::CallRunner;
+use rekindle_agent::snapshot::{foreign_endpoints, query_statuses_within};
 use rekindle_client::{Client, EtcdFault};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,15 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a description of the cluster, or the reason why a backup would fail.
 pub(crate) fn check_etcd(client: &Client) -> Result<String, Failure> {
-    Calls::new(Arc::default())?.wait(check(client))
+    CallRunner::new(Arc::default())?.wait(check(client))
 }
 
 async fn check(client: &Client) -> Result<String, Failure> {
     let revision = client.linearizable_revision().await?;
     let all_members = client.of_all_members().await;
     let client = all_members.as_ref().unwrap_or(client);
-    let answers = ask_all_within(client, STATUS_TIMEOUT).await;
-    strangers(client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
+    let answers = query_statuses_within(client, STATUS_TIMEOUT).await;
+    foreign_endpoints(client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
     let members = client.members().iter().zip(&answers);
     let reachable: Vec<_> =
         members.filter_map(|(member, it)| Some((member, it.status.as_ref().ok()?))).collect();

@@ -1,9 +1,9 @@
 //! Checks that the files, secrets and programs that a configuration names exist on this host.
 
-use super::Passed;
-use super::storage::fixed_folder;
-use crate::agent::is_guarded;
-use crate::connect::{self, environment};
+use super::CheckSuccess;
+use super::storage::fixed_prefix;
+use crate::agent::is_agent_running;
+use crate::connect::{self, env_var};
 use crate::drill::find_etcd;
 use crate::failure::{Code, Failure};
 use rekindle_agent::config::{Archive, Cluster, Config, EffectiveRetention, Secret, Store};
@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Returns everything that is missing and prevents the agent from working. Prints a warning for what may appear later.
-pub(super) fn faults(path: &Path, config: &Config) -> Vec<String> {
+pub(super) fn find_problems(path: &Path, config: &Config) -> Vec<String> {
     let mode = std::fs::metadata(path).map_or(0, |found| found.mode());
     if mode & 0o004 != 0 && config.has_secrets() {
         eprintln!(
@@ -22,36 +22,36 @@ pub(super) fn faults(path: &Path, config: &Config) -> Vec<String> {
             path.display()
         );
     }
-    let mut faults = Faults(Vec::new());
+    let mut problems = HostProblems(Vec::new());
     for webhook in &config.webhooks {
-        faults.secret("webhook URL", &webhook.url);
+        problems.check_secret("webhook URL", &webhook.url);
         for (name, value) in &webhook.headers {
-            faults.secret(&format!("webhook header {name}"), value);
+            problems.check_secret(&format!("webhook header {name}"), value);
         }
     }
     if let Some(heartbeat) = &config.heartbeat {
-        faults.secret("heartbeat URL", &heartbeat.url);
+        problems.check_secret("heartbeat URL", &heartbeat.url);
     }
     for cluster in &config.clusters {
-        faults.cluster(cluster);
+        problems.check_cluster(cluster);
     }
-    faults.0
+    problems.0
 }
 
-struct Faults(Vec<String>);
+struct HostProblems(Vec<String>);
 
-impl Faults {
+impl HostProblems {
     fn add(&mut self, about: &str, fault: impl std::fmt::Display) {
         self.0.push(format!("{about}: {fault}"));
     }
 
-    fn secret(&mut self, about: &str, secret: &Secret) {
-        if let Err(fault) = secret.reveal(&environment) {
+    fn check_secret(&mut self, about: &str, secret: &Secret) {
+        if let Err(fault) = secret.reveal(&env_var) {
             self.add(about, fault);
         }
     }
 
-    fn files<'a>(&mut self, about: &str, paths: impl IntoIterator<Item = &'a PathBuf>) {
+    fn check_files<'a>(&mut self, about: &str, paths: impl IntoIterator<Item = &'a PathBuf>) {
         for path in paths {
             if let Err(error) = File::open(path) {
                 self.add(about, format!("reading {}: {error}", path.display()));
@@ -59,24 +59,24 @@ impl Faults {
         }
     }
 
-    fn store(&mut self, about: &str, store: &Store) {
-        if let Err(fault) = store.options(crate::stores::variables()) {
+    fn check_store(&mut self, about: &str, store: &Store) {
+        if let Err(fault) = store.options(crate::stores::env_vars()) {
             self.add(about, fault);
         }
     }
 
-    fn cluster(&mut self, cluster: &Cluster) {
+    fn check_cluster(&mut self, cluster: &Cluster) {
         let about = format!("cluster {}", cluster.name);
         let files = [&cluster.manifest, &cluster.cacert, &cluster.cert, &cluster.key];
         let before = self.0.len();
-        self.files(&about, files.into_iter().flatten());
+        self.check_files(&about, files.into_iter().flatten());
         if self.0.len() == before
             && let Err(failure) = connect::check(cluster)
         {
-            self.add(&about, failure.what);
+            self.add(&about, failure.message);
         }
         for archive in &cluster.archives {
-            self.archive(&format!("{about}: archive {}", archive.name), archive);
+            self.check_archive(&format!("{about}: archive {}", archive.name), archive);
         }
         for EffectiveRetention { subject, warning, .. } in cluster.retention() {
             if let Some(warning) = warning {
@@ -85,8 +85,8 @@ impl Faults {
         }
         for job in &cluster.snapshots {
             let about = format!("{about}: snapshots {}", job.name);
-            self.store(&about, &job.store);
-            let folders = job.to.iter().map(|to| fixed_folder(to));
+            self.check_store(&about, &job.store);
+            let folders = job.to.iter().map(|to| fixed_prefix(to));
             for folder in folders.filter(|it| !it.contains("://") && !Path::new(it).is_dir()) {
                 eprintln!(
                     "warning: {about}: {folder} does not exist. The first snapshot will create it, \
@@ -96,13 +96,13 @@ impl Faults {
         }
     }
 
-    fn archive(&mut self, about: &str, archive: &Archive) {
-        self.store(about, &archive.store);
-        self.files(about, archive.identities.iter().chain(&archive.signing_key));
+    fn check_archive(&mut self, about: &str, archive: &Archive) {
+        self.check_store(about, &archive.store);
+        self.check_files(about, archive.identities.iter().chain(&archive.signing_key));
         if let Some(drill) = &archive.drill
             && let Err(failure) = find_etcd(drill.etcd.as_deref(), !drill.probes.is_empty())
         {
-            self.add(about, format!("drill: {}", failure.what));
+            self.add(about, format!("drill: {}", failure.message));
         }
         for path in archive.host_files.iter().flat_map(|files| &files.paths) {
             if let Err(error) = std::fs::symlink_metadata(path) {
@@ -128,7 +128,7 @@ pub(super) fn warn_of_unencrypted_snapshots(cluster: &Cluster) {
 }
 
 /// Checks that the HTTP server can start. The agent exits if it cannot.
-pub(super) fn check_listener(config: &Config) -> Result<Passed, Failure> {
+pub(super) fn check_listener(config: &Config) -> Result<CheckSuccess, Failure> {
     let Some(address) = config.listen().map_err(Failure::usage)? else {
         return Ok("disabled".to_owned().into());
     };
@@ -138,9 +138,9 @@ pub(super) fn check_listener(config: &Config) -> Result<Passed, Failure> {
         }
     }
     for token in config.http.access.iter().filter_map(|access| access.token.as_ref()) {
-        token.reveal(&environment).map_err(Failure::usage)?;
+        token.reveal(&env_var).map_err(Failure::usage)?;
     }
-    if is_guarded(config) {
+    if is_agent_running(config) {
         return Ok(format!("{address} (not tested, because the agent is running)").into());
     }
     TcpListener::bind(address).map_err(|error| {

@@ -1,7 +1,7 @@
 //! Describes a cluster's schedule and effective retention.
 
-use super::aligned;
-use crate::agent::paused;
+use super::format_columns;
+use crate::agent::pause_reason;
 use crate::drill::find_etcd;
 use crate::failure::Failure;
 use jiff::Timestamp;
@@ -10,20 +10,20 @@ use rekindle_agent::jobs::{Job, jobs_of};
 
 pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
     let mut text = "\n  Schedule\n".to_owned();
-    if let Some((why, remedy)) = paused(config, cluster) {
+    if let Some((why, remedy)) = pause_reason(config, cluster) {
         text += &format!("    paused: {why}; to resume: {remedy}\n");
     }
-    let continuous = cluster.is_followed().then(|| {
+    let continuous = cluster.has_capture().then(|| {
         let archives: Vec<_> = cluster.archives.iter().map(|it| it.place.as_str()).collect();
         let when = format!("every {} to {}", cluster.capture.flush_interval, archives.join(", "));
         ("    continuous backup".to_owned(), when)
     });
     let jobs = jobs_of(cluster).map_err(Failure::usage)?;
     let jobs = jobs.iter().map(|job| (format!("    {}", label(job)), describe_job(cluster, job)));
-    text += &aligned(continuous.into_iter().chain(jobs));
+    text += &format_columns(continuous.into_iter().chain(jobs));
     text += "\n  Retention\n";
     let retention = cluster.retention().into_iter();
-    Ok(text + &aligned(retention.map(|it| (format!("    {}", it.subject), it.summary))))
+    Ok(text + &format_columns(retention.map(|it| (format!("    {}", it.subject), it.summary))))
 }
 
 /// The job's name. The jobs `base` and `base-ARCHIVE` are labelled with what they do.
@@ -36,8 +36,8 @@ fn describe_job(cluster: &Cluster, job: &Job) -> String {
         Some(next) => format!("{}, next run {}", job.schedule, next.strftime("%Y-%m-%dT%H:%M:%SZ")),
         None => format!("{}, no further runs", job.schedule),
     };
-    if !job.place.is_empty() {
-        text += &format!(", {}", job.place);
+    if !job.location.is_empty() {
+        text += &format!(", {}", job.location);
     }
     text + &drill_note(cluster, &job.name).unwrap_or_default()
 }

@@ -1,19 +1,19 @@
 //! Checks that archives, snapshot destinations and directories accept writes, and that an archive's keys work.
 
-use super::Passed;
+use super::CheckSuccess;
 use crate::archive::{
-    Pin, ReadKeys, WriteKeys, identities, now, open_configured, with_signing_key,
+    KeyPin, ReadKeyArgs, WriteKeyArgs, load_identities, now, open_configured, with_signing_key,
 };
 use crate::failure::Failure;
 use crate::stores;
 use rekindle_agent::config::{self, Snapshots};
-use rekindle_archive::{Archive, Place, Store};
+use rekindle_archive::{Archive, Location, Store};
 use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Checks that a directory is writable, or can be created.
-pub(super) fn check_directory(path: &Path) -> Result<Passed, Failure> {
+pub(super) fn check_directory(path: &Path) -> Result<CheckSuccess, Failure> {
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
     // An unnamed file leaves nothing behind that belongs to the wrong user.
     let written = tempfile::tempfile_in(existing).and_then(|mut file| file.write_all(b"rekindle"));
@@ -23,9 +23,12 @@ pub(super) fn check_directory(path: &Path) -> Result<Passed, Failure> {
 }
 
 /// Checks one destination of a snapshot job.
-pub(super) fn check_destination(job: &Snapshots, destination: &str) -> Result<Passed, Failure> {
-    match Place::parse(fixed_folder(destination))? {
-        Place::Directory(path) => check_directory(&path),
+pub(super) fn check_destination(
+    job: &Snapshots,
+    destination: &str,
+) -> Result<CheckSuccess, Failure> {
+    match Location::parse(fixed_prefix(destination))? {
+        Location::Directory(path) => check_directory(&path),
         place => {
             let store = stores::open_configured(&job.store, &place)?;
             write_test_object(&store, !job.keep.is_empty())?;
@@ -35,7 +38,7 @@ pub(super) fn check_destination(job: &Snapshots, destination: &str) -> Result<Pa
 }
 
 /// The directory or prefix above the file name and above any date pattern.
-pub(super) fn fixed_folder(destination: &str) -> &str {
+pub(super) fn fixed_prefix(destination: &str) -> &str {
     let path = destination.strip_prefix("file://").unwrap_or(destination);
     let fixed = path.split('%').next().unwrap_or_default();
     match fixed.rsplit_once('/') {
@@ -45,35 +48,43 @@ pub(super) fn fixed_folder(destination: &str) -> &str {
 }
 
 /// Checks an archive's keys and write access. `spool` holds the fingerprints that this host has pinned.
-pub(super) fn check_archive(settings: &config::Archive, spool: &Path) -> Result<Passed, Failure> {
+pub(super) fn check_archive(
+    settings: &config::Archive,
+    spool: &Path,
+) -> Result<CheckSuccess, Failure> {
     let archive = open_configured(settings)?;
-    let conflicts = conflicts(settings, &archive);
+    let conflicts = encryption_conflicts(settings, &archive);
     if !conflicts.is_empty() {
-        return Ok(Passed { conflicts, ..Passed::default() });
+        return Ok(CheckSuccess { conflicts, ..CheckSuccess::default() });
     }
-    Pin::check(spool, &archive, settings.fingerprint)?;
-    let keys = WriteKeys { signing_key: settings.signing_key.clone(), ..WriteKeys::default() };
+    KeyPin::check(spool, &archive, settings.fingerprint)?;
+    let keys =
+        WriteKeyArgs { signing_key: settings.signing_key.clone(), ..WriteKeyArgs::default() };
     let archive = with_signing_key(archive, &keys)?;
-    match Place::parse(&settings.place)? {
-        Place::Directory(path) => drop(check_directory(&path)?),
-        Place::Bucket { .. } => write_test_object(archive.store(), settings.prune.is_some())?,
+    match Location::parse(&settings.place)? {
+        Location::Directory(path) => drop(check_directory(&path)?),
+        Location::Bucket { .. } => write_test_object(archive.store(), settings.prune.is_some())?,
     }
-    let is_unencrypted_archive = !archive.is_sealed();
+    let is_unencrypted_archive = !archive.is_encrypted();
     let encryption = if is_unencrypted_archive {
         "not encrypted"
     } else if settings.identities.is_empty() {
         "encrypted; this host has no private key"
     } else {
         let files = settings.identities.clone();
-        archive.with_identities(&identities(&settings.place, &ReadKeys::default(), files)?)?;
+        archive.with_identities(&load_identities(
+            &settings.place,
+            &ReadKeyArgs::default(),
+            files,
+        )?)?;
         "encrypted; the configured private key matches"
     };
     let detail = format!("{} is writable and {encryption}", settings.place);
-    Ok(Passed { detail, is_unencrypted_archive, conflicts })
+    Ok(CheckSuccess { detail, is_unencrypted_archive, conflicts })
 }
 
 /// The configured jobs that can never work with this archive's encryption.
-fn conflicts(settings: &config::Archive, archive: &Archive) -> Vec<String> {
+fn encryption_conflicts(settings: &config::Archive, archive: &Archive) -> Vec<String> {
     let (name, place) = (&settings.name, &settings.place);
     let jobs = [
         ("prune", settings.prune.is_some()),
@@ -81,11 +92,11 @@ fn conflicts(settings: &config::Archive, archive: &Archive) -> Vec<String> {
         ("drill", settings.drill.is_some()),
     ];
     let jobs: Vec<_> = jobs.iter().filter(|(_, is_set)| *is_set).map(|(job, _)| *job).collect();
-    if !archive.is_sealed() && settings.host_files.is_some() {
+    if !archive.is_encrypted() && settings.host_files.is_some() {
         vec![format!(
             "archive {name}: hostFiles requires an encrypted archive, but {place} is not encrypted"
         )]
-    } else if archive.is_sealed() && settings.identities.is_empty() && !jobs.is_empty() {
+    } else if archive.is_encrypted() && settings.identities.is_empty() && !jobs.is_empty() {
         vec![format!(
             "archive {name}: {place} is encrypted, so a private key is required for {}. Add the key to \
              identityFiles, which lets anyone with access to this host read the backups, or run \
@@ -117,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_of_a_destination_ends_before_the_date() {
+    fn fixed_prefix_ends_before_date_pattern() {
         for (destination, folder) in [
             ("/a.db", "/"),
             ("file:///b/a.db", "/b"),
@@ -125,7 +136,7 @@ mod tests {
             ("s3://b/%F.db", "s3://b"),
             ("s3://b/c/d.db", "s3://b/c"),
         ] {
-            assert_eq!(fixed_folder(destination), folder);
+            assert_eq!(fixed_prefix(destination), folder);
         }
     }
 }

@@ -6,19 +6,19 @@
 mod api;
 mod raw;
 
-use super::get::{Choice, on_terminal};
+use super::get::{SelectorArgs, escape_for_terminal};
 use super::objects::{self, KubernetesArgs};
-use super::open::{Opened, Reach};
-use super::shown::change;
+use super::open::{BrowseSource, SourceArgs};
+use super::shown::format_change;
 use crate::args::StoreArgs;
 use crate::failure::{Code, Failure};
-use crate::output::{self, Lines, until_enough};
+use crate::output::{self, LineWriter, ignore_early_stop};
 use crate::terminal::confirm;
-use api::{Api, Written};
+use api::{KubeClient, WriteOutcome};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
-    Act, Extent, Keyspace, PutBack, Reason, Selection, Step, Wanted, managers_patch, printable,
-    written_by,
+    KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
+    SkipReason, field_managers, managers_patch, printable,
 };
 use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub(crate) struct PutBackArgs {
     pub what: Vec<OsString>,
     /// Method used to restore the objects.
     #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
-    pub way: Way,
+    pub way: PutBackMethod,
     /// Print the plan without changing anything.
     #[arg(long)]
     pub dry_run: bool,
@@ -63,18 +63,18 @@ pub(crate) struct PutBackArgs {
     #[arg(long)]
     pub prefix: bool,
     #[command(flatten)]
-    pub choice: Choice,
+    pub choice: SelectorArgs,
     #[command(flatten)]
     pub kubernetes: KubernetesArgs,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: Reach,
+    pub reach: SourceArgs,
 }
 
 /// Method used to restore the objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Way {
+pub(crate) enum PutBackMethod {
     /// Write the objects through the Kubernetes API.
     #[value(alias = "apply")]
     Api,
@@ -85,13 +85,13 @@ pub(crate) enum Way {
 }
 
 pub(crate) fn run(args: &PutBackArgs) -> Result<(), Failure> {
-    if args.what.is_empty() && !args.choice.is_made() {
+    if args.what.is_empty() && !args.choice.is_set() {
         return Err(Failure::usage("no objects to restore were specified").remedy(
             "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
         ));
     }
-    if args.way != Way::Raw {
-        args.reach.check(&[])?;
+    if args.way != PutBackMethod::Raw {
+        args.reach.check_connect_flags(&[])?;
     }
     let source = args.reach.open(&args.source, &args.store)?;
     if source.is_live() {
@@ -99,47 +99,53 @@ pub(crate) fn run(args: &PutBackArgs) -> Result<(), Failure> {
             "the source of put-back must be a backup, not a running cluster",
         ));
     }
-    if args.way == Way::Raw {
+    if args.way == PutBackMethod::Raw {
         return raw::run(args, &source);
     }
-    let mut then = Then::read(args, &source)?;
-    then.warn_of_deletions();
-    if args.way == Way::Manifest && then.extent == Extent::Lasting {
-        then.objects.extend(std::mem::take(&mut then.needed));
+    let mut then = BackupObjects::read_objects(args, &source)?;
+    then.warn_if_terminating();
+    if args.way == PutBackMethod::Manifest && then.extent == RestoreScope::Durable {
+        then.objects.extend(std::mem::take(&mut then.dependencies));
     }
     match args.way {
-        Way::Manifest => then.print(args.kubernetes.show_secrets),
+        PutBackMethod::Manifest => then.print_manifests(args.kubernetes.show_secrets),
         _ => then.put_back(args),
     }
 }
 
 /// The selected objects as stored in the backup.
-struct Then {
+struct BackupObjects {
     resources: Vec<Resource>,
     objects: BTreeMap<ObjectKey, Object>,
     /// Namespaces and CRDs that the selected objects require.
-    needed: BTreeMap<ObjectKey, Object>,
-    extent: Extent,
+    dependencies: BTreeMap<ObjectKey, Object>,
+    extent: RestoreScope,
 }
 
 /// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
-pub(super) fn selection(args: &PutBackArgs, source: &Opened) -> Result<Option<Selection>, Failure> {
+pub(super) fn build_selection(
+    args: &PutBackArgs,
+    source: &BrowseSource,
+) -> Result<Option<Selection>, Failure> {
     let decoder = args.kubernetes.decoder()?;
-    let mut names =
-        if args.what.is_empty() { Some(Vec::new()) } else { objects::names(&args.what) };
+    let mut names = if args.what.is_empty() {
+        Some(Vec::new())
+    } else {
+        objects::parse_resource_args(&args.what)
+    };
     let kinds = args.choice.kinds()?;
     names.iter_mut().for_each(|names| names.extend(kinds.iter().cloned()));
     let targets = match names {
         None => None,
         Some(names) if names.is_empty() => Some(Vec::new()),
-        Some(names) => objects::all_targets(&names, source, &decoder)?,
+        Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
     };
     targets.map(|targets| args.choice.selection(targets, &decoder)).transpose()
 }
 
-impl Then {
-    fn read(args: &PutBackArgs, source: &Opened) -> Result<Self, Failure> {
-        let Some(selection) = selection(args, source)? else {
+impl BackupObjects {
+    fn read_objects(args: &PutBackArgs, source: &BrowseSource) -> Result<Self, Failure> {
+        let Some(selection) = build_selection(args, source)? else {
             return Err(Failure::new(
                 Code::NotFound,
                 "the arguments do not match any Kubernetes resource type",
@@ -149,9 +155,9 @@ impl Then {
                      keys, add --as raw",
             ));
         };
-        let mut objects = read(source, &selection, &selection.wanted())?;
-        objects.retain(|_, object| selection.has(Some(object)));
-        check_all_are_there(&selection, objects.keys())?;
+        let mut objects = read_objects(source, &selection, &selection.key_filter())?;
+        objects.retain(|_, object| selection.matches_labels(Some(object)));
+        ensure_all_in_backup(&selection, objects.keys())?;
         if objects.is_empty() {
             return Err(Failure::new(Code::NotFound, "no matching objects found in the backup")
                 .remedy(
@@ -159,10 +165,11 @@ impl Then {
                 ));
         }
         let mut resources: Vec<Resource> = Resource::built_in().collect();
-        resources.extend(objects::defined(source, &selection.decoder)?);
-        let extent = if selection.targets.is_empty() { Extent::Lasting } else { Extent::All };
-        let mut then = Self { resources, objects, needed: BTreeMap::new(), extent };
-        let needed = then.request().needed();
+        resources.extend(objects::custom_resources(source, &selection.decoder)?);
+        let extent =
+            if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
+        let mut then = Self { resources, objects, dependencies: BTreeMap::new(), extent };
+        let needed = then.request().prerequisites();
         let etcd_key = |key: &ObjectKey| {
             let mut known = then.resources.iter();
             let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
@@ -174,42 +181,46 @@ impl Then {
             namespaces: rekindle_browse::Namespaces::All,
             ..selection
         };
-        then.needed = read(source, &everything, &Wanted::Keys(wanted))?;
+        then.dependencies = read_objects(source, &everything, &KeyFilter::Keys(wanted))?;
         Ok(then)
     }
 
     /// Warns if a namespace was already terminating at the restore point, because some of its
     /// objects may be missing.
-    fn warn_of_deletions(&self) {
-        for (key, object) in self.objects.iter().chain(&self.needed) {
+    fn warn_if_terminating(&self) {
+        for (key, object) in self.objects.iter().chain(&self.dependencies) {
             let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
             if let Some(began) = began.filter(|_| object.kind == "Namespace") {
                 eprintln!(
                     "warning: at this restore point, {} was already being deleted (since {}), so \
                      some of its objects may be missing; use an earlier restore point to restore \
                      them",
-                    shown(key),
+                    format_object_key(key),
                     printable(began.as_bytes())
                 );
             }
         }
     }
 
-    fn request(&self) -> PutBack<'_> {
-        PutBack { resources: &self.resources, then: self.objects.clone(), extent: self.extent }
+    fn request(&self) -> ObjectRestore<'_> {
+        ObjectRestore {
+            resources: &self.resources,
+            backed_up: self.objects.clone(),
+            scope: self.extent,
+        }
     }
 
     /// Prints the objects as portable manifests, without cluster-specific fields.
-    fn print(&self, show_secrets: bool) -> Result<(), Failure> {
-        let mut lines = Lines::new();
-        let mut print = |step: Step| {
-            if let Act::Leave(_) = step.act {
+    fn print_manifests(&self, show_secrets: bool) -> Result<(), Failure> {
+        let mut lines = LineWriter::new();
+        let mut print = |step: ObjectStep| {
+            if let ObjectAction::Skip(_) = step.action {
                 return Ok(());
             }
             if step.object.kind == "Secret" && !show_secrets {
                 eprintln!(
                     "warning: skipped {}; add --show-secrets to print Secrets",
-                    shown(&step.key)
+                    format_object_key(&step.key)
                 );
                 return Ok(());
             }
@@ -217,25 +228,25 @@ impl Then {
             value.as_object_mut().map(|fields| fields.remove("status"));
             let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
             metadata.map(|fields| fields.remove("ownerReferences"));
-            lines.write(on_terminal(format!("---\n{}", to_yaml(&value))).as_bytes())
+            lines.write(escape_for_terminal(format!("---\n{}", to_yaml(&value))).as_bytes())
         };
         let steps = self.request().plan(&BTreeMap::new());
-        let checked = check_all_were_read(&steps);
+        let checked = ensure_none_skipped(&steps);
         let printed = steps.into_iter().try_for_each(&mut print);
-        until_enough(printed.and_then(|()| lines.flush()))?;
+        ignore_early_stop(printed.and_then(|()| lines.flush()))?;
         checked
     }
 
     fn put_back(mut self, args: &PutBackArgs) -> Result<(), Failure> {
-        let api = Api::connect(args.kubeconfig.as_deref(), args.context.as_deref())?;
-        let mut now = BTreeMap::new();
-        for (key, object) in std::mem::take(&mut self.needed) {
+        let api = KubeClient::connect(args.kubeconfig.as_deref(), args.context.as_deref())?;
+        let mut current = BTreeMap::new();
+        for (key, object) in std::mem::take(&mut self.dependencies) {
             match api.get(&key, &object.api_version)? {
                 None => _ = self.objects.insert(key, object),
                 Some(live) if live.value.pointer("/metadata/deletionTimestamp").is_some() => {
                     return Err(Failure::new(
                         Code::Transient,
-                        format!("{} is still being deleted", shown(&key)),
+                        format!("{} is still being deleted", format_object_key(&key)),
                     )
                     .remedy(
                         "wait until the deletion has finished, then run the command again; \
@@ -246,12 +257,12 @@ impl Then {
             }
         }
         let request = self.request();
-        for (key, version) in request.asks_for() {
+        for (key, version) in request.objects_to_fetch() {
             let found = api.get(&key, &version)?;
-            now.extend(found.map(|object| (key, object)));
+            current.extend(found.map(|object| (key, object)));
         }
-        let steps = request.plan(&now);
-        let (todo, plan) = plan_text(&steps, &now);
+        let steps = request.plan(&current);
+        let (todo, plan) = plan_text(&steps, &current);
         let plan = format!("Plan for {}:\n{plan}", api.server);
         if args.dry_run {
             return output::print(&plan);
@@ -261,30 +272,31 @@ impl Then {
             if !args.yes {
                 confirm(&format!("Objects that will be written: {todo}."))?;
             }
-            Work { api, request, now, done: 0, left: Vec::new() }.carry_out(&steps, todo)?;
+            PlanExecutor { api, request, current, written: 0, skipped: Vec::new() }
+                .execute(&steps, todo)?;
         }
-        check_all_were_read(&steps)
+        ensure_none_skipped(&steps)
     }
 }
 
 /// Reads the selected objects from `source`. An undecodable object is included as an incomplete
 /// placeholder.
-fn read(
-    source: &Opened,
+fn read_objects(
+    source: &BrowseSource,
     selection: &Selection,
-    wanted: &Wanted,
+    wanted: &KeyFilter,
 ) -> Result<BTreeMap<ObjectKey, Object>, Failure> {
     let mut keyspace = Keyspace::with_values(wanted.clone());
-    until_enough(source.each(wanted, &mut |key, kv| {
+    ignore_early_stop(source.for_each(wanted, &mut |key, kv| {
         // Selecting a namespace scans all keys, so keep only the matching values in memory.
-        if selection.key(kv.key).is_some() {
+        if selection.match_key(kv.key).is_some() {
             keyspace.add(key, kv);
         }
         Ok(())
     }))?;
     let mut objects = BTreeMap::new();
     for (key, entry) in keyspace.finish() {
-        let Some(named) = selection.key(&key) else { continue };
+        let Some(named) = selection.match_key(&key) else { continue };
         let value = entry.value.as_deref().unwrap_or_default();
         let object =
             selection.decoder.decode(&key, value, entry.mod_revision).unwrap_or_else(|fault| {
@@ -303,35 +315,35 @@ fn read(
 }
 
 /// Prints the name of a restored object. A closed standard output does not stop the restore.
-fn say(name: &str) {
+fn print_restored_name(name: &str) {
     let _ = writeln!(std::io::stdout(), "{name}");
 }
 
 /// Formats an object's identity as kubectl arguments.
-fn shown(key: &ObjectKey) -> String {
+fn format_object_key(key: &ObjectKey) -> String {
     let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
     let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
     printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
 }
 
 /// Checks that every named object is in the backup, so that a typo is not ignored.
-fn check_all_are_there<'a>(
+fn ensure_all_in_backup<'a>(
     selection: &Selection,
     objects: impl Iterator<Item = &'a ObjectKey>,
 ) -> Result<(), Failure> {
     // Several API groups can have a resource with the same name.
-    let there: BTreeSet<(&str, &str)> =
+    let present: BTreeSet<(&str, &str)> =
         objects.map(|key| (key.resource.as_str(), key.name.as_str())).collect();
     let named = selection.targets.iter();
     let named = named.filter_map(|it| Some((it.resource.plural.as_str(), it.name.as_deref()?)));
     let missing: BTreeSet<String> = named
-        .filter(|it| !there.contains(it))
+        .filter(|it| !present.contains(it))
         .map(|(resource, name)| printable(format!("{resource}/{name}").as_bytes()))
         .collect();
-    if there.is_empty() { Ok(()) } else { check_none_is_missing(missing) }
+    if present.is_empty() { Ok(()) } else { ensure_none_missing(missing) }
 }
 
-fn check_none_is_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
+fn ensure_none_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());
     }
@@ -343,15 +355,16 @@ fn check_none_is_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
 
 /// Fails if any object was skipped because it is undecodable or still being deleted, so that a
 /// partial restore is not reported as a success.
-fn check_all_were_read(steps: &[Step]) -> Result<(), Failure> {
-    if steps.iter().any(|step| step.act == Act::Leave(Reason::IsGoing)) {
+fn ensure_none_skipped(steps: &[ObjectStep]) -> Result<(), Failure> {
+    if steps.iter().any(|step| step.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
         return Err(Failure::new(
             Code::Transient,
             "some objects were not restored, because they are still being deleted",
         )
         .remedy("run the command again after the deletion has finished"));
     }
-    let unread = steps.iter().filter(|step| step.act == Act::Leave(Reason::Unreadable));
+    let unread =
+        steps.iter().filter(|step| step.action == ObjectAction::Skip(SkipReason::Unreadable));
     match unread.count() {
         0 => Ok(()),
         count => {
@@ -365,134 +378,151 @@ fn check_all_were_read(steps: &[Step]) -> Result<(), Failure> {
 }
 
 /// Returns the number of objects to write, and the plan as text.
-fn plan_text(steps: &[Step], now: &BTreeMap<ObjectKey, Object>) -> (usize, String) {
+fn plan_text(steps: &[ObjectStep], current: &BTreeMap<ObjectKey, Object>) -> (usize, String) {
     let (mut todo, mut same, mut text) = (0, 0, String::new());
-    let mut left: BTreeMap<Reason, Vec<String>> = BTreeMap::new();
-    for Step { key, act, .. } in steps {
-        let name = shown(key);
+    let mut skipped: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
+    for ObjectStep { key, action: act, .. } in steps {
+        let name = format_object_key(key);
         match act {
-            Act::Make => text += &format!("  create  {name}\n"),
-            Act::Managers => {
+            ObjectAction::Create => text += &format!("  create  {name}\n"),
+            ObjectAction::RestoreManagers => {
                 text += &format!("  update  {name}  (only metadata.managedFields differs)\n")
             }
-            Act::Change(fields) => {
+            ObjectAction::Update(fields) => {
                 text += &format!("  update  {name}\n");
                 for field in fields {
-                    let by = now.get(key).map(|live| written_by(live, &field.path));
+                    let by = current.get(key).map(|live| field_managers(live, &field.path));
                     let by = by.into_iter().flatten().collect::<Vec<_>>().join(", ");
                     let by = if by.is_empty() { by } else { format!("  (set by {by})") };
-                    text += &format!("            {}{}\n", change(field), printable(by.as_bytes()));
+                    text += &format!(
+                        "            {}{}\n",
+                        format_change(field),
+                        printable(by.as_bytes())
+                    );
                 }
             }
-            Act::Nothing => same += 1,
-            Act::Leave(reason) => left.entry(*reason).or_default().push(name),
+            ObjectAction::Unchanged => same += 1,
+            ObjectAction::Skip(reason) => skipped.entry(*reason).or_default().push(name),
         }
-        todo += usize::from(matches!(act, Act::Make | Act::Managers | Act::Change(_)));
+        todo += usize::from(matches!(
+            act,
+            ObjectAction::Create | ObjectAction::RestoreManagers | ObjectAction::Update(_)
+        ));
     }
     if same > 0 {
         text += &format!("  objects that already match the backup: {same}\n");
     }
-    text += &left_text(&left);
+    text += &skipped_text(&skipped);
     if todo == 0 {
         text += "nothing to restore\n";
     }
     (todo, text)
 }
 
-fn left_text(left: &BTreeMap<Reason, Vec<String>>) -> String {
-    let line = |(reason, names): (&Reason, &Vec<String>)| {
-        format!("  skipped ({}): {}\n", because(*reason), names.join(", "))
+fn skipped_text(left: &BTreeMap<SkipReason, Vec<String>>) -> String {
+    let line = |(reason, names): (&SkipReason, &Vec<String>)| {
+        format!("  skipped ({}): {}\n", describe_reason(*reason), names.join(", "))
     };
     left.iter().map(line).collect()
 }
 
-fn because(reason: Reason) -> &'static str {
+fn describe_reason(reason: SkipReason) -> &'static str {
     match reason {
-        Reason::MadeAnew => {
+        SkipReason::Recreated => {
             "controllers recreate these objects; select them by name to restore them"
         }
-        Reason::Ended => "these pods or jobs had finished; select them by name to restore them",
-        Reason::Passing => "events and leases are short-lived; select them by name to restore them",
-        Reason::WasGoing => "these objects were being deleted at the restore point",
-        Reason::IsGoing => "these objects are being deleted now; run the command again afterwards",
-        Reason::Unreadable => "these objects cannot be fully decoded",
+        SkipReason::Finished => {
+            "these pods or jobs had finished; select them by name to restore them"
+        }
+        SkipReason::Transient => {
+            "events and leases are short-lived; select them by name to restore them"
+        }
+        SkipReason::WasTerminating => "these objects were being deleted at the restore point",
+        SkipReason::IsTerminating => {
+            "these objects are being deleted now; run the command again afterwards"
+        }
+        SkipReason::Unreadable => "these objects cannot be fully decoded",
     }
 }
 
 /// State of a plan's execution.
-struct Work<'a> {
-    api: Api,
-    request: PutBack<'a>,
-    now: BTreeMap<ObjectKey, Object>,
-    done: usize,
+struct PlanExecutor<'a> {
+    api: KubeClient,
+    request: ObjectRestore<'a>,
+    current: BTreeMap<ObjectKey, Object>,
+    written: usize,
     /// The objects that were not written, each with the reason.
-    left: Vec<String>,
+    skipped: Vec<String>,
 }
 
-impl Work<'_> {
-    fn carry_out(mut self, steps: &[Step], todo: usize) -> Result<(), Failure> {
+impl PlanExecutor<'_> {
+    fn execute(mut self, steps: &[ObjectStep], todo: usize) -> Result<(), Failure> {
         for step in steps {
             let written = self.write(step).map_err(|failure| {
-                let so_far = format!(
+                let progress_note = format!(
                     "restored {} of {todo} objects; run the command again to restore the rest",
-                    self.done
+                    self.written
                 );
                 match failure.code {
                     Code::Interrupted => {
-                        Failure::new(Code::Interrupted, format!("interrupted: {so_far}"))
+                        Failure::new(Code::Interrupted, format!("interrupted: {progress_note}"))
                     }
-                    _ => failure.and(&so_far),
+                    _ => failure.append(&progress_note),
                 }
             })?;
-            let name = shown(&step.key);
+            let name = format_object_key(&step.key);
             match written {
                 None => {}
-                Some(Written::Done(object)) => {
-                    say(&name);
-                    self.done += 1;
-                    self.now.insert(step.key.clone(), object);
+                Some(WriteOutcome::Done(object)) => {
+                    print_restored_name(&name);
+                    self.written += 1;
+                    self.current.insert(step.key.clone(), object);
                 }
-                Some(Written::Changed) => {
-                    self.left.push(format!(
+                Some(WriteOutcome::Conflict) => {
+                    self.skipped.push(format!(
                         "{name}: modified in the cluster after the plan was created"
                     ));
                 }
-                Some(Written::Refused(message)) => self.left.push(format!("{name}: {message}")),
+                Some(WriteOutcome::Rejected(message)) => {
+                    self.skipped.push(format!("{name}: {message}"))
+                }
             }
         }
-        eprintln!("restored {} of {todo} objects", self.done);
-        if self.left.is_empty() {
+        eprintln!("restored {} of {todo} objects", self.written);
+        if self.skipped.is_empty() {
             return Ok(());
         }
-        let what = format!("these objects were not restored:\n  {}", self.left.join("\n  "));
+        let what = format!("these objects were not restored:\n  {}", self.skipped.join("\n  "));
         Err(Failure::new(Code::Failed, what)
             .remedy("run the command again to create a new plan for the remaining objects"))
     }
 
-    fn write(&self, step: &Step) -> Result<Option<Written>, Failure> {
+    fn write(&self, step: &ObjectStep) -> Result<Option<WriteOutcome>, Failure> {
         let (key, version) = (&step.key, &step.object.api_version);
         let uid =
             |(key, object): (&ObjectKey, &Object)| Some((key.clone(), object.uid()?.to_owned()));
-        let uids = self.now.iter().filter_map(uid).collect();
-        let live = self.now.get(key);
-        let written = match (&step.act, live) {
-            (Act::Make, _) => self.api.make(key, version, &self.request.linked(step, &uids))?,
-            (Act::Change(_), Some(live)) => {
-                self.api.change(key, version, &self.request.patch(step, live, &uids))?
+        let uids = self.current.iter().filter_map(uid).collect();
+        let live = self.current.get(key);
+        let written = match (&step.action, live) {
+            (ObjectAction::Create, _) => {
+                self.api.create(key, version, &self.request.with_owner_uids(step, &uids))?
             }
-            (Act::Managers, Some(live)) => Written::Done(live.clone()),
+            (ObjectAction::Update(_), Some(live)) => {
+                self.api.patch(key, version, &self.request.patch(step, live, &uids))?
+            }
+            (ObjectAction::RestoreManagers, Some(live)) => WriteOutcome::Done(live.clone()),
             _ => return Ok(None),
         };
         // The write made Rekindle the manager of every field, which would cause conflicts in
         // `kubectl apply`.
         let managers = match &written {
-            Written::Done(object) => managers_patch(step, object),
+            WriteOutcome::Done(object) => managers_patch(step, object),
             _ => None,
         };
         let Some(managers) = managers else { return Ok(Some(written)) };
-        match self.api.change(key, version, &managers)? {
+        match self.api.patch(key, version, &managers)? {
             // A controller modified the object first, but the object is restored.
-            Written::Changed => Ok(Some(written)),
+            WriteOutcome::Conflict => Ok(Some(written)),
             finished => Ok(Some(finished)),
         }
     }
